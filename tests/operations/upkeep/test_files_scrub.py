@@ -7,10 +7,10 @@ import pytest
 from tests.support.storage.file_history import NAME, FileHistory, SilentStore
 from tests.support.storage.scrubbing import damage, scrub
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES
-from threefold.cli.store.run import _loss
 from threefold.operations.upkeep.inventory import take_inventory
 from threefold.operations.upkeep.repair_plan import FILES_SEAL_BYTES
 from threefold.operations.upkeep.scrub_record import ScrubRecord, write_record
+from threefold.operations.upkeep.scrub_words import loss
 from threefold.storage.files import object_keys
 from threefold.storage.files.compaction import compact, needed
 from threefold.storage.files.objects import Entry, encode_entry, encode_marker
@@ -55,7 +55,7 @@ async def test_an_object_that_is_lost_everywhere_is_reported_if_it_is_needed(her
             damage(store, key, how)
         report = await scrub(here.data)
         assert report.lost == ([key] if key in wanted else [])
-        assert not report.lost or "the database is not affected" in _loss(report).hint
+        assert not report.lost or "the database is not affected" in loss(report).hint
         for store in here.data.stores.values():
             store.objects[key] = whole[key]
 

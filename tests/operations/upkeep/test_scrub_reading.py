@@ -4,10 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+import pytest
+
+from tests.support.storage.file_history import SilentStore
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.scrubbing import damage, scrub
-from tests.support.storage.stored_data import T0, StoredData, create_stored_data, flip_bit, keys_of
+from tests.support.storage.stored_data import KEYRING, T0, StoredData, create_stored_data, flip_bit, keys_of
 from threefold.kernel.lsn import Lsn
+from threefold.operations.upkeep.scrub_record import COMPLETE_KEY, read_record
+from threefold.operations.upkeep.scrub_words import last_scrub, verdict
 from threefold.storage.quorum import object_keys
 from threefold.storage.stores.store import Gone, Unknown, Unreadable
 
@@ -110,3 +115,17 @@ async def test_objects_on_an_unavailable_store_are_neither_missing_nor_lost() ->
     assert report.lost == []  # S3 may have it
     assert report.away == {"S3": "down"}
     assert {each.store for each in report.findings if each.key == pack} == {"S1", "S2"}
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_a_scrub_without_a_store_is_not_complete() -> None:
+    system = await create_stored_data()
+    system.stores["S3"] = SilentStore("S3")
+    report = await scrub(system)
+    record = await read_record(system.stores, KEYRING)
+    assert list(report.away) == ["S3"]
+    assert not record.is_complete
+    assert COMPLETE_KEY not in system.stores["S1"].objects
+    assert verdict(report, None) == "Incomplete: S3 could not be read. The objects that were read are intact."
+    assert last_scrub(record).endswith("finished without S3.")
+    assert verdict(await scrub(system, only="S3"), "S3").startswith("Incomplete: S3 could not be read.")

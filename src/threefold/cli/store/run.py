@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import asdict
-from typing import Any, Final
+from typing import Final
 
 from rich.table import Table
 
@@ -13,13 +13,14 @@ from threefold.assembly.bootstrap.components import Components, named_stores
 from threefold.assembly.bootstrap.upkeep import renewal_of
 from threefold.cli.shared.words import moment, table
 from threefold.cli.store.options import LockOptions, RepairOptions, ScrubOptions, StatusOptions
-from threefold.kernel.errors import BadInput, Damaged, Unavailable
-from threefold.kernel.words import duration, plural, size
+from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.words import plural, size
 from threefold.operations.upkeep.inventory import Inventory, take_inventory
 from threefold.operations.upkeep.listing import StoreListing
 from threefold.operations.upkeep.renew import RenewalResult
 from threefold.operations.upkeep.score import FORMULA
 from threefold.operations.upkeep.scrub import Scrub, ScrubReport
+from threefold.operations.upkeep.scrub_words import last_scrub, loss, verdict
 
 _RATE: Final = re.compile(r"(\d+(?:\.\d+)?)\s*([kKMG]?)B?(?:/s)?")
 _UNITS: Final = {"": 1, "k": 10**3, "K": 10**3, "M": 10**6, "G": 10**9}
@@ -50,9 +51,10 @@ async def _scrub(given: ScrubOptions | RepairOptions, only: str | None, *, fresh
         with given.output.progress() as progress:
             work = Scrub(parts.stores, parts.keyring, parts.clock, parts.health, progress, bytes_per_second=rate)
             report = await (work.run_pass(fresh=fresh) if only is None else work.repair(only))
-    given.output.result(_facts(report), *_human(report, only))
+    facts = {**asdict(report), "unmended": len(report.unmended), "verdict": verdict(report, only)}
+    given.output.result(facts, *_human(report, only))
     if report.lost:
-        raise _loss(report)
+        raise loss(report)
 
 
 async def lock(given: LockOptions) -> None:
@@ -90,30 +92,6 @@ async def status(given: StatusOptions) -> None:
     given.output.result(facts, *_status_tables(inventory, roles))
 
 
-def _facts(report: ScrubReport) -> dict[str, Any]:
-    return {**asdict(report), "unmended": len(report.unmended)}
-
-
-def _loss(report: ScrubReport) -> Damaged:
-    named = ", ".join(report.lost[:3]) + (f" and {len(report.lost) - 3} more" if len(report.lost) > 3 else "")
-    point = report.newest_point
-    if all(key.startswith("documents/") for key in report.lost):
-        hint = "recovery is not affected; if this key file is up to date, delete the damaged documents by hand"
-    elif all(key.startswith("files/") for key in report.lost):
-        hint = (
-            "the database is not affected; to store the present files again, start their agent once with "
-            "`threefold files run --store-all`"
-        )
-    elif point is None:
-        hint = "if a store is unavailable, bring it back and run `threefold store scrub` again"
-    else:
-        hint = (
-            f"the newest point that can still be recovered is {point.lsn}, from snapshot {point.snapshot}: "
-            f"`threefold recover --to {point.lsn} --snapshot {point.snapshot}`; take a new snapshot now"
-        )
-    return Damaged(f"no store has an intact copy of {named}", hint=hint)
-
-
 def _human(report: ScrubReport, only: str | None) -> list[Table | str]:
     rows = table("store", "verified", "", "missing", "damaged", "unread", "repaired", "")
     for name, objects in report.objects.items():
@@ -125,13 +103,9 @@ def _human(report: ScrubReport, only: str | None) -> list[Table | str]:
             *(str(counts.get(what, 0)) for what in ("missing", "damaged", "unknown", "mended")),
             f"[red]does not answer: {report.away[name]}[/]" if name in report.away else "",
         )
-    lines: list[Table | str] = [*report.notes, rows]
     not_repaired = report.unmended
-    if not not_repaired:
-        text = "All objects are intact" if only is None else f"{only} has everything that the other stores have"
-        lines.append(f"[green]{text}[/] ({duration(report.seconds)}).")
-        return lines
-    lines.append(f"[yellow]{plural(len(not_repaired), 'object')} could not be repaired:[/]")
+    colour = "yellow" if not_repaired or report.away else "green"
+    lines: list[Table | str] = [*report.notes, rows, f"[{colour}]{verdict(report, only)}[/]"]
     lines += [f"  {each.store} {each.key}: {each.what}; {each.why}" for each in not_repaired[:_MAX_SHOWN]]
     if len(not_repaired) > _MAX_SHOWN:
         lines.append(f"  and {len(not_repaired) - _MAX_SHOWN} more; --json lists all")
@@ -179,17 +153,9 @@ def _status_tables(inventory: Inventory, roles: Mapping[str, str]) -> list[Table
             f"{each.today.p99_ms:.1f} ms",
             f"{score.score:.0f}" if score else "",
         )
-    scrub = inventory.scrub
-    last = "No scrub yet. To verify everything: threefold store scrub"
-    if scrub.run:
-        last = f"Last scrub started {scrub.started}, " + (
-            "finished."
-            if scrub.finished
-            else f"not finished: it has reached {scrub.prefix or scrub.after.partition('/')[0]}/."
-        )
     troubles = [
         f"[red]{each.name} could not be listed completely:[/] {each.trouble}"
         for each in inventory.stores
         if each.trouble
     ]
-    return [rows, *troubles, last, f"Score: {FORMULA}, over 30 days."]
+    return [rows, *troubles, last_scrub(inventory.scrub), f"Score: {FORMULA}, over 30 days."]

@@ -196,6 +196,7 @@ class Scrub:
             segment_bytes=size,
             replaced=await obsolete_keys_on(self._all.values(), self._keyring),
         )
+        repairer.away.update({name: why for name, why in statuses.silent.items() if name not in self._stores})
         for name in statuses.silent:
             body = await self._all[name].read(object_keys.FORMAT)
             if isinstance(body, bytes):

@@ -1,0 +1,52 @@
+"""The result of a scrub or repair in plain text. `threefold store` and the console show these words. Pure."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from threefold.kernel.errors import Damaged
+from threefold.kernel.words import duration, moment, plural
+from threefold.operations.upkeep.scrub import ScrubReport
+from threefold.operations.upkeep.scrub_record import ScrubRecord
+
+
+def verdict(report: ScrubReport, only: str | None) -> str:
+    """``only``: the store of a repair."""
+    away = f"Incomplete: {' and '.join(report.away)} could not be read. " if report.away else ""
+    if report.unmended:
+        return f"{away}{plural(len(report.unmended), 'object')} could not be repaired."
+    if away:
+        return f"{away}The objects that were read are intact."
+    text = "All objects are intact" if only is None else f"{only} has everything that the other stores have"
+    return f"{text} ({duration(report.seconds)})."
+
+
+def last_scrub(record: ScrubRecord) -> str:
+    if not record.run:
+        return "No scrub yet. To verify everything: threefold store scrub"
+    started = f"Last scrub started {moment(datetime.fromisoformat(record.started))}"
+    if not record.finished:
+        return f"{started}, not finished: it has reached {record.prefix or record.after.partition('/')[0]}/."
+    return f"{started}, finished without {' and '.join(record.away)}." if record.away else f"{started}, finished."
+
+
+def loss(report: ScrubReport) -> Damaged:
+    """The error for a report with lost objects."""
+    named = ", ".join(report.lost[:3]) + (f" and {len(report.lost) - 3} more" if len(report.lost) > 3 else "")
+    point = report.newest_point
+    if all(key.startswith("documents/") for key in report.lost):
+        hint = "recovery is not affected; if this key file is up to date, delete the damaged documents by hand"
+    elif all(key.startswith("files/") for key in report.lost):
+        hint = (
+            "the database is not affected; to store the present files again, start their agent once with "
+            "`threefold files run --store-all`"
+        )
+    elif point is None:
+        hint = "if a store is unavailable, bring it back and run `threefold store scrub` again"
+    else:
+        hint = (
+            f"the newest point that can still be recovered is {point.lsn}, from snapshot {point.snapshot}: "
+            f"`threefold recover --to {point.lsn} --snapshot {point.snapshot}`; take a new snapshot now"
+        )
+    stores = "store that answered" if report.away else "store"
+    return Damaged(f"no {stores} has an intact copy of {named}", hint=hint)
