@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
+from operator import not_
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from threefold.assembly.bootstrap.components import (
     Components,
-    journal_of,
     named_stores,
     open_stores,
     primary_of,
@@ -22,12 +22,13 @@ from threefold.assembly.bootstrap.components import (
 from threefold.assembly.bootstrap.file_sets import wanted_sets, with_holds
 from threefold.assembly.bootstrap.keys import load_keyring
 from threefold.assembly.bootstrap.reports import schedule_of
+from threefold.assembly.bootstrap.status_memory import StatusMemory
+from threefold.assembly.bootstrap.status_sites import read_sites
 from threefold.assembly.bootstrap.systems import load_system
-from threefold.assembly.settings.sections import Settings, Site
-from threefold.engine.failover.agent_beacon import AgentStatus, read_agent
-from threefold.engine.failover.switching.steps import Active, Switches
+from threefold.assembly.settings.sections import Settings
+from threefold.engine.failover.switching.steps import Switches
 from threefold.engine.health.applications import Application, lacking_files, may_lack_files
-from threefold.engine.health.beacon import LEADER, LeaderStatus, decode_each
+from threefold.engine.health.beacon import LeaderStatus, decode_each
 from threefold.engine.health.files_beacon import find_agent
 from threefold.engine.health.files_condition import BeaconSeen, SetCondition, assess_files, with_files
 from threefold.engine.health.loss import Loss, loss_reasons
@@ -47,6 +48,8 @@ from threefold.operations.monitoring.site_faults import of_archiver, of_standbys
 from threefold.operations.monitoring.stored_facts import StoreAccess, read_drills
 from threefold.operations.monitoring.writable_servers import ask_hosts, conflict_reasons
 from threefold.operations.status.drills import DrillStatus, drill_status
+from threefold.operations.status.leader_copies import GRACE_S, read_leader_copies
+from threefold.operations.status.recent import RecentAnswers
 from threefold.operations.status.recovery_points import RecoveryPoints, read_recovery_points
 from threefold.operations.status.seen import commits_seen, leader_seen, stores_seen
 from threefold.operations.status.system_status import ProtectionStatus, Sites, SystemStatus, damage_reasons, degraded
@@ -70,7 +73,6 @@ _MIN_TIMEOUT_S: Final = 0.8
 _COPY_TIMEOUT_S: Final = 1.5  # for the copy of a managed database and its source
 _HOST_CHOICE_S: Final = 1.0  # added with several hosts, where finding the primary takes a further login
 _RECOGNISE_TIMEOUT_S: Final = 1.0
-_GRACE_S: Final = 0.3  # for the other stores, once two have answered
 _JOURNAL_TIMEOUT_S: Final = 5.0  # for the journal of switches, if two stores answer
 _LOG_TIMEOUT_S: Final = 10.0  # for a long log, if all stores answer
 _NO_BEACONS: Final[Mapping[str, BeaconSeen]] = {}
@@ -97,7 +99,7 @@ async def read_status(
     ``early`` receives the protection as soon as it is measured: a long log takes more time.
     """
     queries = _Queries(parts, used_s)
-    status = await queries.run(note)
+    status = await queries.run(note, recognises=True)
     early(status)
     points = await queries.recovery_points(extend_deadline=all(store.answers for store in status.stores))
     return SystemStatus(status, points, watcher_of(await queries.watcher(), status.at))
@@ -106,6 +108,11 @@ async def read_status(
 async def read_protection(parts: Components, *, used_s: float = 0.0) -> ProtectionStatus:
     """`read_status` without the recovery points, the watcher and the search for known applications."""
     return await _Queries(parts, used_s).run()
+
+
+async def read_again(parts: Components, memory: StatusMemory) -> ProtectionStatus:
+    """The protection as in `read_status`, for a process that measures it every few seconds."""
+    return await _Queries(parts, 0.0, memory).run(recognises=True)
 
 
 async def read_systems(files: Mapping[str, Path], opener: Opener | None) -> list[ProtectionStatus]:
@@ -144,7 +151,8 @@ async def open_for_status(
 class _Queries:
     """The queries for one status. They share a deadline."""
 
-    def __init__(self, parts: Components, used_s: float) -> None:
+    def __init__(self, parts: Components, used_s: float, memory: StatusMemory | None = None) -> None:
+        self._memory = memory or StatusMemory(RecentAnswers(parts.clock))
         self._parts = parts
         self._all_stores = parts.all_stores
         self._settings = parts.settings
@@ -154,38 +162,37 @@ class _Queries:
         self._silent: list[str] = []  # the stores that did not answer, with the reasons
         self._deadline = parts.clock.monotonic() + max(_MIN_TIMEOUT_S, _TOTAL_TIMEOUT_S - used_s)
 
-    async def run(self, note: Callable[[str], None] | None = None) -> ProtectionStatus:
+    async def run(self, note: Callable[[str], None] | None = None, *, recognises: bool = False) -> ProtectionStatus:
         """With ``note``, this also starts to read what `recovery_points` and `watcher` return."""
-        configured_dsn = self._settings.system.dsn
-        query, source, hosts = self._ask_site(configured_dsn)
-        membership = asyncio.create_task(self._read_membership())
-        answers = await self._read_beacons()
-        beacons = decode_each(answers, self._parts.keyring, len(self._all_stores))
-        leader = max(beacons.values(), key=lambda each: (each.epoch, each.beat), default=None)
-        voters = named_stores(self._settings).voters(await membership)
-        self._parts = self._with_answering_stores(voters, answers, membership.result())
-        self._silent = _silent_stores(voters, answers)
+        memory, recent = self._memory, self._memory.recent
+        expected_dsn = memory.dsn or self._settings.system.dsn
+        query, source, hosts = self._ask_site(expected_dsn)
+        answers, beacons, leader, voters = await self._read_leader()
         has_quorum = len(voters) - len(self._silent) >= QUORUM
         if note is not None and has_quorum:
             self._points_task = asyncio.create_task(self._read_points(note))
             self._watcher_task = asyncio.create_task(self._read_watcher())
-        snapshots = asyncio.create_task(self._before_deadline(self._count_snapshots(), None))
-        upgrade = asyncio.create_task(self._read_upgrade())
-        drills = asyncio.create_task(self._read_drills()) if has_quorum else None
-        damage = asyncio.create_task(read_damage(self._parts.stores, self._parts.keyring))
-        losses = asyncio.create_task(self._read_losses(leader))
+        snapshots = asyncio.create_task(
+            self._before_deadline(recent.get("snapshots", self._count_snapshots, bool), None)
+        )
+        upgrade = asyncio.create_task(recent.get("upgrade", self._read_upgrade, not_))
+        drills = asyncio.create_task(recent.get("drills", self._read_drills, bool)) if has_quorum else None
+        damage = asyncio.create_task(
+            recent.get("damage", partial(read_damage, self._parts.stores, self._parts.keyring))
+        )
+        losses = asyncio.create_task(recent.get("losses", partial(self._read_losses, leader), _are_decided))
         agents = asyncio.create_task(self._read_files_agents())
         unknown_sites = Sites(None, Switches(), {}, {}, "too few stores answer")
         # The journal is read only from stores that have just answered. A longer deadline helps slow machines.
         if has_quorum:
             self._deadline = max(self._deadline, self._clock.monotonic() + _JOURNAL_TIMEOUT_S)
-        sites = await self._before_deadline(_read_sites(self._parts), unknown_sites)
-        dsn = self._active_dsn(sites, leader) or configured_dsn
-        if dsn != configured_dsn:
+        sites = await self._before_deadline(read_sites(self._parts, recent), unknown_sites)
+        dsn = memory.dsn = self._active_dsn(sites, leader) or self._settings.system.dsn
+        if dsn != expected_dsn:
             source.cancel()
             query, source, hosts = self._ask_site(dsn)
         primary = await query
-        applications = asyncio.create_task(self._recognise(dsn, primary)) if note is not None else None
+        applications = asyncio.create_task(self._recognise(dsn, primary)) if recognises else None
         archiver = await self._before_deadline(self._query_archiver(dsn, primary), list[Finding]())
         seen = leader_seen(leader, primary, self._clock.now())
         stores = stores_seen(voters, answers, beacons, leader, seen.age_s if seen else None)
@@ -254,30 +261,32 @@ class _Queries:
         except ThreefoldError as error:
             return error
 
-    async def _read_beacons(self) -> dict[str, object]:
-        """Each store's copy of the leader's beacon, or the reason why it is missing.
+    async def _read_leader(
+        self,
+    ) -> tuple[dict[str, object], dict[str, LeaderStatus], LeaderStatus | None, tuple[str, ...]]:
+        """The stores' answers, their beacons, the newest one, and the voters. Chooses the stores for the rest."""
+        recent = self._memory.recent
+        read_membership = asyncio.create_task(recent.get("membership", self._read_membership, keep=bool))
+        answers = await read_leader_copies(self._all_stores, self._clock, self._deadline - GRACE_S, self._memory.silent)
+        membership = await read_membership or INITIAL_MEMBERSHIP
+        beacons = decode_each(answers, self._parts.keyring, len(self._all_stores))
+        leader = max(beacons.values(), key=lambda each: (each.epoch, each.beat), default=None)
+        recent.expect((leader.epoch, leader.state, leader.snapshot_pending, leader.voters) if leader else ())
+        voters = named_stores(self._settings).voters(membership)
+        self._parts = self._with_answering_stores(voters, answers, membership)
+        self._silent = _silent_stores(voters, answers)
+        return answers, beacons, leader, voters
 
-        After two answers, the other stores have only the grace period left.
-        """
-        tasks = {name: asyncio.create_task(store.read(LEADER)) for name, store in self._all_stores.items()}
-        pending, deadline = set(tasks.values()), self._deadline - _GRACE_S
-        while pending and (left := deadline - self._clock.monotonic()) > 0:
-            _, pending = await asyncio.wait(pending, timeout=left, return_when=asyncio.FIRST_COMPLETED)
-            answered = sum(task.done() and not isinstance(task.result(), Unknown) for task in tasks.values())
-            if answered >= QUORUM:
-                deadline = min(deadline, self._clock.monotonic() + _GRACE_S)
-        for task in pending:
-            task.cancel()
-        late = Unknown("")
-        return {name: late if task in pending else task.result() for name, task in tasks.items()}
-
-    async def _read_membership(self) -> Membership:
-        query = newest_announcement(tuple(self._all_stores), self._parts.keyring)
-        timeout = max(self._deadline - self._clock.monotonic() - _GRACE_S, _GRACE_S)
+    async def _read_membership(self) -> Membership | None:
+        silent = self._memory.silent
+        query = newest_announcement(
+            tuple(silent.without(self._all_stores) if silent else self._all_stores), self._parts.keyring
+        )
+        timeout = max(self._deadline - self._clock.monotonic() - GRACE_S, GRACE_S)
         try:
             return await Driver(self._all_stores, self._clock).run(query, timeout_s=timeout)
         except Unavailable:
-            return INITIAL_MEMBERSHIP
+            return None
 
     def _with_answering_stores(
         self, voters: tuple[str, ...], answers: Mapping[str, object], membership: Membership
@@ -307,7 +316,8 @@ class _Queries:
             return ()
         try:
             async with asyncio.timeout(_RECOGNISE_TIMEOUT_S):
-                found = await recognise(primary_of(self._settings, dsn).dsn, timeout_s=_RECOGNISE_TIMEOUT_S)
+                read = partial(recognise, primary_of(self._settings, dsn).dsn, timeout_s=_RECOGNISE_TIMEOUT_S)
+                found = await self._memory.recent.get("applications", read)
         except (ThreefoldError, TimeoutError):
             return ()
         return lacking_files(found.applications, sets)
@@ -343,7 +353,8 @@ class _Queries:
 
         parts, primary = self._parts, primary_of(self._settings, dsn)
         gate = partial(parts.registry.gate, takes_over=True)
-        error = await held_back(parts.stores, parts.keyring, parts.clock, primary, parts.membership, gate)
+        read = partial(held_back, parts.stores, parts.keyring, parts.clock, primary, parts.membership, gate)
+        error = await self._memory.recent.get("held back", read)
         return Reason(Protection.UNPROTECTED, error.message, error.hint) if error else None
 
     async def _count_snapshots(self) -> int | None:
@@ -353,12 +364,12 @@ class _Queries:
 
     async def _query_primary(self, dsn: str) -> PrimaryAnswer | ThreefoldError:
         try:
-            link = PrimaryLink(primary_of(self._settings, dsn), self._clock, "threefold status")
-            try:
-                choice_s = _HOST_CHOICE_S if has_several(dsn) else 0.0
-                return await link.ask(self._deadline - self._clock.monotonic() + choice_s)
-            finally:
-                link.close()
+            within = self._deadline - self._clock.monotonic() + (_HOST_CHOICE_S if has_several(dsn) else 0.0)
+            primary = primary_of(self._settings, dsn)
+            if self._memory.links is not None:
+                return await self._memory.links.ask(primary, self._clock, within)
+            with closing(PrimaryLink(primary, self._clock, "threefold status")) as link:
+                return await link.ask(within)
         except ThreefoldError as error:
             return error
 
@@ -372,7 +383,8 @@ class _Queries:
     async def _query_archiver(self, dsn: str, primary: PrimaryAnswer | ThreefoldError) -> list[Finding]:
         if isinstance(primary, ThreefoldError):
             return []
-        return await of_archiver(primary_of(self._settings, dsn).dsn, _COPY_TIMEOUT_S)
+        read = partial(of_archiver, primary_of(self._settings, dsn).dsn, _COPY_TIMEOUT_S)
+        return await self._memory.recent.get("archiver", read, lambda found: not any(each.present for each in found))
 
     async def _query_source(self, dsn: str) -> CopyCondition | None:
         if self._settings.source is None:
@@ -402,6 +414,10 @@ class _Queries:
         return default
 
 
+def _are_decided(losses: tuple[Loss, ...] | None) -> bool:
+    return losses is not None and not any(each.undecided for each in losses)
+
+
 def _silent_stores(voters: tuple[str, ...], answers: Mapping[str, object]) -> list[str]:
     silent = {name: answer for name, answer in answers.items() if name in voters and isinstance(answer, Unknown)}
     return [f"{name}: {answer.reason or 'no answer'}" for name, answer in silent.items()]
@@ -413,44 +429,3 @@ def _with_cluster_faults(status: ProtectionStatus) -> ProtectionStatus:
     added = conflict_reasons(status.hosts) + ([_UNKNOWN_LOSSES] if unknown else loss_reasons(status.losses or ()))
     database = status.database and with_reasons(status.database, added)
     return replace(status, assessment=with_reasons(status.assessment, added), database=database)
-
-
-async def _read_sites(parts: Components) -> Sites:
-    """Read the journal of switches and the agents' beacons."""
-    trouble, active, switches = "", None, Switches()
-    agents: dict[str, AgentStatus] = {}
-    sites: tuple[Site, ...] = ()
-    try:
-        sites = parts.settings.sites()
-        journal = journal_of(parts)
-        switches = await journal.read()
-        active = switches.active(sites[0].name)
-    except ThreefoldError as error:
-        trouble = error.message
-    names = [site.name for site in sites]
-    names += [active.site] if active is not None and active.site not in names else []
-    for name in names:
-        agent = await read_agent(parts.stores, name, parts.keyring)
-        if agent is not None:
-            agents[name] = agent
-    now = parts.clock.now()
-    ages = {name: (now - datetime.fromisoformat(agent.at)).total_seconds() for name, agent in agents.items()}
-    newest = switches.newest
-    since = (now - datetime.fromisoformat(newest.order.at)).total_seconds() if newest is not None else None
-    return Sites(active, switches, agents, ages, trouble, _find_former_primary(sites, active), since)
-
-
-def _find_former_primary(sites: tuple[Site, ...], active: Active | None) -> tuple[str, str] | None:
-    """The site and the data directory of a former primary on this machine.
-
-    That is a data directory of an inactive site that is not a standby: its site failed and has come back.
-    """
-    if active is None or not active.made_active:
-        return None
-    for site in sites:
-        data_dir = site.data_dir
-        if site.name == active.site or data_dir is None or not (data_dir / "PG_VERSION").exists():
-            continue
-        if not (data_dir / "standby.signal").exists():
-            return site.name, str(data_dir)
-    return None

@@ -1,0 +1,57 @@
+"""What a process keeps between two measurements of a system (status.py), so that they need few requests."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+from threefold.engine.health.active_site import PrimaryAddress
+from threefold.engine.protect.primary_watch import PrimaryAnswer, PrimaryLink
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import ThreefoldError
+from threefold.operations.status.leader_copies import SilentStores
+from threefold.operations.status.recent import RecentAnswers
+from threefold.postgres.hosts import has_several
+
+_MAX_IDLE_S: Final = 10.0
+
+
+class KeptLinks:
+    """Connections to the primary. Each is closed when it is unused for `_MAX_IDLE_S`."""
+
+    def __init__(self) -> None:
+        self._idle: dict[str, tuple[PrimaryLink, asyncio.TimerHandle]] = {}  # by connection string
+
+    async def ask(self, primary: PrimaryAddress, clock: Clock, within: float) -> PrimaryAnswer:
+        """As `PrimaryLink.ask`. Of several hosts, the primary is chosen anew each time."""
+        until, (link, timer) = clock.monotonic() + within, self._idle.pop(primary.dsn, (None, None))
+        answer = None
+        if link is not None and timer is not None:
+            timer.cancel()
+            with suppress(ThreefoldError):  # the server may have restarted, and accept a new connection
+                answer = await link.ask(within / 2)
+        link = link or PrimaryLink(primary, clock, "threefold status")
+        answer = answer or await link.ask(until - clock.monotonic())
+        if has_several(primary.dsn) or primary.dsn in self._idle:
+            link.close()
+        else:
+            self._idle[primary.dsn] = link, asyncio.get_running_loop().call_later(_MAX_IDLE_S, self.close)
+        return answer
+
+    def close(self) -> None:
+        while self._idle:
+            _, (link, timer) = self._idle.popitem()
+            timer.cancel()
+            link.close()
+
+
+@dataclass(slots=True)
+class StatusMemory:
+    """``dsn``: that of the active site at the last measurement."""
+
+    recent: RecentAnswers
+    silent: SilentStores | None = None
+    links: KeptLinks | None = None
+    dsn: str = field(default="", repr=False)

@@ -1,0 +1,71 @@
+"""Reads the state of the sites for the status: the journal of switches and the agents' beacons."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import datetime
+from functools import partial
+
+from threefold.assembly.bootstrap.components import Components, journal_of
+from threefold.assembly.settings.sections import Site
+from threefold.engine.failover.agent_beacon import AgentStatus, read_agent
+from threefold.engine.failover.switching.journal import SwitchJournal
+from threefold.engine.failover.switching.steps import Active, Switches
+from threefold.kernel.errors import ThreefoldError
+from threefold.operations.status.recent import RecentAnswers
+from threefold.operations.status.system_status import Sites
+
+
+async def read_sites(parts: Components, recent: RecentAnswers) -> Sites:
+    trouble, active, switches = "", None, Switches()
+    sites: tuple[Site, ...] = ()
+    try:
+        sites = parts.settings.sites()
+        switches = await _read_switches(journal_of(parts), recent)
+        active = switches.active(sites[0].name)
+    except ThreefoldError as error:
+        trouble = error.message
+    names = [site.name for site in sites]
+    names += [active.site] if active is not None and active.site not in names else []
+    agents = await recent.get("agents", partial(_read_agents, parts, names), keep=lambda found: not found)
+    now = parts.clock.now()
+    ages = {name: (now - datetime.fromisoformat(agent.at)).total_seconds() for name, agent in agents.items()}
+    newest = switches.newest
+    since = (now - datetime.fromisoformat(newest.order.at)).total_seconds() if newest is not None else None
+    return Sites(active, switches, agents, ages, trouble, _find_former_primary(sites, active), since)
+
+
+async def _read_switches(journal: SwitchJournal, recent: RecentAnswers) -> Switches:
+    """A journal whose last switch is concluded is read again only if the stores have a further order."""
+    read: list[Switches] = []
+
+    async def read_whole() -> Switches:
+        read.append(await journal.read())
+        return read[-1]
+
+    switches = await recent.get("switches", read_whole, keep=lambda found: not found.newest or found.newest.concluded)
+    if read or await journal.seems_newest(len(switches.all)):
+        return switches
+    recent.clear()
+    return await journal.read()
+
+
+async def _read_agents(parts: Components, names: list[str]) -> dict[str, AgentStatus]:
+    found = await asyncio.gather(*(read_agent(parts.stores, name, parts.keyring) for name in names))
+    return {name: agent for name, agent in zip(names, found, strict=True) if agent is not None}
+
+
+def _find_former_primary(sites: tuple[Site, ...], active: Active | None) -> tuple[str, str] | None:
+    """The site and the data directory of a former primary on this machine.
+
+    That is a data directory of an inactive site that is not a standby: its site failed and has come back.
+    """
+    if active is None or not active.made_active:
+        return None
+    for site in sites:
+        data_dir = site.data_dir
+        if site.name == active.site or data_dir is None or not (data_dir / "PG_VERSION").exists():
+            continue
+        if not (data_dir / "standby.signal").exists():
+            return site.name, str(data_dir)
+    return None
