@@ -35,13 +35,11 @@ def expected_time(earlier: Sequence[Switch], *, warm: bool, planned: bool, drill
     """
     if drill is not None and not warm:
         return drill
-    for switch in sorted(reversed(earlier), key=lambda each: each.planned != planned):
+    for switch in sorted(earlier, key=lambda each: (each.planned != planned, -each.number)):
         serving = switch.step(StepKind.SERVING)
         if serving is not None and switch.order.facts.get("warm", is_automatic(switch) or None) == warm:
             took = f"accepted writes {duration(serving.seconds)} after its order"
             return Expected(serving.seconds, f"Switch {switch.number} of {serving.at[:10]} {took}.")
     if warm:
-        return Expected(
-            _WARM_S, "No switch with a standby was measured yet: this is the time in Threefold's benchmark."
-        )
+        return Expected(_WARM_S, "No switch with a standby was measured yet: this is Threefold's benchmark.")
     return Expected(None, "No drill has measured it yet.")
