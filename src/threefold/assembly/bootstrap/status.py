@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
-from operator import not_
+from operator import methodcaller, not_
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -28,7 +28,7 @@ from threefold.assembly.bootstrap.systems import load_system
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.failover.switching.steps import Switches
 from threefold.engine.health.applications import Application, lacking_files, may_lack_files
-from threefold.engine.health.beacon import LeaderStatus, decode_each
+from threefold.engine.health.beacon import LEADER, LeaderStatus, decode_each
 from threefold.engine.health.files_beacon import find_agent
 from threefold.engine.health.files_condition import BeaconSeen, SetCondition, assess_files, with_files
 from threefold.engine.health.loss import Loss, loss_reasons
@@ -48,7 +48,7 @@ from threefold.operations.monitoring.site_faults import of_archiver, of_standbys
 from threefold.operations.monitoring.stored_facts import StoreAccess, read_drills
 from threefold.operations.monitoring.writable_servers import ask_hosts, conflict_reasons
 from threefold.operations.status.drills import DrillStatus, drill_status
-from threefold.operations.status.leader_copies import GRACE_S, read_leader_copies
+from threefold.operations.status.prompt_answers import GRACE_S, prompt_answers
 from threefold.operations.status.recent import RecentAnswers
 from threefold.operations.status.recovery_points import RecoveryPoints, read_recovery_points
 from threefold.operations.status.seen import commits_seen, leader_seen, stores_seen
@@ -124,15 +124,19 @@ async def read_systems(files: Mapping[str, Path], opener: Opener | None) -> list
             async with places, open_for_status(load_system(name, file), opener) as parts:
                 return await read_protection(parts)
         except ThreefoldError as error:
-            reason = Reason(Protection.UNKNOWN, error.message, error.hint)
+            return unknown_status(name, error)
         except Exception as error:  # noqa: BLE001 - one system must not hide the others
-            reason = Reason(Protection.UNKNOWN, f"{type(error).__name__}: {error}")
-        unknown = Assessment(Protection.UNKNOWN, protected=False, reasons=(reason,))
-        return ProtectionStatus(name, "", SystemClock().now(), unknown, Sites(None, Switches(), {}, {}, reason.text))
+            return unknown_status(name, ThreefoldError(f"{type(error).__name__}: {error}"))
 
     with shared_clients():
         systems = await asyncio.gather(*(read(name, file) for name, file in files.items()))
     return sorted(systems, key=lambda each: GRAVEST.index(each.assessment.protection))
+
+
+def unknown_status(name: str, error: ThreefoldError) -> ProtectionStatus:
+    """The status of a system that cannot be measured."""
+    unknown = Assessment(Protection.UNKNOWN, False, (Reason(Protection.UNKNOWN, error.message, error.hint),))
+    return ProtectionStatus(name, "", SystemClock().now(), unknown, Sites(None, Switches(), {}, {}, error.message))
 
 
 @asynccontextmanager
@@ -217,7 +221,7 @@ class _Queries:
         files = await self._assess_files(await self._before_deadline(agents, _NO_BEACONS), commits, leader, now)
         whole, known = with_files(assessment, files), await applications if applications else ()
         status = ProtectionStatus(system.name, system.site, now, whole, sites, stores, leader, seen, copy, drilled)
-        status = replace(status, damage=damaged, files=files, database=assessment, applications=known)
+        status = replace(status, damage=damaged, files=files, database=assessment, applications=known, commits=commits)
         lost = await self._before_deadline(losses, None)
         return _with_cluster_faults(replace(status, losses=lost, hosts=await hosts, manager=commits.manager))
 
@@ -267,7 +271,8 @@ class _Queries:
         """The stores' answers, their beacons, the newest one, and the voters. Chooses the stores for the rest."""
         recent = self._memory.recent
         read_membership = asyncio.create_task(recent.get("membership", self._read_membership, keep=bool))
-        answers = await read_leader_copies(self._all_stores, self._clock, self._deadline - GRACE_S, self._memory.silent)
+        read, deadline = methodcaller("read", LEADER), self._deadline - GRACE_S
+        answers = await prompt_answers(self._all_stores, read, self._clock, deadline, self._memory.silent)
         membership = await read_membership or INITIAL_MEMBERSHIP
         beacons = decode_each(answers, self._parts.keyring, len(self._all_stores))
         leader = max(beacons.values(), key=lambda each: (each.epoch, each.beat), default=None)

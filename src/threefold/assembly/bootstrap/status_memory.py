@@ -11,7 +11,7 @@ from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.protect.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
-from threefold.operations.status.leader_copies import SilentStores
+from threefold.operations.status.prompt_answers import SilentStores
 from threefold.operations.status.recent import RecentAnswers
 from threefold.postgres.hosts import has_several
 

@@ -29,6 +29,8 @@ async def _show(visit: Visit) -> Response:
 
 async def _progress(visit: Visit) -> Response:
     context = _context(visit, _job(visit))
+    if context["end"]:
+        visit.system.expire()
     return Response(headers={"x-reload": "1"}) if context["end"] else visit.page("job_progress.html", **context)
 
 

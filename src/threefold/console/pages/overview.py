@@ -1,22 +1,86 @@
-"""The overview of one system."""
+"""The overview of one system, and its state in the frame of every page."""
 
 from __future__ import annotations
 
-from starlette.responses import RedirectResponse, Response
+from contextlib import suppress
+from datetime import datetime, timedelta
+from typing import Any, Final
 
+from starlette.responses import Response
+
+from threefold.console.pages import overview_facts as facts
+from threefold.console.pages.overview_charts import charts_of
+from threefold.console.pages.overview_flow import picture_of
+from threefold.console.systems import System, claims_protection
 from threefold.console.visit import SYSTEM, Visit, route
+from threefold.kernel.errors import ThreefoldError
+from threefold.operations.status import site_words, wording
+from threefold.operations.status.system_status import ProtectionStatus
+from threefold.operations.status.watcher import Watcher, watcher_of
 
-
-async def _first_page(visit: Visit) -> Response:
-    return RedirectResponse(visit.base_of(visit.console.systems.all()[0].name), 303)
+_PAGE_WAIT_S: Final = 0.8  # then the page appears without the state, and console.js asks for it
+_DETAILS_WAIT_S: Final = 0.15
+_MAX_CHANGES: Final = 5
 
 
 async def _overview(visit: Visit) -> Response:
-    return visit.page("overview.html")
+    return visit.page("overview.html", **await _context(visit.system, _PAGE_WAIT_S))
+
+
+async def _live(visit: Visit) -> Response:
+    return visit.page("overview_live.html", **await _context(visit.system, None))
 
 
 async def _state(visit: Visit) -> Response:
-    return visit.page("state.html", status=await visit.system.status())
+    status = await visit.system.measure()
+    return visit.page("state.html", status=status, headline=status and wording.headline(status))
 
 
-ROUTES = [route("/", _first_page), route(SYSTEM, _overview), route(f"{SYSTEM}/state", _state)]
+async def _context(system: System, wait_s: float | None) -> dict[str, Any]:
+    status = await system.measure(wait_s)
+    if status is None:
+        return {"status": None}
+    await system.read_details(watcher=True, wait_s=_DETAILS_WAIT_S)
+    site_names: tuple[str, ...] = ()
+    with suppress(ThreefoldError):  # the status reports it
+        site_names = tuple(each.name for each in system.settings.sites())
+    return context_of(status, site_names, facts.last_snapshot(system.snapshots.value, status), system.watcher.value)
+
+
+def context_of(
+    status: ProtectionStatus,
+    site_names: tuple[str, ...],
+    snapshot: facts.Fact,
+    watcher: Watcher | ThreefoldError | None,
+) -> dict[str, Any]:
+    """``watcher`` is None until it is read."""
+    watcher = watcher_of(watcher, status.at) if isinstance(watcher, ThreefoldError) else watcher
+    history, sites = status.leader and status.leader.history, status.sites
+    decisions = [line for agent in site_words.reporting(sites).values() for line in site_words.decision_lines(agent)]
+    return {
+        "status": status,
+        "headline": wording.headline(status),
+        "claims": claims_protection(status),
+        "notes": [*decisions, *site_words.switch_lines(sites), *site_words.former_lines(sites)],
+        "since": [_start(status.at, each.since_s) for each in status.assessment.reasons],
+        "picture": picture_of(status, site_names) if status.stores else None,
+        "rpo": facts.rpo(status),
+        "snapshot": snapshot,
+        "drill": facts.last_drill(status),
+        "charts": charts_of(history, status.at.timestamp()) if history else (),
+        "changes": [(each, _around(each.at)) for each in watcher.alerts[:_MAX_CHANGES]] if watcher else [],
+        "watcher_lines": wording.watcher_lines(watcher) if watcher else [],
+    }
+
+
+def _start(now: datetime, since_s: float | None) -> datetime | None:
+    return None if since_s is None else (now - timedelta(seconds=since_s)).replace(microsecond=0)
+
+
+def _around(at: str) -> dict[str, str]:
+    """The query with which the records page lists a mass change."""
+    moment, margin = datetime.fromisoformat(at), timedelta(minutes=1)
+    return {"since": (moment - margin).isoformat(), "until": (moment + margin).isoformat()}
+
+
+ROUTES = [route(SYSTEM, _overview), route(f"{SYSTEM}/overview", _live), route(f"{SYSTEM}/state", _state)]

@@ -1,6 +1,7 @@
 // Keeps the live parts of a page current, marks those without a recent answer, and shows times in the viewer's zone.
 //   data-live="URL"  replaced by that URL's HTML while the tab is visible, every 1.5 s or every data-every milliseconds
 //   data-empty       a live part that the page does not contain yet
+//   data-pieces      of a live part: only those of its children are replaced that have changed
 //   data-once="URL"  loaded once
 // After a replacement, the element receives the event "part".
 (() => {
@@ -25,12 +26,26 @@
     for (const label of root.querySelectorAll("[data-zone]")) label.textContent = zone;
   };
 
+  const sources = new WeakMap(); // for each child of a part with data-pieces, its HTML as it arrived
+  const fill = (part, html) => {
+    if (!("pieces" in part.dataset)) return void (part.innerHTML = html);
+    const arrived = [...Object.assign(document.createElement("template"), { innerHTML: html }).content.children];
+    const shown = [...part.children];
+    arrived.forEach((each, index) => {
+      if (sources.get(shown[index]) === each.outerHTML) return;
+      sources.set(each, each.outerHTML);
+      if (shown[index]) shown[index].replaceWith(each);
+      else part.append(each);
+    });
+    shown.slice(arrived.length).forEach((each) => each.remove());
+  };
+
   // The focus and the opened details survive a replacement.
   const replace = (part, html) => {
     const controls = () => [...part.querySelectorAll("a, button, summary, [tabindex]")];
     const focused = controls().indexOf(document.activeElement);
     const opened = [...part.querySelectorAll("details")].map((each) => each.open);
-    part.innerHTML = html;
+    fill(part, html);
     part.querySelectorAll("details").forEach((each, index) => { each.open = opened[index] ?? each.open; });
     controls()[focused]?.focus({ preventScroll: true });
     start(part);

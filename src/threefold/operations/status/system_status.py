@@ -14,7 +14,7 @@ from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.files_condition import SetCondition
 from threefold.engine.health.loss import Loss, LossState
 from threefold.engine.health.manager import Manager
-from threefold.engine.health.protection import Assessment, LeaderSeen, Protection, Reason, StoreSeen
+from threefold.engine.health.protection import Assessment, Commits, LeaderSeen, Protection, Reason, StoreSeen
 from threefold.engine.snapshot.damaged_pages import KnownDamage
 from threefold.kernel.errors import ThreefoldError
 from threefold.operations.monitoring.faults import Finding
@@ -71,6 +71,7 @@ class ProtectionStatus:
     losses: tuple[Loss, ...] | None = None
     hosts: tuple[HostState, ...] = ()  # if the dsn has several
     manager: Manager | None = None
+    commits: Commits | None = None
 
     @property
     def has_open_loss(self) -> bool:

@@ -9,7 +9,7 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Final
 
-from threefold.engine.health.beacon import LeaderStatus, StoreLine
+from threefold.engine.health.beacon import StoreLine
 from threefold.engine.health.files_condition import Cause, SetCondition
 from threefold.engine.health.protection import Protection, Reason, StoreSeen
 from threefold.kernel.errors import ThreefoldError
@@ -115,7 +115,7 @@ def rpo_text(status: ProtectionStatus) -> str:
     """What a disaster would lose now."""
     if status.assessment.protected and not status.applications:
         return "0: no confirmed change would be lost"
-    rpo = _database_rpo(status, status.leader) if status.leader else UNKNOWN_RPO
+    rpo = database_rpo_text(status)
     if rpo == UNKNOWN_RPO:
         return rpo
     if status.applications:
@@ -123,7 +123,9 @@ def rpo_text(status: ProtectionStatus) -> str:
     return f"database: {rpo}; files: see below" if status.files else rpo
 
 
-def _database_rpo(status: ProtectionStatus, leader: LeaderStatus) -> str:
+def database_rpo_text(status: ProtectionStatus) -> str:
+    if (leader := status.leader) is None:
+        return UNKNOWN_RPO
     assessment, source = status.database or status.assessment, status.source
     is_degraded, is_async = assessment.protection is Protection.DEGRADED, leader.durability == "async"
     if is_degraded and source is not None and source.rpo_s is not None and not source.facts.synchronous:

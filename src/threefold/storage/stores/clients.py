@@ -40,14 +40,14 @@ T = TypeVar("T")
 
 
 @contextmanager
-def shared_clients() -> Iterator[None]:
+def shared_clients(known: dict[Hashable, Any] | None = None) -> Iterator[None]:
     """Within this context, stores that differ only in name and prefix share obstore's client and its connections.
 
     All stores with the same certificates share a TLS context. Reading the certificates is most of the time and of the
     memory that it takes to open a store. Stores in one bucket also share the direct connections, whatever their
-    credentials, because each request has its own signature.
+    credentials, because each request has its own signature. ``known`` keeps the clients for a later context.
     """
-    token = _shared.set({})
+    token = _shared.set({} if known is None else known)
     try:
         yield
     finally:

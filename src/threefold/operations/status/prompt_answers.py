@@ -1,12 +1,11 @@
-"""Reads the leader's beacon from each store, without waiting again for a store that is known to be silent."""
+"""Asks each store, without waiting again for a store that is known to be silent."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import Callable, Coroutine, Mapping
+from typing import Any, Final
 
-from threefold.engine.health.beacon import LEADER
 from threefold.kernel.clock import Clock
 from threefold.storage.quorum.constants import QUORUM, STORES
 from threefold.storage.stores.store import ObjectStore, Unknown
@@ -41,17 +40,19 @@ class SilentStores:
         read.get_loop().call_later(_SILENT_FOR_S, read.cancel)
 
 
-async def read_leader_copies(
-    stores: Mapping[str, ObjectStore], clock: Clock, deadline: float, silent: SilentStores | None = None
+async def prompt_answers(
+    stores: Mapping[str, ObjectStore],
+    ask: Callable[[ObjectStore], Coroutine[Any, Any, object]],
+    clock: Clock,
+    deadline: float,
+    silent: SilentStores | None = None,
 ) -> dict[str, object]:
-    """Each store's copy of the beacon, or the reason why it is missing.
+    """Each store's answer, or the reason why it is missing.
 
     After two answers, the other stores have only the grace period left.
     """
     asked = silent.without(stores) if silent else stores
-    tasks: dict[str, asyncio.Task[object]] = {
-        name: asyncio.create_task(store.read(LEADER)) for name, store in asked.items()
-    }
+    tasks: dict[str, asyncio.Task[object]] = {name: asyncio.create_task(ask(store)) for name, store in asked.items()}
     pending = set(tasks.values())
     while pending and (left := deadline - clock.monotonic()) > 0:
         _, pending = await asyncio.wait(pending, timeout=left, return_when=asyncio.FIRST_COMPLETED)

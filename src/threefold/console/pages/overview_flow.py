@@ -1,0 +1,184 @@
+"""The overview's picture: the parts of a system, and whether data flows between them. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final
+
+from threefold.engine.failover.agent_beacon import SILENCE_S
+from threefold.engine.health.commit_wait import Effect
+from threefold.engine.health.protection import GRAVEST, Protection
+from threefold.kernel.words import duration, plural, size
+from threefold.operations.status import site_words
+from threefold.operations.status.copy_form import copy_state
+from threefold.operations.status.system_status import ProtectionStatus
+from threefold.operations.status.wording import TONES, Tone, site_name, store_state
+from threefold.storage.quorum.constants import QUORUM
+
+_OF_EFFECT: Final = {
+    Effect.UNCONFIRMED: (Tone.BAD, "commits do not wait"),
+    Effect.BLOCKED: (Tone.WARNING, "commits wait"),
+    Effect.BOUNDED: (Tone.WARNING, "asynchronous"),
+    Effect.UNKNOWN: (Tone.UNKNOWN, "unknown"),
+}
+_OF_LEADER: Final = {
+    "streaming": (Tone.GOOD, "streaming"),
+    "waiting-for-stores": (Tone.WARNING, "waits for the stores"),
+    "spooling": (Tone.BAD, "writes to its spool"),
+    "waiting-for-primary": (Tone.WARNING, "waits for the primary"),
+    "between-epochs": (Tone.WARNING, "reconnects"),
+}
+_RECEIVING: Final = frozenset({"streaming", "waiting-for-stores", "spooling"})
+
+
+class Flow(StrEnum):
+    """The values are also CSS classes."""
+
+    FLOWS = "flows"
+    STOPS = "stops"  # the fault is here
+    IDLE = "idle"  # nothing arrives, or it is unknown
+
+
+@dataclass(frozen=True, slots=True)
+class Node:
+    """``inflow``: from the node before it."""
+
+    icon: str
+    title: str
+    tone: Tone
+    state: str
+    detail: str = ""
+    inflow: Flow = Flow.IDLE
+
+
+@dataclass(frozen=True, slots=True)
+class Lane:
+    """The way of the database, or of the files. ``to_stores``: from the last node to each store."""
+
+    nodes: tuple[Node, ...]
+    to_stores: tuple[Flow, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Picture:
+    site: str
+    lanes: tuple[Lane, ...]
+    stores: tuple[Node, ...]
+    to_standby: tuple[Flow, ...]  # from each store
+    other_site: str
+    standby: Node
+
+
+def picture_of(status: ProtectionStatus, site_names: tuple[str, ...]) -> Picture:
+    """``site_names``: those of the settings, the primary's first."""
+    site = status.sites.active.site if status.sites.active else site_name(status)
+    other = next((name for name in site_names if name != site), "") if site else ""
+    stores, standby = _stores(status), _standby(status, other)
+    lanes = tuple(filter(None, (_database_lane(status, stores), _files_lane(status, stores))))
+    to_standby = tuple(standby.inflow if each.answers else Flow.IDLE for each in status.stores)
+    return Picture(site, lanes, stores, to_standby, other, standby)
+
+
+def _database_lane(status: ProtectionStatus, stores: tuple[Node, ...]) -> Lane:
+    leader = _leader(status)
+    if leader.tone in {Tone.GOOD, Tone.WARNING} or leader.inflow is Flow.FLOWS:
+        to_stores = tuple(_into(each, sends=leader.inflow is Flow.FLOWS) for each in stores)
+    else:
+        to_stores = (Flow.IDLE,) * len(stores)
+    if (source := status.source) is None or source.promoted:
+        return Lane((_primary(status, "Primary", Flow.IDLE), leader), to_stores)
+    tone = TONES[source.faults[0].protection] if source.faults else Tone.GOOD
+    flow = {Tone.BAD: Flow.STOPS, Tone.UNKNOWN: Flow.IDLE}.get(tone, Flow.FLOWS)
+    lag = "" if source.rpo_s is None else f"lag {duration(source.rpo_s)}"
+    state = "followed" if tone is Tone.GOOD else copy_state(source)
+    return Lane((Node("cloud", "Source", tone, state, lag), _primary(status, "Copy", flow), leader), to_stores)
+
+
+def _into(store: Node, *, sends: bool) -> Flow:
+    return Flow.STOPS if store.tone is Tone.BAD else Flow.FLOWS if sends else Flow.IDLE
+
+
+def _primary(status: ProtectionStatus, title: str, inflow: Flow) -> Node:
+    problems = status.commits.problems if status.commits else None
+    effects = {each.effect for each in problems or ()}
+    healthy = (Tone.UNKNOWN, "no answer") if problems is None else (Tone.GOOD, "confirms commits")
+    tone, state = next((words for effect, words in _OF_EFFECT.items() if effect in effects), healthy)
+    if tone is Tone.GOOD and (status.database or status.assessment).protection not in GRAVEST[2:]:
+        tone, state = Tone.WARNING, "answers"
+    return Node("database", title, tone, state, str(status.manager or "PostgreSQL"), inflow)
+
+
+def _leader(status: ProtectionStatus) -> Node:
+    seen, title = status.leader_seen, "DRaaS server"
+    host = f"on {status.leader.host}" if status.leader else ""
+    if seen is not None and (seen.ended or seen.state == "stopped"):
+        return Node("server", title, Tone.BAD, "not running", host, Flow.STOPS)
+    if seen is None or not seen.lives:
+        if sum(each.answers for each in status.stores) < QUORUM:
+            return Node("server", title, Tone.UNKNOWN, "unknown", host)
+        return Node("server", title, Tone.BAD, "does not report" if seen else "never started", host, Flow.STOPS)
+    tone, state = _OF_LEADER.get(seen.state, (Tone.UNKNOWN, seen.state))
+    if seen.age_s is None:
+        return Node("server", title, Tone.UNKNOWN, "unknown", host)
+    if seen.state not in _RECEIVING:
+        return Node("server", title, tone, state, host, Flow.STOPS)
+    primary_answers = status.commits is not None and status.commits.problems is not None
+    return Node("server", title, tone, state, host, Flow.FLOWS if primary_answers else Flow.IDLE)
+
+
+def _stores(status: ProtectionStatus) -> tuple[Node, ...]:
+    lines = {line.name: line for line in status.leader.stores} if status.leader else {}
+    lives, nodes = status.leader_seen is not None and status.leader_seen.lives, []
+    for seen in status.stores:
+        line = lines.get(seen.name)
+        state = store_state(line, seen, lives=lives)
+        well = state.tone is Tone.GOOD
+        detail = milliseconds(line.p50_ms / 1000) if well and line and line.p50_ms else ""
+        nodes.append(Node("store", seen.name, state.tone, "takes writes" if well else str(state), detail))
+    return tuple(nodes)
+
+
+def _files_lane(status: ProtectionStatus, stores: tuple[Node, ...]) -> Lane | None:
+    idle = (Flow.IDLE,) * len(stores)
+    if not status.files:
+        names = " and ".join(dict.fromkeys(each.preset.name for each in status.applications))
+        agent = Node("server", "Files agent", Tone.UNKNOWN, "not set up", inflow=Flow.STOPS)
+        return Lane((Node("files", "Files", Tone.WARNING, "not stored", f"of {names}"), agent), idle) if names else None
+    worst = min(status.files, key=lambda each: GRAVEST.index(each.protection))
+    known, tone = [each.status for each in status.files if each.status], TONES[worst.protection]
+    amount = f"{plural(sum(each.files for each in known), 'file')}, {size(sum(each.bytes for each in known))}"
+    state = {Tone.GOOD: "stored", Tone.WARNING: "stored late", Tone.BAD: "not stored"}.get(tone, "unknown")
+    files = Node(
+        "files", "Files", tone, state, amount if known else ", ".join(each.wanted.name for each in status.files)
+    )
+    runs = {each.runs for each in status.files}
+    if False in runs:
+        return Lane((files, Node("server", "Files agent", Tone.BAD, "not connected", inflow=Flow.STOPS)), idle)
+    if worst.protection is Protection.UNKNOWN:
+        return Lane((files, Node("server", "Files agent", Tone.UNKNOWN, "unknown")), idle)
+    fails, host = tone is Tone.BAD, worst.host and f"on {worst.host}"
+    agent = Node("server", "Files agent", *((Tone.BAD, "fails") if fails else (Tone.GOOD, "running")), host, Flow.FLOWS)
+    return Lane((files, agent), tuple(Flow.STOPS if fails else _into(each, sends=True) for each in stores))
+
+
+def _standby(status: ProtectionStatus, site: str) -> Node:
+    sites = status.sites
+    if sites.active is None:
+        return Node("database", "Standby", Tone.UNKNOWN, "unknown")
+    if (agent := sites.agents.get(site)) is None:
+        return Node("database", "No standby", Tone.UNKNOWN, "", "A recovery starts from the stores.")
+    role = site_words.role_line(agent, sites.ages[site])
+    if sites.ages[site] >= SILENCE_S or agent.role != "standby":
+        return Node("database", "Standby", role.tone, str(role))
+    if not agent.copy_ready:
+        return Node("database", "Standby", Tone.WARNING, "does not replay", inflow=Flow.STOPS)
+    source = "streams from the primary" if agent.position.get("streaming") else "fed from the stores"
+    return Node("database", "Standby", Tone.GOOD, "ready", source, Flow.FLOWS)
+
+
+def milliseconds(seconds: float) -> str:
+    """As `duration`, but short times in milliseconds."""
+    if seconds == 0 or seconds >= 0.9995:
+        return duration(seconds)
+    return f"{1000 * seconds:.{1 if seconds < 0.00995 else 0}f} ms"
