@@ -28,7 +28,7 @@ from bench.rig import STORES, cpu_of
 
 Figures = dict[str, float]
 
-_SETTLE_S: Final = 20.0  # a new leader compares the stores, and PostgreSQL writes WAL for 15 s after a start
+SETTLE_S: Final = 20.0  # a new leader compares the stores, and PostgreSQL writes WAL for 15 s after a start
 _MAX_SEPARATE: Final = 10
 _REQUESTS: Final = re.compile(r"^threefold_storage_requests_total\S* (\S+)", re.MULTILINE)
 
@@ -53,6 +53,16 @@ def main() -> None:
     print(f"| systems | {' | '.join(map(str, found))} |\n|---|{'--:|' * len(found)}")
     for row in dict.fromkeys(row for figures in found.values() for row in figures):
         print(f"| {row} | {' | '.join(f'{each[row]:.1f}' if row in each else '' for each in found.values())} |")
+
+
+def store_requests(targets: Path) -> float:
+    """The requests that all storage servers have answered."""
+    addresses = [json.loads(file.read_text())[0]["targets"][0] for file in targets.glob("storage-*.json")]
+    total = 0.0
+    for address in addresses:
+        with build_opener(ProxyHandler({})).open(f"http://{address}/metrics", timeout=30) as response:
+            total += float(_REQUESTS.findall(response.read().decode())[0])
+    return total
 
 
 class _Measurement:
@@ -88,7 +98,7 @@ class _Measurement:
         return found
 
     def _idle(self, title: str, labels: list[str]) -> Figures:
-        time.sleep(_SETTLE_S)
+        time.sleep(SETTLE_S)
         before, began = self._counters(labels), time.monotonic()
         time.sleep(self._seconds)
         after, took = self._counters(labels), time.monotonic() - began
@@ -101,17 +111,9 @@ class _Measurement:
         return {
             "% of a core": 100 * sum(map(cpu_of, ours)),
             "% of a core of the stores": 100 * sum(map(cpu_of, self._processes(list(STORES)))),
-            "requests a second, each system and store": self._requests() / systems / len(STORES),
+            "requests a second, each system and store": store_requests(self._targets) / systems / len(STORES),
             "wake-ups a second, each system": sum(each.num_ctx_switches().voluntary for each in ours) / systems,
         }
-
-    def _requests(self) -> float:
-        addresses = [json.loads(file.read_text())[0]["targets"][0] for file in self._targets.glob("storage-*.json")]
-        total = 0.0
-        for address in addresses:
-            with build_opener(ProxyHandler({})).open(f"http://{address}/metrics", timeout=30) as response:
-                total += float(_REQUESTS.findall(response.read().decode())[0])
-        return total
 
     def _status(self) -> Figures:
         began = time.monotonic()

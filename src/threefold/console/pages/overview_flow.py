@@ -59,6 +59,10 @@ class Lane:
     nodes: tuple[Node, ...]
     to_stores: tuple[Flow, ...]
 
+    @property
+    def outflow(self) -> Flow:
+        return _best(self.to_stores)
+
 
 @dataclass(frozen=True, slots=True)
 class Picture:
@@ -69,6 +73,11 @@ class Picture:
     other_site: str
     standby: Node
 
+    @property
+    def to_stores(self) -> tuple[Flow, ...]:
+        """Of all lanes together."""
+        return tuple(map(_best, zip(*(lane.to_stores for lane in self.lanes), strict=True)))
+
 
 def picture_of(status: ProtectionStatus, site_names: tuple[str, ...]) -> Picture:
     """``site_names``: those of the settings, the primary's first."""
@@ -78,6 +87,10 @@ def picture_of(status: ProtectionStatus, site_names: tuple[str, ...]) -> Picture
     lanes = tuple(filter(None, (_database_lane(status, stores), _files_lane(status, stores))))
     to_standby = tuple(standby.inflow if each.answers else Flow.IDLE for each in status.stores)
     return Picture(site, lanes, stores, to_standby, other, standby)
+
+
+def _best(flows: tuple[Flow, ...]) -> Flow:
+    return next(each for each in Flow if each in flows)
 
 
 def _database_lane(status: ProtectionStatus, stores: tuple[Node, ...]) -> Lane:
@@ -104,8 +117,10 @@ def _primary(status: ProtectionStatus, title: str, inflow: Flow) -> Node:
     effects = {each.effect for each in problems or ()}
     healthy = (Tone.UNKNOWN, "no answer") if problems is None else (Tone.GOOD, "confirms commits")
     tone, state = next((words for effect, words in _OF_EFFECT.items() if effect in effects), healthy)
-    if tone is Tone.GOOD and (status.database or status.assessment).protection not in GRAVEST[2:]:
-        tone, state = Tone.WARNING, "answers"
+    database = status.database or status.assessment
+    if tone is Tone.GOOD and not database.protected:
+        waits = any(each.text.startswith("commits wait") for each in database.reasons)
+        tone, state = _OF_EFFECT[Effect.BLOCKED] if waits else (Tone.GOOD, "answers")
     return Node("database", title, tone, state, str(status.manager or "PostgreSQL"), inflow)
 
 
