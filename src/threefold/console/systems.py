@@ -32,6 +32,7 @@ _FAULT_SHOWN_S: Final = 15.0  # a state without that claim is shown while the ne
 _FAULT_WAIT_S: Final = 1.0
 _MIN_RARE_S: Final = 20.0  # how often the answers that change rarely are read
 _RARE_S_PER_SYSTEM: Final = 1.0
+_FOLDER_READ_S: Final = 5.0
 _AT_ONCE: Final = 8  # systems of the list; more would use up each other's time limits
 
 
@@ -140,12 +141,14 @@ class Systems:
         self._files = files
         self._shared = SharedBySystems(clock, opener, _MIN_RARE_S)
         self._known: dict[str, System] = {}
-        self._places = asyncio.Semaphore(_AT_ONCE)
+        self._listed_at = -inf
+        # By whether a system was measured recently: a first measurement takes ten times as long, and must not delay it.
+        self._places = {recent: asyncio.Semaphore(_AT_ONCE) for recent in (False, True)}
         self._rounds: dict[System, asyncio.Task[None]] = {}
         self._closing: set[asyncio.Task[None]] = set()
 
     def all(self) -> list[System]:
-        files = self._files()
+        files, self._listed_at = self._files(), self._shared.clock.monotonic()
         for name in self._known.keys() - files.keys():
             task = asyncio.create_task(self._known[name].close())
             self._closing.add(task)
@@ -164,12 +167,13 @@ class Systems:
 
     async def measure_all(self, wait_s: float) -> list[tuple[System, ProtectionStatus | None]]:
         """Each system with what `System.shown` returns after ``wait_s``. The other measurements go on."""
-        systems, asked = self.all(), self._shared.clock.monotonic()
+        asked = self._shared.clock.monotonic()
+        systems = self.all() if asked - self._listed_at > _FOLDER_READ_S else list(self._known.values())
         for system in systems:
             if system not in self._rounds:
                 self._rounds[system] = asyncio.create_task(self._measure(system))
                 self._rounds[system].add_done_callback(partial(self._rounds.pop, system))
-        await asyncio.wait(self._rounds.values(), timeout=wait_s)
+        await asyncio.wait(self._rounds.values(), timeout=max(asked + wait_s - self._shared.clock.monotonic(), 0))
         return [(system, system.shown(asked)) for system in systems]
 
     async def close(self) -> None:
@@ -179,6 +183,6 @@ class Systems:
         await asyncio.gather(*(each.close() for each in self._known.values()), *self._closing)
 
     async def _measure(self, system: System) -> None:
-        async with self._places:
+        async with self._places[system.shown(self._shared.clock.monotonic() - _FAULT_SHOWN_S) is not None]:
             await system.measure()
             await system.read_details(watcher=False, wait_s=_FAULT_WAIT_S)

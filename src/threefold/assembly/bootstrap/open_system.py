@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Hashable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from math import inf
 from pathlib import Path
 from typing import Any, Final
@@ -120,8 +120,9 @@ class OpenSystem:
         stores, health, keyring = opened.stores, opened.health, await self._keyring(settings, opened)
         if self._parts is not None and self._parts.keyring.ids != keyring.ids:
             opened.memory.recent.clear()
+        opened.memory.primaries.clear()  # the password may have changed
         recorder = TrafficRecorder("", stores, health, keyring, clock)
-        self._parts = replace(Components(settings, clock, stores, health, keyring, recorder), all_stores=stores)
+        self._parts = Components(settings, clock, stores, health, keyring, recorder, all_stores=stores)
         self._valid_until = clock.monotonic() + self._shared.max_age_s
         return self._parts, opened
 

@@ -27,6 +27,7 @@ from threefold.assembly.bootstrap.status_sites import read_sites
 from threefold.assembly.bootstrap.systems import load_system
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.failover.switching.steps import Switches
+from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.health.applications import Application, lacking_files, may_lack_files
 from threefold.engine.health.beacon import LEADER, LeaderStatus, decode_each
 from threefold.engine.health.files_beacon import find_agent
@@ -321,7 +322,7 @@ class _Queries:
             return ()
         try:
             async with asyncio.timeout(_RECOGNISE_TIMEOUT_S):
-                read = partial(recognise, primary_of(self._settings, dsn).dsn, timeout_s=_RECOGNISE_TIMEOUT_S)
+                read = partial(recognise, self._primary(dsn)[0].dsn, timeout_s=_RECOGNISE_TIMEOUT_S)
                 found = await self._memory.recent.get("applications", read)
         except (ThreefoldError, TimeoutError):
             return ()
@@ -334,9 +335,16 @@ class _Queries:
         except ThreefoldError:
             return None
 
+    def _primary(self, dsn: str) -> tuple[PrimaryAddress, bool]:
+        """The address, and whether it has several hosts. Raises BadInput."""
+        if dsn not in self._memory.primaries:
+            self._memory.primaries[dsn] = primary_of(self._settings, dsn), has_several(dsn)
+        return self._memory.primaries[dsn]
+
     async def _query_hosts(self, dsn: str) -> tuple[HostState, ...]:
         try:
-            return await ask_hosts(primary_of(self._settings, dsn).dsn, _TOTAL_TIMEOUT_S, _MIN_TIMEOUT_S)
+            primary, several = self._primary(dsn)
+            return await ask_hosts(primary.dsn, _TOTAL_TIMEOUT_S, _MIN_TIMEOUT_S) if several else ()
         except ThreefoldError:  # the query of the primary reports it
             return ()
 
@@ -369,9 +377,9 @@ class _Queries:
 
     async def _query_primary(self, dsn: str) -> PrimaryAnswer | ThreefoldError:
         try:
-            within = self._deadline - self._clock.monotonic() + (_HOST_CHOICE_S if has_several(dsn) else 0.0)
-            primary = primary_of(self._settings, dsn)
-            if self._memory.links is not None:
+            primary, several = self._primary(dsn)
+            within = self._deadline - self._clock.monotonic() + (_HOST_CHOICE_S if several else 0.0)
+            if self._memory.links is not None and not several:  # of several hosts, the primary is chosen each time
                 return await self._memory.links.ask(primary, self._clock, within)
             with closing(PrimaryLink(primary, self._clock, "threefold status")) as link:
                 return await link.ask(within)
@@ -388,7 +396,7 @@ class _Queries:
     async def _query_archiver(self, dsn: str, primary: PrimaryAnswer | ThreefoldError) -> list[Finding]:
         if isinstance(primary, ThreefoldError):
             return []
-        read = partial(of_archiver, primary_of(self._settings, dsn).dsn, _COPY_TIMEOUT_S)
+        read = partial(of_archiver, self._primary(dsn)[0].dsn, _COPY_TIMEOUT_S)
         return await self._memory.recent.get("archiver", read, lambda found: not any(each.present for each in found))
 
     async def _query_source(self, dsn: str) -> CopyCondition | None:

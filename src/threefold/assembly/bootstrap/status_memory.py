@@ -13,7 +13,6 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.operations.status.prompt_answers import SilentStores
 from threefold.operations.status.recent import RecentAnswers
-from threefold.postgres.hosts import has_several
 
 _MAX_IDLE_S: Final = 10.0
 
@@ -25,7 +24,7 @@ class KeptLinks:
         self._idle: dict[str, tuple[PrimaryLink, asyncio.TimerHandle]] = {}  # by connection string
 
     async def ask(self, primary: PrimaryAddress, clock: Clock, within: float) -> PrimaryAnswer:
-        """As `PrimaryLink.ask`. Of several hosts, the primary is chosen anew each time."""
+        """As `PrimaryLink.ask`."""
         until, (link, timer) = clock.monotonic() + within, self._idle.pop(primary.dsn, (None, None))
         answer = None
         if link is not None and timer is not None:
@@ -34,7 +33,7 @@ class KeptLinks:
                 answer = await link.ask(within / 2)
         link = link or PrimaryLink(primary, clock, "threefold status")
         answer = answer or await link.ask(until - clock.monotonic())
-        if has_several(primary.dsn) or primary.dsn in self._idle:
+        if primary.dsn in self._idle:
             link.close()
         else:
             self._idle[primary.dsn] = link, asyncio.get_running_loop().call_later(_MAX_IDLE_S, self.close)
@@ -49,9 +48,13 @@ class KeptLinks:
 
 @dataclass(slots=True)
 class StatusMemory:
-    """``dsn``: that of the active site at the last measurement."""
+    """``dsn``: that of the active site at the last measurement.
+
+    ``primaries``: by DSN, the address, and whether it has several hosts. Parsing is a quarter of a measurement's work.
+    """
 
     recent: RecentAnswers
     silent: SilentStores | None = None
     links: KeptLinks | None = None
     dsn: str = field(default="", repr=False)
+    primaries: dict[str, tuple[PrimaryAddress, bool]] = field(default_factory=dict, repr=False)

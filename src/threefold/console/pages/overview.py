@@ -18,8 +18,8 @@ from threefold.operations.status import site_words, wording
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.operations.status.watcher import Watcher, watcher_of
 
-_PAGE_WAIT_S: Final = 0.8  # then the page appears without the state, and console.js asks for it
-_DETAILS_WAIT_S: Final = 0.15
+_PAGE_WAIT_S: Final = 0.75  # then the page appears without the state, and console.js asks for it
+_DETAILS_WAIT_S: Final = 0.1
 _MAX_CHANGES: Final = 5
 
 
