@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -55,7 +56,7 @@ class World:
     def process(self) -> PlanSite:
         log = CallLog(StoredDocuments(self.stores, KEYRING, CLOCK, "calls"))
         calls = CallSwitch("telephone", lambda: self.telephone, log, CLOCK)
-        return PlanSite(SiteDeps("crm", self.stores, KEYRING, CLOCK, lambda *_, **__: None, calls=calls))
+        return PlanSite(SiteDeps("crm", self.stores, KEYRING, CLOCK, lambda *_, **__: None, AsyncMock(), calls=calls))
 
     def damage(self, part_of_key: str) -> None:
         for store in self.stores.values():

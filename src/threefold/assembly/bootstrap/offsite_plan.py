@@ -2,24 +2,48 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 
 from threefold.assembly.bootstrap.calls import call_switch_of
 from threefold.assembly.bootstrap.components import Components, journal_of
+from threefold.assembly.bootstrap.status import read_protection
+from threefold.crm.model.protection import Drills, Fault, Level, ProtectionState
+from threefold.crm.readiness.plan.measured_findings import measured_texts
+from threefold.kernel.clock import Clock
 from threefold.kernel.report import Report
+from threefold.kernel.words import first_line
 from threefold.operations.offsite_plan.crm_source import CrmSource
 from threefold.operations.offsite_plan.link import StoredLink
+from threefold.operations.offsite_plan.overview import Measured
 from threefold.operations.offsite_plan.service import PlanService
 from threefold.operations.offsite_plan.site import PlanSite, SiteDeps
 from threefold.operations.offsite_plan.site_watch import SiteWatch
 from threefold.operations.offsite_plan.stored_plan import StoredPlan
+from threefold.operations.status.system_status import ProtectionStatus
+
+_Status = Callable[[], Awaitable[ProtectionStatus]]
 
 
-def site_of(parts: Components, report: Report, crm: CrmSource | None = None) -> PlanSite:
-    """Without ``crm``, it uses only the stores."""
+def site_of(parts: Components, report: Report, crm: CrmSource | None = None, status: _Status | None = None) -> PlanSite:
+    """Without ``crm``, the plan comes only from the stores. ``status``: replaces the site's own measurement."""
     name, has_crm, calls = parts.settings.system.name, parts.settings.crm is not None, call_switch_of(parts)
-    return PlanSite(SiteDeps(name, parts.stores, parts.keyring, parts.clock, report, has_crm, crm, calls))
+    measure = partial(_measure, status or partial(read_protection, parts), parts.clock, report)
+    return PlanSite(SiteDeps(name, parts.stores, parts.keyring, parts.clock, report, measure, has_crm, crm, calls))
+
+
+async def _measure(read: _Status, clock: Clock, report: Report) -> Measured:
+    """In the words of the CRM's own page."""
+    try:
+        status = await read()
+    except Exception as error:  # noqa: BLE001 - the plan must be readable in any disaster
+        report("cannot measure the protection", level="warning", reason=first_line(error))
+        return Measured(tuple(measured_texts(ProtectionState())), clock.now())
+    found = status.drills
+    drills = found and Drills(found.history.passed_at, tuple(Fault(each.text) for each in found.faults))
+    state = ProtectionState(Level(status.assessment.protection), drills=drills)
+    return Measured(tuple(measured_texts(state)), status.at)
 
 
 @asynccontextmanager

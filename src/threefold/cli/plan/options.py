@@ -40,7 +40,7 @@ class ServeOptions(KeyOptions, work="serve:serve"):
 class ShowOptions(KeyOptions, work="run:show"):
     """Show the plan and the open incidents.
 
-    Reads only the stores, so it works when the site and its database are lost. One store is enough.
+    Needs only the stores, so it works when the site and its database are lost. One store is enough.
 
     [bold]Example:[/] threefold plan show --passphrase-file passphrase.txt
     """
@@ -53,7 +53,7 @@ class ShowOptions(KeyOptions, work="run:show"):
 class PdfOptions(KeyOptions, work="run:pdf"):
     """Write the plan as a PDF file, for printing.
 
-    Reads only the stores, so it works when the site and its database are lost. One store is enough.
+    Needs only the stores, so it works when the site and its database are lost. One store is enough.
 
     [bold]Example:[/] threefold plan pdf --to plan.pdf
     """

@@ -21,7 +21,7 @@ from threefold.kernel.words import size
 from threefold.operations.offsite_plan import copies, documents
 from threefold.operations.offsite_plan.copies import PlanCopy
 from threefold.operations.offsite_plan.mirror import outdated_error
-from threefold.operations.offsite_plan.overview import NEEDS_CRM, Overview
+from threefold.operations.offsite_plan.overview import NEEDS_CRM, Measured, Overview
 from threefold.operations.offsite_plan.stored_plan import Saved, StoredPlan
 from threefold.ui.printing.document import Document
 
@@ -29,27 +29,27 @@ _SAVE_ATTEMPTS = 3  # `threefold plan serve` may save at the same time
 
 
 async def show(given: ShowOptions) -> None:
-    overview, chosen = await _read(given)
+    overview, chosen, measured = await _read(given)
     if given.incident is not None:
         found = overview.incident(given.incident)
-        facts = overview.as_record(None) | {"incident": found.id}
+        facts = overview.as_record(None, measured) | {"incident": found.id}
         human = plan_view.document(documents.incident_document(overview, found))
     elif chosen is None and overview.incidents:
-        facts, human = overview.as_record(None), plan_view.without_plan(overview)
+        facts, human = overview.as_record(None, measured), plan_view.without_plan(overview)
     else:
         chosen = chosen or overview.copy()
-        facts, human = overview.as_record(chosen), plan_view.plan(overview, chosen)
+        facts, human = overview.as_record(chosen, measured), plan_view.plan(overview, chosen, measured)
     _warn(given, overview)
     given.output.result(facts, *human)
 
 
 async def pdf(given: PdfOptions) -> None:
-    overview, chosen = await _read(given)
+    overview, chosen, measured = await _read(given)
     if given.incident is not None:
         document, facts = documents.incident_document(overview, overview.incident(given.incident)), {}
     else:
         chosen = chosen or overview.copy()
-        document = documents.plan_document(chosen)
+        document = documents.plan_document(chosen, measured)
         facts = {"version": chosen.plan["version"], "copy": chosen.name, "saved_at": chosen.saved_at}
     file = given.to or Path("plan.pdf" if given.incident is None else "incident.pdf")
     length = _write_pdf(document, file)
@@ -100,20 +100,20 @@ def _parts(given: KeyOptions) -> AbstractAsyncContextManager[Components]:
     return open_parts(settings_for_disaster(given, "calls"), opener=given.opener, ask=ask_opener, verb="list")
 
 
-async def _read(given: ShowOptions | PdfOptions) -> tuple[Overview, PlanCopy | None]:
+async def _read(given: ShowOptions | PdfOptions) -> tuple[Overview, PlanCopy | None, Measured]:
     approved, name = given.approved, given.copy
     if approved and name is not None:
         raise BadInput("--approved and --copy exclude each other", hint="give only one of them")
     async with _parts(given) as parts:
         site = site_of(parts, log_event)
-        await site.refresh()
+        _, measured = await asyncio.gather(site.refresh(), site.measured())
         if site.store_problem is not None and site.plan.shown is None:
             raise site.store_problem
         if name is None:
-            return site.overview(), site.overview().copy(approved=True) if approved else site.plan.shown
+            return site.overview(), site.overview().copy(approved=True) if approved else site.plan.shown, measured
         site.plan.current = await site.plan.read(name)
         site.plan.approved = None
-        return site.overview(), site.plan.current
+        return site.overview(), site.plan.current, measured
 
 
 async def _copies(given: KeyOptions) -> list[PlanCopy]:

@@ -12,7 +12,7 @@ from rich.text import Text
 from threefold.operations.offsite_plan import documents
 from threefold.operations.offsite_plan.call_rules import CENTRES
 from threefold.operations.offsite_plan.copies import PlanCopy
-from threefold.operations.offsite_plan.overview import NEEDS_CRM, Overview, ago
+from threefold.operations.offsite_plan.overview import NEEDS_CRM, Measured, Overview, ago
 from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Table
 
 _WIDTH: Final = 79
@@ -20,8 +20,8 @@ _MAX_LABEL: Final = 24
 _CONTROL: Final = re.compile("[\x00-\x09\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
 
 
-def plan(overview: Overview, copy: PlanCopy) -> list[Text]:
-    title, subtitle, *sections = document(documents.plan_document(copy))
+def plan(overview: Overview, copy: PlanCopy, measured: Measured) -> list[Text]:
+    title, subtitle, *sections = document(documents.plan_document(copy, measured))
     return [title, subtitle, paragraph(overview.age(copy)), *_incidents(overview), *sections]
 
 

@@ -8,9 +8,10 @@ from dataclasses import replace
 from typing import Final
 
 from threefold.operations.offsite_plan.copies import Json, PlanCopy
-from threefold.operations.offsite_plan.overview import Overview, moment
+from threefold.operations.offsite_plan.overview import Measured, Overview, moment
 from threefold.operations.offsite_plan.timeline import Incident
 from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Section, Subheading, Table
+from threefold.ui.printing.plan_findings import with_measured
 
 # For a system without a stored plan.
 _SCENARIOS: Final = {
@@ -29,9 +30,9 @@ def scenarios_of(plan: Json) -> dict[str, str]:
     return dict(plan.get("scenarios") or _SCENARIOS)
 
 
-def plan_document(copy: PlanCopy) -> Document:
+def plan_document(copy: PlanCopy, measured: Measured) -> Document:
     """Every printed page says when the copy was saved."""
-    document = Document.from_record(copy.plan["document"])
+    document = with_measured(Document.from_record(copy.plan["document"]), measured.findings, measured.at)
     return replace(document, footer=f"{document.footer} Saved {moment(copy.saved_at)}.".strip())
 
 

@@ -16,12 +16,23 @@ from threefold.operations.offsite_plan.timeline import Incident
 
 NEEDS_CRM = "add the section [crm] with dsn and password to the settings: the plan is written in the CRM, under Plan"
 _INCIDENTS_IN_HINT = 5
-_NEEDS_SAVING = "run `threefold plan serve` or `threefold plan save` while the CRM's database answers"
+NEEDS_SAVING = "run `threefold plan serve` or `threefold plan save` while the CRM's database answers"
+
+
+@dataclass(frozen=True, slots=True)
+class Measured:
+    """The findings about the protection and the last drill. No copy in the stores has them."""
+
+    findings: tuple[str, ...]
+    at: datetime
 
 
 @dataclass(frozen=True, slots=True)
 class Overview:
-    """``shown``: the copy that readers get. ``call_log``: None without [calls]."""
+    """``shown``: the copy that readers get. ``call_log``: None without [calls].
+
+    ``mirrors``: this process keeps the stores and the CRM in step.
+    """
 
     system: str
     now: datetime
@@ -34,6 +45,7 @@ class Overview:
     stores: tuple[str, ...]
     answering: tuple[str, ...]
     has_crm: bool
+    mirrors: bool
     confirmed_at: datetime | None
     crm_problem: str
     store_problem: str
@@ -51,7 +63,7 @@ class Overview:
     def copy(self, *, approved: bool = False) -> PlanCopy:
         """The shown copy, or the last approved one. Raises NotFound."""
         if self.shown is None:
-            raise NotFound("the stores have no plan", hint=_NEEDS_SAVING if self.has_crm else NEEDS_CRM)
+            raise NotFound("the stores have no plan", hint=NEEDS_SAVING if self.has_crm else NEEDS_CRM)
         if not approved:
             return self.shown
         if self.approved is None:
@@ -92,8 +104,8 @@ class Overview:
         if self.crm_problem:
             yield sentence(self.crm_problem)
 
-    def as_record(self, copy: PlanCopy | None) -> dict[str, Any]:
-        """For JSON."""
+    def as_record(self, copy: PlanCopy | None, measured: Measured) -> dict[str, Any]:
+        """For JSON. ``plan`` is as the stores have it, and ``findings`` adds the measured ones to its own."""
         log = self.call_log
         calls = {
             "centre": self.centre,
@@ -105,6 +117,8 @@ class Overview:
             "copy": copy.name if copy else None,
             "saved_at": copy.saved_at.isoformat() if copy else None,
             "age_seconds": round((self.now - copy.saved_at).total_seconds(), 1) if copy else None,
+            "findings": [*measured.findings, *(copy.plan["findings"] if copy else ())],
+            "measured_at": measured.at.isoformat(),
             "stores_answering": list(self.answering),
             "notices": list(self.notices()),
             "incidents": [_incident_record(each) for each in self.incidents],

@@ -1,1 +1,1 @@
-"""The pages of `threefold plan serve`."""
+"""The pages of the plan and the incidents, and the server for the plan's link."""

@@ -37,9 +37,13 @@ async def deny(current_site: Callable[[], PlanSite], exposure: Exposure, request
     return denial.as_text() if denial else None
 
 
-async def _check_link(site: PlanSite, secret: str) -> Denial | None:
-    max_age_s = _MAX_AGE_S if matches(secret, site.link.secret) else _MAX_AGE_FOR_WRONG_LINK_S
+async def refresh_for_page(site: PlanSite, max_age_s: float = _MAX_AGE_S) -> None:
+    """If the stores are slow, the page shows what was read before."""
     await site.refresh(max_age_s=max_age_s, wait_s=_WAIT_FOR_STORES_S if site.loaded else _WAIT_AT_START_S)
+
+
+async def _check_link(site: PlanSite, secret: str) -> Denial | None:
+    await refresh_for_page(site, _MAX_AGE_S if matches(secret, site.link.secret) else _MAX_AGE_FOR_WRONG_LINK_S)
     if site.link.secret is None and len(site.answering) >= QUORUM:  # at the very first start
         with suppress(ThreefoldError, TimeoutError):
             async with asyncio.timeout(_WAIT_AT_START_S):
