@@ -15,7 +15,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp
 
 from threefold.console.access import deny
-from threefold.console.pages import actions, jobs, overview, systems
+from threefold.console.pages import actions, jobs, overview, plan, systems
 from threefold.console.state import Console
 from threefold.console.visit import Visit
 from threefold.kernel.errors import NotFound, ThreefoldError
@@ -26,6 +26,7 @@ from threefold.ui.web.undo.routes import status_of
 _PAGES: Final = (
     systems,
     overview,
+    plan,
     actions,
     jobs,
 )

@@ -1,4 +1,4 @@
-"""The pages of `threefold plan serve` in a browser, while the database is gone."""
+"""The pages of the plan, at its link and in the console, in a browser, while the database is gone."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import pytest
 from playwright.async_api import Browser, expect
 
 from tests.support.browser.world import browser_user
+from tests.support.console import console
 from tests.support.monitoring.receivers import webhook
 from tests.support.sites.offsite_plan import calls_section, plan_site, serve
 
@@ -48,4 +49,16 @@ async def test_the_board_leads_an_incident_without_the_database(browser: Browser
                 await pages.status(lambda status: status["incidents"][0]["document"])
                 await page.reload()
                 await check("incident-filed")
+                assert member.console_errors() == []
+
+            async with console(here) as running, browser_user(browser, running.link) as member:
+                page = member.page
+                await page.goto(running.url("/plan"))
+                await check("console-plan")
+                await page.get_by_role("link", name="Flood in the <cellar>").click()
+                await page.get_by_label("Text", exact=True).fill("The cellar is dry.")
+                await page.locator("#author").fill("Ada")
+                await member.press("Save note")
+                await expect(page.locator("#timeline")).to_contain_text("The cellar is dry.")
+                await check("console-incident")
                 assert member.console_errors() == []

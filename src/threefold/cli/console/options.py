@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from threefold.cli.shared.options import AllSystems, KeyOptions
+from threefold.cli.shared.options import AllSystems, KeyOptions, MetricsListen
 
 
 class Replaced(StrEnum):
@@ -37,3 +37,7 @@ class ConsoleOptions(KeyOptions, work="run:console"):
         Replaced | None,
         typer.Option(help="Create a new link, and print the links. The old one stops working at once."),
     ] = None
+    with_plan: Annotated[
+        bool, typer.Option("--with-plan", help="Also do the work of `threefold plan serve`, at [plan] listen.")
+    ] = False
+    metrics_listen: MetricsListen = None
