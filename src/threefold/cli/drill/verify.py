@@ -69,12 +69,8 @@ async def public_key(given: PublicKeyOptions) -> None:
     settings = given.settings
     async with open_stores(settings) as (stores, _, clock):
         keyring = await load_keyring(settings, stores, clock, opener=given.opener, ask=ask_opener)
-    keys = Signer(keyring.activated(), settings.system.name).public_keys[::-1]
-    text = "".join(
-        f"# {'Earlier key' if index else 'Key'} for the drill reports of {settings.system.name}\n"
-        f"# SHA-256 {key.fingerprint}\n{key.pem}"
-        for index, key in enumerate(keys)
-    )
+    signer = Signer(keyring.activated(), settings.system.name)
+    keys, text = signer.public_keys[::-1], signer.public_keys_text
     if given.file is not None:
         secret_file.write_new(given.file, text)
         given.file.chmod(0o644)

@@ -20,6 +20,7 @@ from threefold.assembly.settings.sections import Site
 from threefold.cli.failover.options import FailoverOptions
 from threefold.cli.failover.switch_waits import WaitNotes
 from threefold.cli.shared.output import Output
+from threefold.cli.shared.progress import JsonProgress
 from threefold.engine.failover.switching import switch as procedure
 from threefold.engine.failover.switching import switch_words
 from threefold.engine.failover.switching.journal import SwitchJournal
@@ -124,6 +125,7 @@ class _StepPrinter:
         for step in switch.steps[self._printed :]:
             if self._output.as_json:
                 self._output.line("step", {"switch": switch.number, **step_facts(step)})
+                JsonProgress(self._output.line).step(step.kind, switch_words.STEP_TEXTS[step.kind])
             else:
                 self._output.note(f"{step.seconds:8.2f} s  {switch_words.STEP_TEXTS[step.kind]}")
         self._printed = len(switch.steps)
@@ -142,7 +144,7 @@ def _abandoned_error(switch: Switch) -> Refused:
 
 
 def _print_result(output: Output, switch: Switch) -> None:
-    differences = _facts_of(switch, StepKind.SERVING, "differences")
+    differences = switch.listed(StepKind.SERVING, "differences")
     facts = {
         "switch": switch.number,
         "active": switch.target,
@@ -150,17 +152,12 @@ def _print_result(output: Output, switch: Switch) -> None:
         "steps": [step_facts(step) for step in switch.steps],
         "differences": differences,
     }
-    files, absent = _facts_of(switch, StepKind.PROMOTING, "files"), _facts_of(switch, StepKind.PROTECTED, "absent")
+    files, absent = switch.listed(StepKind.PROMOTING, "files"), switch.listed(StepKind.PROTECTED, "absent")
     if files:
         facts |= {"files": files, "absent_files_agents": absent}
     last = switch.last
     headline = switch_words.result_text(f"[bold]{switch.target}[/]", last.kind.value, last.seconds)
     output.result(facts, *_difference_lines(switch.target, differences), *_files_lines(files, absent), headline)
-
-
-def _facts_of(switch: Switch, kind: StepKind, name: str) -> list[Any]:
-    step = switch.step(kind)
-    return list(step.facts.get(name, ())) if step else []
 
 
 def _files_lines(files: list[dict[str, Any]], absent: list[str]) -> list[str]:

@@ -67,6 +67,11 @@ class Drill:
         await self._steps.estimate()
         return self._steps.result
 
+    async def refusal(self) -> Refused | None:
+        """Why no drill may start now."""
+        reason = await self._setup.watch.look()
+        return Refused(f"no drill starts during a disaster: {reason}", hint=_AFTERWARDS) if reason else None
+
     async def left_over(self) -> DrillResult | None:
         """Clean up after a drill that was killed, and return its result."""
         workspace = self._setup.workspace
@@ -82,8 +87,8 @@ class Drill:
         workspace = self._setup.workspace
         try:
             with self._setup.watch.listening():
-                if reason := await self._setup.watch.look():
-                    raise Refused(f"no drill starts during a disaster: {reason}", hint=_AFTERWARDS)
+                if refusal := await self.refusal():
+                    raise refusal
                 self._recording = True
                 outcome, failure = await self._supervised()
         except BaseException:

@@ -106,7 +106,12 @@ class Switch:
         return self.steps[-1]
 
     def step(self, kind: StepKind) -> Step | None:
-        return next((step for step in self.steps if step.kind is kind), None)
+        return next((step for step in self.steps if step.kind == kind), None)
+
+    def listed(self, kind: StepKind, name: str) -> list[Any]:
+        """A list among the facts of a step; empty if the step or the fact is absent."""
+        step = self.step(kind)
+        return list(step.facts.get(name, ())) if step else []
 
     @property
     def abandoned(self) -> bool:

@@ -126,9 +126,9 @@ def _check_standby(request: SwitchRequest, target: AgentStatus) -> None:
             f"the standby at {request.to} is not ready: {target.copy_why or 'it is being prepared'}",
             hint=str(target.position.get("hint") or wait),
         )
-    if bytes_behind(request) > _MAX_BEHIND_BYTES:
+    if (behind := bytes_behind(request.leader, target)) > _MAX_BEHIND_BYTES:
         raise Refused(
-            f"the standby at {request.to} is {bytes_behind(request) / 1e6:.0f} MB behind: the pause would be long",
+            f"the standby at {request.to} is {behind / 1e6:.0f} MB behind: the pause would be long",
             hint=wait,
         )
     if lacking := next((each for each in request.copies if each["problems"]), None):
@@ -138,11 +138,11 @@ def _check_standby(request: SwitchRequest, target: AgentStatus) -> None:
         )
 
 
-def bytes_behind(request: SwitchRequest) -> int:
-    """Bytes of the log that the target's standby has not replayed; 0 if unknown."""
-    if request.leader is None or request.target is None or not request.target.position.get("replayed"):
+def bytes_behind(leader: LeaderStatus | None, agent: AgentStatus) -> int:
+    """Bytes of the log that the agent's standby has not replayed; 0 if unknown."""
+    if leader is None or not agent.position.get("replayed"):
         return 0
-    return max(0, request.leader.settled - Lsn.parse(str(request.target.position["replayed"])))
+    return max(0, leader.settled - Lsn.parse(str(agent.position["replayed"])))
 
 
 def health_evidence(request: SwitchRequest) -> str:

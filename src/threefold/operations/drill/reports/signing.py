@@ -70,6 +70,7 @@ class Signer:
     def __init__(self, keyring: Keyring, system: str, used: Collection[str] = ()) -> None:
         keys = [Ed25519PrivateKey.from_private_bytes(keyring.subkey(f"{_PURPOSE} {system}", i)) for i in keyring.ids]
         self.known = [_public(key.public_key()) for key in keys]  # oldest first, including a prepared key
+        self._system = system
         only_prepared = keyring.prepared and self.known[-1].fingerprint not in used
         self._keys = keys[:-1] if only_prepared else keys
 
@@ -77,6 +78,15 @@ class Signer:
     def public_keys(self) -> list[PublicKey]:
         """Oldest first. The last one signs."""
         return self.known[: len(self._keys)]
+
+    @property
+    def public_keys_text(self) -> str:
+        """The PEM file for an auditor, the newest key first."""
+        return "".join(
+            f"# {'Earlier key' if index else 'Key'} for the drill reports of {self._system}\n"
+            f"# SHA-256 {key.fingerprint}\n{key.pem}"
+            for index, key in enumerate(reversed(self.public_keys))
+        )
 
     def sign(self, message: bytes) -> bytes:
         return self._keys[-1].sign(message)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -123,6 +124,21 @@ async def verify_with_stores(selection: Selection, archive: ReportArchive, *, al
     """``alone``: without the chain. Raises BadInput if a file cannot be read."""
     found = verify_files(selection, archive.keys, follow_endorsements=False, links=not alone)
     await compare_with_stores(found, archive, single=selection.single or alone)
+    return found
+
+
+async def verify_everywhere(archive: ReportArchive) -> Verification:
+    """All reports of a system. Those that the folder lacks are checked in the stores: drills may run on another host.
+
+    Raises BadInput if a file cannot be read.
+    """
+    reports = {each.name: examine(read_report(each), archive.keys) for each in report_folders(archive.folder)}
+    with suppress(Unavailable):  # the comparison reports this, and the damage
+        for name in sorted((await archive.stored.listing()).reports - reports.keys()):
+            with suppress(Damaged):
+                reports[name] = examine((await archive.read_stored(name))[0], archive.keys)
+    found = Verification(reports, [*chain.own_problems(reports), *chain.link_problems(reports)])
+    await compare_with_stores(found, archive, single=False)
     return found
 
 

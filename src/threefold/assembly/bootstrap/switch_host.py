@@ -1,0 +1,50 @@
+"""Whether this machine can carry out a switch to a site that has no agent, as `threefold failover --here` does."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import suppress
+from pathlib import Path
+
+from threefold.assembly.bootstrap.components import agent_lock
+from threefold.assembly.settings.sections import Site
+from threefold.engine.protect.agent_process import is_locked
+from threefold.engine.recover.destination import read_marker
+
+
+def why_not_here(site: Site, *, promoting: bool = False) -> str:
+    """Empty if it can. ``promoting``: the switch has completed its copy, which has to be here. May wait for DNS."""
+    folder = site.data_dir
+    if folder is None:
+        return f"the data folder of site {site.name} is not configured"
+    if not _is_own_address(site.listen.rpartition(":")[0].strip("[]")):
+        return f"the address of {site.name}, `{site.listen}`, does not belong to this machine"
+    try:
+        if promoting:
+            return "" if (folder / "PG_VERSION").exists() else f"the standby of {site.name} is on another machine"
+        return "" if _is_empty_or_standby(folder) else f"the folder `{folder}` is neither empty nor a standby"
+    except OSError as error:
+        return f"cannot read `{folder}`: {error.strerror}"
+
+
+def is_carried_out_here(site: Site) -> bool:
+    """Whether an agent or a command on this machine manages the site's data folder."""
+    return site.data_dir is not None and is_locked(agent_lock(site.data_dir))
+
+
+def _is_empty_or_standby(folder: Path) -> bool:
+    marker = read_marker(folder) or {}
+    if marker.get("standby"):
+        return marker.get("finished") is False or (folder / "standby.signal").exists()
+    return not folder.exists() or not any(folder.iterdir())
+
+
+def _is_own_address(host: str) -> bool:
+    if host in {"", "*"}:
+        return True
+    with suppress(OSError, UnicodeError):
+        for family, kind, _, _, address in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM):
+            with suppress(OSError), socket.socket(family, kind) as probe:
+                probe.bind(address)
+                return True
+    return False
