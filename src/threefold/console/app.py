@@ -15,7 +15,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp
 
 from threefold.console.access import deny
-from threefold.console.pages import actions, jobs, overview, plan, systems
+from threefold.console.pages import actions, drills, jobs, overview, plan, sites, systems
 from threefold.console.state import Console
 from threefold.console.visit import Visit
 from threefold.kernel.errors import NotFound, ThreefoldError
@@ -27,6 +27,8 @@ _PAGES: Final = (
     systems,
     overview,
     plan,
+    sites,
+    drills,
     actions,
     jobs,
 )
