@@ -41,13 +41,13 @@ async def test_an_operator_leads_an_incident_without_the_database_and_a_viewer_o
             here.stores["S1"].kill()
 
             async def shows_the_plan() -> bool:
-                return MEMBER["name"] in (await running.get("/plan", viewer=True)).text
+                text = (await running.get("/plan", viewer=True)).text
+                return MEMBER["name"] in text and "Not protected." in text
 
             await until(shows_the_plan, "plan in the console")
             page = await running.get("/plan", viewer=True)
             assert 'aria-current="page">Plan and incidents' in page.html
             assert "<b>Quintero" not in page.html
-            assert "Not protected." in page.text
             assert "Quintero" in pdf_words((await running.get("/plan/plan.pdf", viewer=True)).body)
             assert (await running.get("/plan/styles/plan.css")).status == 200
             assert await _documents(here) == saved != []  # reading writes no copy, and creates no link

@@ -6,24 +6,25 @@ import asyncio
 import re
 import urllib.request
 from datetime import UTC, datetime
+from uuid import UUID
 
 import pytest
 from playwright.async_api import Browser, expect
 
-from tests.support.browser.world import crm_server
+from tests.support.browser.world import CrmServer, crm_server
 from tests.support.crm.smtp_server import smtp_server
 from tests.support.waiting import observe, outlast
-from threefold.crm.edge import read_only_state
+from threefold.crm.edge import invitations, read_only_state
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.readiness.incidents import incidents
+from threefold.crm.readiness.incidents import closing, incidents
 from threefold.crm.readiness.outreach import messages
 from threefold.crm.records import service as records
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 
-async def fill(tx) -> str:
+async def fill(tx) -> UUID:
     async def create(kind: str, **values):
         return (await records.create(tx, RECORD_TYPES[kind], values))["id"]
 
@@ -35,6 +36,25 @@ async def fill(tx) -> str:
     await create("contacts", full_name="Otto Out", email="otto@example.com", account_id=account, do_not_contact=True)
     await create("contacts", full_name="Far Away", email="far@example.com")
     return (await incidents.open_by_hand(tx, "site-lost", title="Power failure", began_at=datetime.now(UTC)))["id"]
+
+
+async def see_the_notice(crm: CrmServer, browser: Browser, incident: UUID) -> None:
+    """The customer's open page loses it when the incident is resolved."""
+    [(contact,)] = await crm.cluster.sql("SELECT id FROM crm.contacts WHERE email = 'jan@example.com'")
+    async with crm.database() as database:
+        async with database.write(SYSTEM) as tx:
+            token = (await invitations.invite_contact(tx, contact)).token
+        async with crm.person(browser, token) as jan:
+            await jan.page.clock.install()
+            await jan.join()
+            await expect(jan.page.locator("#notices")).to_contain_text("Dear Jan <b>Berg</b>,")
+            await jan.check_layout("outreach-portal")
+            await jan.check_accessibility()
+            async with database.write(SYSTEM) as tx:
+                await closing.resolve(tx, incident)
+            await jan.page.clock.fast_forward(30_000)
+            await expect(jan.page.locator("#notices")).to_have_count(0)
+            await expect(jan.page.get_by_role("heading", name="My issues")).to_have_count(1)
 
 
 async def test_an_employee_tells_customers_in_waves_and_one_opts_out(browser: Browser) -> None:
@@ -86,6 +106,7 @@ async def test_an_employee_tells_customers_in_waves_and_one_opts_out(browser: Br
                 await page.get_by_role("link", name="Export CSV").click()
             assert "jan@example.com" in (await (await download.value).path()).read_text()
 
+            await see_the_notice(crm, browser, incident)
             links = [re.match(r"\s*<(.+?)>", each["List-Unsubscribe"])[1] for each in await inbox.wait_for(2)]
             async with crm.person(browser) as maria:
                 await maria.page.goto(links[0])

@@ -47,7 +47,9 @@ async def test_plan_from_empty_to_printed(crm: CrmServer, browser: Browser) -> N
         await follow(ada, "Steps")
         await look(ada, "steps", "Call the board.")
 
-        await follow(ada, "Overview")
+        async with ada.page.expect_response(lambda each: each.request.headers.get("hx-target") == "findings"):
+            await follow(ada, "Overview")  # the findings are loaded again with each state of the site
+        await expect(ada.page.locator("#findings")).to_contain_text("Protection unknown.")
         await fill(ada, note="Written in one evening")
         await ada.press("Approve as version 1")
         await look(ada, "approved", "Version 1 was approved by Ada Admin", axe=True)

@@ -11,11 +11,10 @@ from threefold.assembly.bootstrap.components import Components, journal_of
 from threefold.assembly.bootstrap.status import read_protection
 from threefold.crm.model.protection import Drills, Fault, Level, ProtectionState
 from threefold.crm.readiness.plan.measured_findings import measured_texts
-from threefold.kernel.clock import Clock
 from threefold.kernel.report import Report
-from threefold.kernel.words import first_line
 from threefold.operations.offsite_plan.crm_source import CrmSource
 from threefold.operations.offsite_plan.link import StoredLink
+from threefold.operations.offsite_plan.measuring import Measuring
 from threefold.operations.offsite_plan.overview import Measured
 from threefold.operations.offsite_plan.service import PlanService
 from threefold.operations.offsite_plan.site import PlanSite, SiteDeps
@@ -29,17 +28,14 @@ _Status = Callable[[], Awaitable[ProtectionStatus]]
 def site_of(parts: Components, report: Report, crm: CrmSource | None = None, status: _Status | None = None) -> PlanSite:
     """Without ``crm``, the plan comes only from the stores. ``status``: replaces the site's own measurement."""
     name, has_crm, calls = parts.settings.system.name, parts.settings.crm is not None, call_switch_of(parts)
-    measure = partial(_measure, status or partial(read_protection, parts), parts.clock, report)
-    return PlanSite(SiteDeps(name, parts.stores, parts.keyring, parts.clock, report, measure, has_crm, crm, calls))
+    measure = partial(_measure, status or partial(read_protection, parts))
+    findings = Measuring(measure, tuple(measured_texts(ProtectionState())), parts.clock, report)
+    return PlanSite(SiteDeps(name, parts.stores, parts.keyring, parts.clock, report, findings, has_crm, crm, calls))
 
 
-async def _measure(read: _Status, clock: Clock, report: Report) -> Measured:
+async def _measure(read: _Status) -> Measured:
     """In the words of the CRM's own page."""
-    try:
-        status = await read()
-    except Exception as error:  # noqa: BLE001 - the plan must be readable in any disaster
-        report("cannot measure the protection", level="warning", reason=first_line(error))
-        return Measured(tuple(measured_texts(ProtectionState())), clock.now())
+    status = await read()
     found = status.drills
     drills = found and Drills(found.history.passed_at, tuple(Fault(each.text) for each in found.faults))
     state = ProtectionState(Level(status.assessment.protection), drills=drills)

@@ -106,7 +106,7 @@ async def _read(given: ShowOptions | PdfOptions) -> tuple[Overview, PlanCopy | N
         raise BadInput("--approved and --copy exclude each other", hint="give only one of them")
     async with _parts(given) as parts:
         site = site_of(parts, log_event)
-        _, measured = await asyncio.gather(site.refresh(), site.measured())
+        _, measured = await asyncio.gather(site.refresh(), site.deps.findings.get(None))
         if site.store_problem is not None and site.plan.shown is None:
             raise site.store_problem
         if name is None:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Final
+from typing import Final
 from uuid import UUID
 
 from threefold.kernel.clock import Clock
@@ -19,7 +19,8 @@ from threefold.operations.calls.switch_record import CallRecord
 from threefold.operations.offsite_plan import call_rules, timeline
 from threefold.operations.offsite_plan.crm_source import CrmSource
 from threefold.operations.offsite_plan.link import StoredLink
-from threefold.operations.offsite_plan.overview import Measured, Overview
+from threefold.operations.offsite_plan.measuring import Measuring
+from threefold.operations.offsite_plan.overview import Overview
 from threefold.operations.offsite_plan.stored_entries import StoredEntries
 from threefold.operations.offsite_plan.stored_plan import StoredPlan
 from threefold.operations.offsite_plan.timeline import Entry, Ids, Incident
@@ -29,22 +30,18 @@ from threefold.storage.stores.store import ABSENT, ObjectStore
 
 _PROBE_KEY: Final = f"{DOCUMENTS}/plans/absent"  # is never written: "absent" shows that a store answers
 _PROBE_TIMEOUT_S: Final = 3.0
-_MEASURED_VALID_S: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True)
 class SiteDeps:
-    """``has_crm``: [crm] is configured. ``crm``: None if it is not used. ``calls``: None without [calls].
-
-    ``measure`` raises nothing: what it cannot measure is a finding.
-    """
+    """``has_crm``: [crm] is configured. ``crm``: None if it is not used. ``calls``: None without [calls]."""
 
     system: str
     stores: Mapping[str, ObjectStore]
     keyring: Keyring
     clock: Clock
     report: Report
-    measure: Callable[[], Coroutine[Any, Any, Measured]]
+    findings: Measuring
     has_crm: bool = False
     crm: CrmSource | None = None
     calls: CallSwitch | None = None
@@ -69,8 +66,6 @@ class PlanSite:
         self._merged_from: object = None
         self._refreshed_at = float("-inf")
         self._refreshing: asyncio.Task[None] | None = None
-        self._measuring: asyncio.Task[Measured] | None = None
-        self._measured_at = float("-inf")
 
     def incidents(self) -> list[Incident]:
         """The loops call this several times a second, so the result is kept until its sources change."""
@@ -112,18 +107,11 @@ class PlanSite:
         if self._refreshing.done() and not self._refreshing.cancelled():
             self._refreshing.result()
 
-    async def measured(self) -> Measured:
-        """Measures only for a reader. Readers at the same time share one measurement."""
-        now = self.deps.clock.monotonic()
-        if self._measuring is None or (self._measuring.done() and now - self._measured_at > _MEASURED_VALID_S):
-            self._measuring, self._measured_at = asyncio.create_task(self.deps.measure()), now
-        return await asyncio.shield(self._measuring)
-
     async def close(self) -> None:
-        for task in filter(None, (self._refreshing, self._measuring)):
-            task.cancel()
-            await asyncio.wait({task})
-        self._measuring = None
+        await self.deps.findings.close()
+        if self._refreshing is not None:
+            self._refreshing.cancel()
+            await asyncio.wait({self._refreshing})
 
     async def add(self, entries: Iterable[Entry]) -> None:
         """Save the entries on two stores, in their order. Raises Unavailable."""

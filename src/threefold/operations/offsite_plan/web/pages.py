@@ -30,18 +30,18 @@ async def _plan(visit: PlanVisit) -> Response:
     overview = visit.site.overview()
     if overview.shown is None:
         return visit.page("no_plan", overview)
-    copy, measured = _chosen_copy(visit, overview), await visit.site.measured()
+    copy, measured = _chosen_copy(visit, overview), await visit.site.deps.findings.get()
     document = documents.plan_document(copy, measured)
     return visit.page("plan", overview, copy=copy, document=document, measured=measured)
 
 
 async def _plan_pdf(visit: PlanVisit) -> Response:
     copy = _chosen_copy(visit, visit.site.overview())
-    return await _pdf(documents.plan_document(copy, await visit.site.measured()), "plan.pdf")
+    return await _pdf(documents.plan_document(copy, await visit.site.deps.findings.get()), "plan.pdf")
 
 
 async def _status(visit: PlanVisit) -> Response:
-    measured, overview = await visit.site.measured(), visit.site.overview()
+    measured, overview = await visit.site.deps.findings.get(), visit.site.overview()
     return JSONResponse(overview.as_record(overview.shown, measured))
 
 
