@@ -13,7 +13,7 @@ from threefold.kernel.words import duration, plural, size
 from threefold.operations.status import site_words
 from threefold.operations.status.copy_form import copy_state
 from threefold.operations.status.system_status import ProtectionStatus
-from threefold.operations.status.wording import TONES, Tone, site_name, store_state
+from threefold.operations.status.wording import TONES, Tone, store_state
 from threefold.storage.quorum.constants import QUORUM
 
 _OF_EFFECT: Final = {
@@ -66,6 +66,8 @@ class Lane:
 
 @dataclass(frozen=True, slots=True)
 class Picture:
+    """``site``: the active one; empty if it is unknown."""
+
     site: str
     lanes: tuple[Lane, ...]
     stores: tuple[Node, ...]
@@ -81,11 +83,13 @@ class Picture:
 
 def picture_of(status: ProtectionStatus, site_names: tuple[str, ...]) -> Picture:
     """``site_names``: those of the settings, the primary's first."""
-    site = status.sites.active.site if status.sites.active else site_name(status)
+    site = status.sites.active.site if status.sites.active else ""
     other = next((name for name in site_names if name != site), "") if site else ""
     stores, standby = _stores(status), _standby(status, other)
     lanes = tuple(filter(None, (_database_lane(status, stores), _files_lane(status, stores))))
-    to_standby = tuple(standby.inflow if each.answers else Flow.IDLE for each in status.stores)
+    to_standby = tuple(
+        standby.inflow if each.counts and lanes[0].outflow is Flow.FLOWS else Flow.IDLE for each in status.stores
+    )
     return Picture(site, lanes, stores, to_standby, other, standby)
 
 
@@ -150,7 +154,8 @@ def _stores(status: ProtectionStatus) -> tuple[Node, ...]:
         state = store_state(line, seen, lives=lives)
         well = state.tone is Tone.GOOD
         detail = milliseconds(line.p50_ms / 1000) if well and line and line.p50_ms else ""
-        nodes.append(Node("store", seen.name, state.tone, "takes writes" if well else str(state), detail))
+        tone = Tone.UNKNOWN if seen.answers and not lives else state.tone  # the fault is not this store's
+        nodes.append(Node("store", seen.name, tone, "takes writes" if well else str(state), detail))
     return tuple(nodes)
 
 

@@ -1,0 +1,114 @@
+"""The overview and the list of systems say what `threefold status` says, and draw where the data stops."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from tests.support.statuses import NOW, status_of
+from threefold import console
+from threefold.console.pages import overview, overview_facts, systems
+from threefold.console.pages.overview_charts import charts_of
+from threefold.console.pages.overview_flow import picture_of
+from threefold.console.systems import CURRENT_S
+from threefold.console.visit import TEMPLATES
+from threefold.engine.health.commit_wait import CommitWaitProblem, Effect
+from threefold.engine.health.files_condition import WantedSet, assess_files
+from threefold.engine.health.history import STEP_S, History
+from threefold.engine.health.protection import Commits, LeaderSeen
+from threefold.engine.undo.alerts.beacon import Alert, WatchState
+from threefold.operations.status.system_status import ProtectionStatus
+from threefold.operations.status.watcher import Watcher
+
+MARKUP = '<img src=x onerror="alert(1)">'
+ENDED = LeaderSeen("streaming", "", 1.0, "(process 7) has ended")
+NOT_WAITING = Commits((CommitWaitProblem(Effect.UNCONFIRMED, "commits do not wait for the stores", "threefold check"),))
+NO_AGENT = assess_files([WantedSet("media", "/media", "threefold_files", True)], {}, Commits((), agents=()), NOW)
+
+
+def _html(template: str, context: dict[str, Any], *, operator: bool = True) -> str:
+    visit = SimpleNamespace(is_operator=operator, base="/l/s/crm", base_of="/l/s/{}".format)
+    return TEMPLATES.get_template(template).render(context, visit=visit)
+
+
+def _overview(status: ProtectionStatus, watcher: Watcher | None = None, *, operator: bool = True) -> str:
+    context = overview.context_of(status, ("north", "south"), overview_facts.UNKNOWN, watcher)
+    return _html("overview_live.html", context, operator=operator)
+
+
+@pytest.mark.parametrize(
+    ("status", "into_leader", "to_stores", "primary"),
+    [
+        (status_of(), "flows", "flows flows flows", "confirms commits"),
+        (status_of(silent=("S3",)), "flows", "flows flows stops", "confirms commits"),
+        (status_of(silent=("S2", "S3")), "flows", "flows stops stops", "commits wait"),
+        (status_of(seen=ENDED), "stops", "idle idle idle", "answers"),
+        (status_of(seen=LeaderSeen("streaming", "", 60.0)), "stops", "idle idle idle", "answers"),
+        (
+            status_of(seen=LeaderSeen("streaming", "", 60.0), silent=("S1", "S2", "S3")),
+            "idle",
+            "idle idle idle",
+            "answers",
+        ),
+        (status_of(commits=Commits(None, "refused")), "idle", "idle idle idle", "no answer"),
+        (status_of(commits=NOT_WAITING), "flows", "flows flows flows", "commits do not wait"),
+    ],
+)
+def test_the_picture_shows_where_the_data_stops(
+    status: ProtectionStatus, into_leader: str, to_stores: str, primary: str
+) -> None:
+    picture = picture_of(status, ("north", "south"))
+    first, leader = picture.lanes[0].nodes
+    assert (first.state, leader.inflow, " ".join(picture.to_stores)) == (primary, into_leader, to_stores)
+    assert (picture.site, picture.other_site) == ("north", "south")
+
+
+def test_files_stop_at_an_agent_that_is_not_connected() -> None:
+    _, files = picture_of(status_of(files=NO_AGENT), ()).lanes
+    assert ([node.state for node in files.nodes], files.outflow) == (["not stored", "not connected"], "idle")
+
+
+def test_a_fault_has_its_cause_and_remedy_and_no_rpo() -> None:
+    html = _overview(status_of(seen=ENDED))
+    assert "<h2>Unprotected</h2>" in html
+    assert "The DRaaS server (process 7) has ended: commits wait until one runs." in html
+    assert ">threefold protect</code>" in html
+    assert "would be lost" not in html
+
+
+def test_messages_and_table_names_stay_text_and_a_viewer_gets_no_action() -> None:
+    alert = Alert("1", 812, NOW.isoformat(), MARKUP, 9000, [], "", f"{MARKUP}: 9,000 rows", "", marks=[MARKUP])
+    status, watcher = status_of(silent=("S3",), reason=MARKUP), Watcher("watching", "", [alert], WatchState(""))
+    html, viewed = _overview(status, watcher), _overview(status, watcher, operator=False)
+    assert "<img" not in html + viewed
+    assert all(each in html for each in ("/actions/drill", "/actions/failover", 'name="transaction" value="812"'))
+    assert not re.search("/actions/|<form", viewed)
+    assert "/records?since=2026-01-01T11%3A59%3A00%2B00%3A00" in viewed
+
+
+def test_the_worst_system_is_first_and_an_unmeasured_one_claims_nothing() -> None:
+    statuses = {"a": status_of(), "b": status_of(silent=("S3",)), "d": status_of(seen=ENDED)}
+    rows = [systems.row_of(replace(each, system=name), overview_facts.UNKNOWN) for name, each in statuses.items()]
+    html = _html("systems_live.html", systems.context_of([*rows, systems.Row("c")]))
+    shown = [re.findall(r'(?:<bdi>|class="pill[^"]*">)(\w+)', row)[:2] for row in html.split("<tr>")[2:]]
+    assert shown == [["d", "Unprotected"], ["b", "Degraded"], ["a", "Protected"], ["c", "Measuring"]]
+
+
+def test_the_charts_mark_the_time_without_a_leader() -> None:
+    now = NOW.timestamp()
+    history = History().with_sample(now - 3 * STEP_S, 0.002, 0.0).with_sample(now, 0.004, 20.0)
+    wait, lag = charts_of(history, now)
+    assert (wait.span, wait.gaps, [step for step, _ in wait.bars]) == ("30 min", (12, 13), [11, 14])
+    assert (wait.summary, lag.summary) == ("last 4.0 ms, highest 4.0 ms", "last 21 s, highest 21 s")
+    assert charts_of(history, now + 100 * STEP_S) == ()
+
+
+def test_no_claim_is_older_than_five_seconds() -> None:
+    script = (Path(console.__file__).parent / "static/console.js").read_text()
+    stale_ms, check_ms = (int(re.findall(each, script)[0]) for each in (r"STALE_MS = (\d+)", r"Interval\(mark, (\d+)"))
+    assert CURRENT_S + (stale_ms + check_ms) / 1000 <= 5

@@ -1,0 +1,37 @@
+"""Statuses of a system for pages, derived from observations as `threefold status` derives them."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import UTC, datetime
+from typing import Any
+
+from threefold.engine.failover.switching.steps import Switches
+from threefold.engine.health.beacon import LeaderStatus, StoreLine
+from threefold.engine.health.protection import Commits, LeaderSeen, StoreSeen, assess
+from threefold.kernel.lsn import Lsn
+from threefold.operations.status.system_status import ProtectionStatus, Sites
+
+NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)
+_NAMES = ("S1", "S2", "S3")
+_STREAMING = LeaderSeen("streaming", "", 1.0)
+_WAITING_FOR_STORES = Commits(())
+
+
+def status_of(
+    *,
+    commits: Commits = _WAITING_FOR_STORES,
+    seen: LeaderSeen = _STREAMING,
+    silent: tuple[str, ...] = (),
+    reason: str = "",
+    **more: Any,
+) -> ProtectionStatus:
+    """``silent``: the stores that have not answered for a minute. ``more``: other fields of the status."""
+    lines = tuple(StoreLine(name, "voting", 0, 0, 1.5, 3.0, "") for name in _NAMES)
+    leader = LeaderStatus(1, "", "dr1", "", 1, 1, NOW.isoformat(), seen.state, "", 1, 1, Lsn(0), Lsn(0), "sync", 0)
+    stores = tuple(
+        StoreSeen(name, "voting", name not in silent, 60 if name in silent else 1, reason) for name in _NAMES
+    )
+    sites = Sites(Switches().active("north"), Switches(), {}, {}, "")
+    status = ProtectionStatus("crm", "north", NOW, assess(commits, seen, stores), sites, stores, leader, seen)
+    return replace(status, **{"leader": replace(leader, stores=lines), "commits": commits, **more})
