@@ -17,12 +17,12 @@ async def test_pages_give_each_entry_once_and_a_large_folder_is_not_read_to_its_
     await written.store({b"a/03": None, b"a.b": None, b"\xff": None})
     async with open_catalogue(written.stores) as catalogue:
         whole, paged = list(browse.entries(catalogue, b"", None)), []
-        while page := list(
-            islice(browse.entries(catalogue, b"", None, after=paged[-1].path if paged else b"", max_paths=5), 2)
-        ):
-            paged += page
+        start = b""
+        while start is not None:
+            page = list(islice(browse.entries(catalogue, b"", None, start=start, max_paths=5), 3))
+            paged, start = paged + page[:2], page[2].path if page[2:] else None
         assert [each.name for each in whole] == ["a", "a\\x01", "a.b", "b", "\\xff"]
         assert paged[1:] == whole[1:]
         assert [(each.files, each.counted) for each in (whole[0], paged[0])] == [(19, True), (3, False)]
-        assert [each.path for each in browse.deleted_entries(catalogue, b"", None, after=b"a/03")] == [b"a.b", b"\xff"]
+        assert [each.path for each in browse.deleted_entries(catalogue, b"", None, start=b"a/04")] == [b"a.b", b"\xff"]
         assert [browse.summary(catalogue, None, limit)[1] for limit in (5, 100)] == [False, True]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from threefold.assembly.bootstrap.components import Components, active_site_reader
@@ -14,8 +14,9 @@ from threefold.engine.files.in_place import live_root
 from threefold.engine.files.referenced_set import ReferencedSet
 from threefold.engine.standby.files_copy import marker_of
 from threefold.kernel.errors import NotFound
-from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import Kind, Version
+from threefold.storage.files.set_stores import SetStores, stored_sets
+from threefold.storage.files.version import Kind, Version, shown
+from threefold.storage.stores.store import ObjectStore
 
 
 def referenced_sets(parts: Components, sites: Sequence[Site]) -> tuple[ReferencedSet, ...]:
@@ -45,6 +46,13 @@ async def live_root_of(parts: Components, name: str, version: Version) -> Path:
         if each.name == name:
             return live_root(each, is_file=not version.path and version.kind is not Kind.FOLDER)
     raise NotFound(f"the settings have no set {name}", hint="restore a copy with --into")
+
+
+async def require_set(parts: Components, stores: Mapping[str, ObjectStore], name: str) -> None:
+    """Raises NotFound unless the stores or the settings have this set."""
+    if name not in (names := sorted({*await stored_sets(stores), *(each.name for each in parts.settings.files)})):
+        hint = f"the sets are {', '.join(names)}" if names else "no files are protected: add [[files]] to the settings"
+        raise NotFound(f"set {shown(os.fsencode(name))} not found", hint=hint)
 
 
 def _is_copy_here(settings: Settings, files: FileSet, path: str) -> bool:

@@ -37,6 +37,10 @@ class ConsoleOptions(KeyOptions, work="run:console"):
         Replaced | None,
         typer.Option(help="Create a new link, and print the links. The old one stops working at once."),
     ] = None
+    with_records_api: Annotated[
+        str | None,
+        typer.Option(help="Also answer the CRM at [records] listen, for this database.", metavar="DATABASE"),
+    ] = None
     with_plan: Annotated[
         bool, typer.Option("--with-plan", help="Also do the work of `threefold plan serve`, at [plan] listen.")
     ] = False

@@ -83,6 +83,10 @@ async def _serve(given: ConsoleOptions, setup: _Setup) -> None:
         jobs = Jobs(setup.folder, _environment(given, opener))
         systems = Systems(setup.files, opener, clock)
         running = Console(setup.folder, systems, given.all_systems, jobs, Links(setup.folder), clock)
+        if given.with_records_api is not None:
+            from threefold.console.records_site import add_api  # noqa: PLC0415 - a slow import
+
+            add_api(running, given.with_records_api)
         if given.with_plan:
             from threefold.cli.console.with_plan import add_plan  # noqa: PLC0415 - a slow import
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import Components
-from threefold.assembly.bootstrap.referenced_sets import live_root_of
+from threefold.assembly.bootstrap.referenced_sets import live_root_of, require_set
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.files import listing
 from threefold.cli.files.options import ListOptions, RestoreOptions
@@ -153,8 +153,6 @@ async def _catalogue(
     parts: Components, name: str, only: str | None, note: Callable[[str], None]
 ) -> AsyncIterator[Catalogue]:
     stores = only_store(parts.stores, only)
-    if name not in (names := sorted({*await stored_sets(stores), *(each.name for each in parts.settings.files)})):
-        hint = f"the sets are {', '.join(names)}" if names else "no files are protected: add [[files]] to the settings"
-        raise NotFound(f"set {shown(os.fsencode(name))} not found", hint=hint)
+    await require_set(parts, stores, name)
     async with open_catalogue(SetStores(stores, parts.keyring, parts.clock, name, note=note)) as catalogue:
         yield catalogue

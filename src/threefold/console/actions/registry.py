@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from threefold.console.actions import drill, switch
+from threefold.console.actions import drill, restore_file, switch
 from threefold.console.actions.action import Action
 
 _ALL: Final[list[Action]] = [
     # each module's ACTIONS
     *switch.ACTIONS,
     *drill.ACTIONS,
+    *restore_file.ACTIONS,
 ]
 ACTIONS: Final = {action.name: action for action in _ALL}

@@ -10,7 +10,7 @@ from threefold.kernel.errors import NotFound
 from threefold.kernel.time_text import iso
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import NO_LIMIT, Chosen, Why
-from threefold.storage.files.version import Kind, Version, below, shown
+from threefold.storage.files.version import Kind, Version, below, shown, sort_key
 
 
 @dataclass(slots=True)
@@ -79,11 +79,11 @@ def summary(catalogue: Catalogue, at: datetime | None, max_paths: int = NO_LIMIT
 
 
 def entries(
-    catalogue: Catalogue, path: bytes, at: datetime | None, *, after: bytes = b"", max_paths: int = NO_LIMIT
+    catalogue: Catalogue, path: bytes, at: datetime | None, *, start: bytes = b"", max_paths: int = NO_LIMIT
 ) -> Iterator[Entry]:
-    """The entries of a folder that follow the path ``after``. At most ``max_paths`` are read of each subfolder."""
+    """The entries of a folder from the path ``start`` on. At most ``max_paths`` are read of each subfolder."""
     prefix, entry, read = path + b"/" if path else b"", None, 0
-    walk = _walk(catalogue, path, at, _following(after))
+    walk = _walk(catalogue, path, at, sort_key(start))
     while found := next(walk, None):
         version, deleted = found
         if version.path == path:
@@ -95,24 +95,20 @@ def entries(
             kind = version.kind if version.path == prefix + name else Kind.FOLDER
             entry, read = Entry(prefix + name, shown(name), kind, bool(deleted), deleted or version.changed), 0
         if (read := read + 1) > max_paths:
-            entry.counted, walk = False, _walk(catalogue, path, at, _following(entry.path))
+            entry.counted, walk = False, _walk(catalogue, path, at, below(entry.path)[1])
         else:
             _add(entry, version, deleted)
     if entry:
         yield entry
 
 
-def deleted_entries(catalogue: Catalogue, path: bytes, at: datetime | None, *, after: bytes = b"") -> Iterator[Entry]:
-    """The deleted files below a folder, at any depth, that follow the path ``after``."""
-    for version, deleted in _walk(catalogue, path, at, _following(after)):
+def deleted_entries(catalogue: Catalogue, path: bytes, at: datetime | None, *, start: bytes = b"") -> Iterator[Entry]:
+    """The deleted files below a folder, at any depth, from the path ``start`` on."""
+    for version, deleted in _walk(catalogue, path, at, sort_key(start)):
         if deleted and version.kind is not Kind.FOLDER and version.path != path:
             entry = Entry(version.path, shown(version.path[len(path) :].lstrip(b"/")), version.kind, True, deleted)
             _add(entry, version, deleted)
             yield entry
-
-
-def _following(path: bytes) -> bytes:
-    return below(path)[1] if path else b""
 
 
 def _add(entry: Entry, version: Version, deleted: datetime | None) -> None:

@@ -65,6 +65,11 @@ class Catalogue:
         """The keys of entries that no store has intact, unless the agent has stored everything again since."""
         return [key for key, healed_us in self.summary.lost.items() if not healed_us]
 
+    def require_stored(self) -> None:
+        """Raises NotFound if no agent has stored the set."""
+        if not self.summary.branches:
+            raise NotFound(f"the stores have no files of {self.stores.name}", hint="`threefold files run` stores them")
+
     def select(
         self, moment: Moment, under: bytes = b"", *, deleted: bool = False, start: bytes = b""
     ) -> Iterator[Chosen]:
@@ -248,8 +253,7 @@ async def open_catalogue(stores: SetStores, *, settled: bool = False) -> AsyncIt
     catalogue = Catalogue(stores, settled=settled)
     try:
         await catalogue.load()
-        if not catalogue.summary.branches:
-            raise NotFound(f"the stores have no files of {stores.name}", hint="`threefold files run` stores them")
+        catalogue.require_stored()
         yield catalogue
     finally:
         catalogue.close()

@@ -46,6 +46,7 @@ class Job:
     result: QueryResult | None = None
     error: ThreefoldError | None = None
     ended: float | None = None  # monotonic
+    seconds: float = 0.0  # of its work, without the wait for earlier jobs
     apply_job: str | None = None  # the job that applies this preview
 
     def as_json(self) -> Json:

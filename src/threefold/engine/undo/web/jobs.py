@@ -7,6 +7,8 @@ each preview is applied at most once. A restart drops all previews.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -29,6 +31,8 @@ _MAX_AUDIT_ENTRIES: Final = 200
 _CLEANUP_INTERVAL_S: Final = 10.0
 _QUICK_RESULT_S: Final = 0.5  # a job that ends within this time needs no progress page
 _APPLY_GRACE_S: Final = 5.0
+
+_Around = Callable[[Job], AbstractContextManager[object]]
 
 JOBS = Metric("threefold_records_jobs", "Searches, previews and undos that run or wait.")
 
@@ -61,15 +65,21 @@ class JobRunner:
     async def job(self, job_id: str) -> Json:
         return self._find(job_id).as_json()
 
-    async def apply(self, preview_id: str, author: Texts) -> Json:
+    def finished_preview(self, preview_id: str) -> tuple[Job, UndoRequest | RestoreRequest]:
+        """Raises NotFound, Refused."""
         preview = self._find(preview_id)
         if preview.applies or preview.state != "done" or not isinstance(preview.query, UndoRequest | RestoreRequest):
             raise Refused("only a finished preview can be applied", hint="preview the undo or the restore first")
+        return preview, preview.query
+
+    async def apply(self, preview_id: str, author: Texts, around: _Around = nullcontext) -> Json:
+        """The apply runs inside ``around``, which receives its job."""
+        preview, request = self.finished_preview(preview_id)
         if preview.apply_job is None:
             job = Job(
                 self._clock.new_id(), preview.kind, preview.fields, Author(**author), self._clock.now(), applies=True
             )
-            self._launch(job, replace(preview.query, apply=True))
+            self._launch(job, replace(request, apply=True), around)
             preview.apply_job = job.id
         return await self._wait_briefly(self._find(preview.apply_job))
 
@@ -116,12 +126,12 @@ class JobRunner:
             )
         return self._jobs[job_id]
 
-    def _launch(self, job: Job, query: Query) -> None:
+    def _launch(self, job: Job, query: Query, around: _Around = nullcontext) -> None:
         if len(self._tasks) >= MAX_RUNNING:
             raise Refused(f"{MAX_RUNNING} requests are already waiting", hint="try again when they have finished")
         job.query = query
         self._jobs[job.id] = job
-        self._tasks[job.id] = task = asyncio.create_task(self._run(job, query))
+        self._tasks[job.id] = task = asyncio.create_task(self._run_inside(around, job, query))
         task.add_done_callback(partial(self._finish, job))
 
     def _cancel(self, job_id: str) -> None:
@@ -129,11 +139,17 @@ class JobRunner:
         if task is not None and not task.cancelling():  # a second cancellation would interrupt its cleanup
             task.cancel()
 
+    async def _run_inside(self, around: _Around, job: Job, query: Query) -> None:
+        with around(job):
+            await self._run(job, query)
+
     async def _run(self, job: Job, query: Query) -> None:
         async with self._lock:
             job.progress.step("start", "starting")
+            began = self._clock.monotonic()
             try:
                 job.result = await run_query(await self._service.get(), query, job.progress, job.author)
+                job.seconds = self._clock.monotonic() - began
             except (Damaged, asyncio.CancelledError):
                 await self._close_service()  # the key may have been rotated, or the past copy is incomplete
                 raise
@@ -153,7 +169,7 @@ class JobRunner:
         if isinstance(error, ThreefoldError):
             return error
         self._report("job failed unexpectedly", level="error", exc_info=error)
-        return ThreefoldError("internal error", hint="the log of `threefold records serve` has the details")
+        return ThreefoldError("internal error", hint="the server's log has the details")
 
     async def _wait_briefly(self, job: Job) -> Json:
         if task := self._tasks.get(job.id):

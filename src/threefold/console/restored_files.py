@@ -1,0 +1,44 @@
+"""The files that were restored for a download. They hold personal data, so they are kept for a short time."""
+
+from __future__ import annotations
+
+import shutil
+import stat
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+from typing import Final
+
+from threefold.console.jobs.record import Job, load_job
+from threefold.console.state import Console
+
+KEPT_S: Final = 3600.0
+FOLDER: Final = "restored"  # in the job's folder
+_CHECK_INTERVAL_S: Final = 60.0
+
+
+def restored_file(job: Job) -> Path | None:
+    """None unless the job is done and its file is still there."""
+    end = job.end()
+    with suppress(OSError):
+        for each in (job.folder / FOLDER).iterdir() if end and end.state == "done" else ():
+            if stat.S_ISREG(each.lstat().st_mode):
+                return each
+    return None
+
+
+def remove_restored(job: Job) -> None:
+    """Raises OSError."""
+    with suppress(FileNotFoundError):
+        shutil.rmtree(job.folder / FOLDER)
+
+
+async def remove_expired(console: Console) -> None:
+    """Runs until it is cancelled."""
+    while True:
+        for folder in list(console.folder.glob(f"jobs/*/*/{FOLDER}")):
+            job = load_job(folder.parent)
+            end = job.end() if job else None
+            if job and end and (console.clock.now() - datetime.fromisoformat(end.at)).total_seconds() >= KEPT_S:
+                remove_restored(job)
+        await console.clock.sleep(_CHECK_INTERVAL_S)
