@@ -37,7 +37,7 @@ async def _measure(read: _Status) -> Measured:
     """In the words of the CRM's own page."""
     status = await read()
     found = status.drills
-    drills = found and Drills(found.history.passed_at, tuple(Fault(each.text) for each in found.faults))
+    drills = Drills(found.history.passed_at, tuple(Fault(each.text) for each in found.faults)) if found else None
     state = ProtectionState(Level(status.assessment.protection), drills=drills)
     return Measured(tuple(measured_texts(state)), status.at)
 
