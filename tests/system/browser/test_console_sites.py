@@ -97,7 +97,7 @@ async def test_a_drill_and_a_failover_from_the_passphrase(browser: Browser, tmp_
         await _sees(person, "healthy")
         await _check(person, "sites")
         await _follow(person, f"Fail over to {AWAY}")
-        await _sees(person, "A planned switch")
+        await _sees(person, f"planned, because {HOME} works")
         async with commit_clients(sites.here) as clients:
             await clients.progress(10)
             sites.here.primary.server.kill()
@@ -116,7 +116,7 @@ async def test_a_drill_and_a_failover_from_the_passphrase(browser: Browser, tmp_
             await page.goto(running.url())
             person.clicks = 0
             await _follow(person, "Fail over")
-            await _sees(person, "An unplanned switch")
+            await _sees(person, "unplanned: ")
             await _sees(person, "Nothing that was confirmed")
             await _check(person, "failover-preview")
             await _confirm(person, "Fail over")
@@ -201,7 +201,7 @@ async def test_a_switch_without_an_agent_outlives_the_console() -> None:
         async with console(sites.here) as running:
 
             async def unplanned() -> bool:
-                return "An unplanned switch" in (await running.get("/actions/failover")).text
+                return "unplanned: " in (await running.get("/actions/failover")).text
 
             await until(unplanned, "the loss of the primary")
             assert "the database will run on this machine" in (await running.get("/actions/failover")).text
@@ -211,6 +211,7 @@ async def test_a_switch_without_an_agent_outlives_the_console() -> None:
         await sites.writes(AWAY)
         async with console(sites.here) as running:
             assert "--here" in (await running.ended(job)).text
+            assert "No agent maintains a standby at karachi" in (await running.get("/actions/failover")).text
 
 
 async def test_a_failed_drill_has_a_report_and_a_killed_one_leaves_no_copy(browser: Browser) -> None:

@@ -72,29 +72,33 @@ async def _preview(
     plan = await dry_run(parts, journal_of(parts), request, forced=forced)
     refused, waiting = refusal(request, forced=forced), plan["unconfirmed_bytes"]
     warnings = [*_warnings(parts, request, forced=forced), await cluster_warning(parts.settings, request)]
-    warnings += [f"{differences_text(request.to)} {'; '.join(plan['differences'])}"] * bool(plan["differences"])
+    first, *steps = plan["steps"]
+    evidence = list(request.target.evidence) if request.target else []
     return Preview(
         title,
         title,
         [*arguments, _REASON],
-        happens=[_kind(request, forced=forced), *plan["steps"]],
+        happens=[f"{first}, {_kind(request, forced=forced)}", *steps],
         takes=f"{sentence(plan['expected'] + ', until the new site accepts writes')} {plan['expected_basis']}",
         loses=sentence(plan["lost"]) + (f" Not confirmed yet: {size(waiting)}." if waiting else ""),
         warnings=[] if refused else list(filter(None, warnings)),
         needs_name=True,
         refusal=refused,
-        facts={"evidence": list(request.target.evidence) if request.target else [], "to": request.to},
+        facts={
+            "to": request.to,
+            "lists": {f"Evidence at {request.to}:": evidence, differences_text(request.to): plan["differences"]},
+        },
     )
 
 
 def _kind(request: SwitchRequest, *, forced: bool) -> str:
     source = request.active.site
     if request.planned:
-        return f"a planned switch from {source}" + (f": {health_evidence(request)}" if works(request) else "")
+        return "planned" + (f", because {source} works: {health_evidence(request)}" if works(request) else "")
     if forced:
-        return f"an unplanned switch from {source}, although it looks healthy"
-    cause = request.target.sentence if request.target else "no DRaaS server receives its changes"
-    return f"an unplanned switch from {source}: {cause or 'no diagnosis yet'}"
+        return f"unplanned, although {source} looks healthy"
+    cause = request.target.sentence if request.target else f"no DRaaS server receives the changes of {source}"
+    return f"unplanned: {cause or 'no diagnosis yet'}"
 
 
 def _warnings(parts: Components, request: SwitchRequest, *, forced: bool) -> Iterator[str]:

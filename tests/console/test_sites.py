@@ -1,0 +1,102 @@
+"""The decisions and the live part of the page Sites, without servers."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import datetime
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from tests.support.failover.samples import AT, agent_status, leader_status, switch_until
+from threefold.assembly.bootstrap.failover import lock_data_dir
+from threefold.assembly.bootstrap.switch_host import why_not_here
+from threefold.assembly.settings.sections import Settings, Site, load
+from threefold.console.actions.switch import works
+from threefold.console.pages.sites import context_of
+from threefold.console.visit import TEMPLATES
+from threefold.engine.failover.switching.steps import Switches
+from threefold.engine.failover.switching.switch_request import SwitchRequest
+from threefold.engine.health.protection import Assessment, Protection
+from threefold.engine.recover.destination import MARKER
+from threefold.operations.status.system_status import ProtectionStatus, Sites
+
+NO_SWITCH = Sites(Switches().active("office"), Switches(), {}, {}, "")
+
+
+@pytest.fixture
+def settings(tmp_path: Path) -> Settings:
+    text = '[system]\nname = "crm"\nsite = "office"\ndsn = "host=127.0.0.1"\n[keys]\nmaster = "file:key"\n'
+    text += '[recovery]\nsite = "cloud"\ndata_dir = "standby"\n'
+    for name in ("S1", "S2", "S3"):
+        text += f'[[store]]\nname = "{name}"\nurl = "s3://{name.lower()}-dr/crm"\nprovider = "own-{name}"\n'
+    (tmp_path / "threefold.toml").write_text(text)
+    return load(tmp_path / "threefold.toml")
+
+
+def _html(settings: Settings, *, operator: bool = True, **sites: Any) -> str:
+    assessment = Assessment(Protection.UNKNOWN, protected=False, reasons=())
+    status = ProtectionStatus("crm", "office", datetime.fromisoformat(AT), assessment, replace(NO_SWITCH, **sites))
+    visit = SimpleNamespace(is_operator=operator, base="/link/s/crm", root="/link")
+    return TEMPLATES.get_template("sites_live.html").render(context_of(status, settings), visit=visit)
+
+
+def _during(step: str) -> dict[str, Any]:
+    switches = Switches((switch_until(step),))
+    return {"switches": switches, "active": switches.active("office"), "since_order_s": 60}
+
+
+def test_an_unreadable_journal_names_no_active_site(settings: Settings) -> None:
+    html = _html(settings, active=None, trouble="too few stores answer")
+    assert "The active site is unknown" in html
+    assert "Active site" not in html
+    assert "/actions/" not in html
+
+
+def test_the_report_of_a_silent_agent_is_not_shown_as_current(settings: Settings) -> None:
+    agent = agent_status(verdict="healthy", sentence="<b>answers", position={"replayed": "0/5000", "streaming": True})
+    current, silent = (_html(settings, agents={"cloud": agent}, ages={"cloud": age}) for age in (1, 60))
+    assert "&lt;b&gt;answers" in current
+    assert "streams" in current
+    assert "silent for 1 min" in silent
+    assert "healthy" not in silent
+    assert "streams" not in silent
+
+
+def test_only_the_possible_ways_on_are_offered(settings: Settings, tmp_path: Path) -> None:
+    def offered(step: str, **more: Any) -> list[str]:
+        html = _html(settings, **_during(step), **more)
+        return [name for name in ("continue", "abandon") if f"/actions/{name}-switch" in html]
+
+    assert offered("fenced") == ["continue", "abandon"]
+    assert offered("fenced", agents={"cloud": agent_status(role="switching")}, ages={"cloud": 1}) == ["abandon"]
+    assert offered("fenced", operator=False) == []
+    assert offered("promoting") == ["continue"]
+    assert offered("protected") == []
+    with lock_data_dir(tmp_path / "standby"):
+        assert offered("promoting") == []
+
+
+@pytest.mark.parametrize(
+    ("verdict", "streams", "expected"),
+    [("healthy", False, True), ("site-failure", True, False), ("unknown", True, True), ("unknown", False, False)],
+)
+def test_the_draas_server_decides_if_the_agent_has_no_verdict(verdict: str, streams: bool, expected: bool) -> None:
+    leader = leader_status(state="streaming" if streams else "waiting-for-primary")
+    active = Switches().active("office")
+    assert works(SwitchRequest("cloud", active, True, agent_status(verdict=verdict), None, leader, False)) == expected
+
+
+def test_this_machine_takes_over_only_into_an_empty_folder_or_a_standby(tmp_path: Path) -> None:
+    site = Site("cloud", "", "127.0.0.1:5433", tmp_path)
+    assert why_not_here(site) == ""
+    assert "another machine" in why_not_here(site, promoting=True)
+    assert "not configured" in why_not_here(replace(site, data_dir=None))
+    (tmp_path / "PG_VERSION").touch()
+    (tmp_path / MARKER).write_text('{"standby": true, "finished": true}')
+    assert "neither empty nor a standby" in why_not_here(site)
+    assert why_not_here(site, promoting=True) == ""
+    (tmp_path / "standby.signal").touch()
+    assert why_not_here(site) == ""
