@@ -25,7 +25,7 @@ from threefold.assembly.bootstrap.offsite_plan import link_of
 from threefold.assembly.local.file_agents import local_agents
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.lost_primary import FolderContents, check_primary_folder, wants_recovery
-from threefold.assembly.local.primary import LocalPrimary
+from threefold.assembly.local.primary import LocalPrimary, Place, places_of
 from threefold.assembly.local.processes import (
     Child,
     OnLine,
@@ -80,6 +80,7 @@ class Stack:
         self._logs_to_files = logs_to_files
         self._restarts: dict[str, asyncio.Task[None]] = {}  # by process name
         self._awaited_paths: list[asyncio.Task[None]] = []
+        self.failure = ""  # why PostgreSQL does not run; see primary_watch.py
 
     async def start_stores(self, *, but: str | None = None) -> None:
         """Start the storage servers that have their folders.
@@ -140,10 +141,14 @@ class Stack:
 
         Raises Refused or Unavailable if the primary can be neither started nor recovered.
         """
-        found = check_primary_folder(self.home.primary)
+        for place in places_of(self.home)[1:]:
+            if major_of(place.folder) is not None and (await self.run("status"))["active_site"] == place.site:
+                note(f"the active site is {place.site}: its database is in {place.folder}")
+                self.primary.place = place
+        found = FolderContents.DATABASE if self.primary.failed_over else check_primary_folder(self.home.primary)
         if found is FolderContents.DATABASE:
             if requested:
-                note(f"{self.home.primary} exists: nothing to recover")
+                note(f"{self.primary.place.folder} exists: nothing to recover")
             return
         status = await self.run("status")
         site = self.home.settings.sites()[0].name
@@ -183,6 +188,11 @@ class Stack:
             self._note(PRIMARY, self.primary.pid)
         return new
 
+    def adopt_primary(self, place: Place) -> None:
+        self.primary.adopt(place)
+        if (pid := self.primary.pid) is not None:
+            self._note(PRIMARY, pid)
+
     async def start_protect(self) -> None:
         """Start the DRaaS server. Returns once it streams, and makes commits wait for it from then on."""
         child = await self._start(PROTECT, [PROTECT, "--config", str(self.home.config)])
@@ -219,9 +229,9 @@ class Stack:
 
     async def _stop_standby(self) -> None:
         """Stop the agent, its files agents and its PostgreSQL, which would otherwise keep running."""
-        await self.children[STANDBY].stop()
+        await self.stop_process(STANDBY)
         folder = self._standby_folder
-        for lock in switched_agents(self.home.primary, folder) if folder is not None else ():
+        for lock in switched_agents(*(place.folder for place in places_of(self.home))):
             stop_agent(lock)
         major = major_of(folder) if folder is not None else None
         if folder is None or major is None:
@@ -262,8 +272,9 @@ class Stack:
 
     async def start_agents(self, standbys: Sequence[str], reports: RestartCallbacks) -> None:
         """Start a files agent for each standby name, and restart it whenever it ends."""
+        site = ["--site", self.primary.place.site] if self.primary.failed_over else []
         for standby in standbys:
-            await self.keep(standby.removeprefix("threefold_"), [FILES, "run", "--standby", standby], reports)
+            await self.keep(standby.removeprefix("threefold_"), [FILES, "run", "--standby", standby, *site], reports)
 
     def start_agent_later(self, standby: str, reports: RestartCallbacks) -> None:
         """Start the agent once `local_agents` has it: a volume may be mounted late, or still be recovered."""
@@ -280,9 +291,13 @@ class Stack:
         self._awaited_paths.append(asyncio.create_task(wait_and_start()))
 
     async def keep(self, name: str, arguments: Sequence[str], reports: RestartCallbacks) -> None:
-        """Start a command with the folder's settings, and restart it whenever it ends, until `stop`."""
+        """Start a command with the folder's settings, and restart it whenever it ends, until `stop`.
+
+        A process of that name that runs already is used.
+        """
         again = partial(self._start, name, [*arguments, "--config", str(self.home.config)])
-        self._restarts[name] = asyncio.create_task(keep_running(await again(), again, reports, self._clock))
+        child = self.children.get(name) or await again()
+        self._restarts[name] = asyncio.create_task(keep_running(child, again, reports, self._clock))
 
     async def start_plan(self, reports: RestartCallbacks | None = None) -> None:
         """Start `threefold plan serve`, and return when it listens. Does nothing without a [plan] section.
@@ -304,7 +319,8 @@ class Stack:
         async with open_parts(self.home.settings) as parts:
             return await link_of(parts)
 
-    async def _stop_optional(self, name: str) -> None:
+    async def stop_process(self, name: str) -> None:
+        """Stop a process and its restarts, if it was started."""
         if task := self._restarts.get(name):
             task.cancel()
             await asyncio.wait({task})
@@ -366,7 +382,7 @@ class Stack:
                     return f"{name} ended with code {task.result()}: {self.children[name].last_line}"
                 if self.primary.pid is None:
                     return f"PostgreSQL ended: {self.primary.server.log_tail()}"
-                self._restore_pid_files()
+                self.restore_pid_files()
         finally:
             for task in watched:
                 task.cancel()
@@ -384,12 +400,12 @@ class Stack:
         """
         await cancel_and_wait(*self._awaited_paths)
         # The plan's server stops first, so that it does not record the shutdown as a failure of the site.
-        await asyncio.gather(*map(self._stop_optional, (RECORDS, ALERTS, PLAN, SOURCE)))
-        await self._stop_optional(CRM)
+        await asyncio.gather(*map(self.stop_process, (RECORDS, ALERTS, PLAN, SOURCE)))
+        await self.stop_process(CRM)
         await self.primary.stop()
         agents = [name for name in self.children if name.partition("_")[0] == FILES]
-        await asyncio.gather(*map(self._stop_optional, (PROTECT, *agents)))
-        if STANDBY in self.children:
+        await asyncio.gather(*map(self.stop_process, (PROTECT, *agents)))
+        if STANDBY in self.children or self.primary.failed_over:
             await self._stop_standby()
         await cancel_and_wait(*self._restarts.values())  # only now: PostgreSQL's last changes needed two stores
         await asyncio.gather(*(child.stop() for child in self.children.values()))
@@ -412,7 +428,7 @@ class Stack:
         self._noted.add(name)
         self.home.note_process(name, pid)
 
-    def _restore_pid_files(self) -> None:
+    def restore_pid_files(self) -> None:
         """Write the files in run/ that were deleted: if this process is killed, its watcher needs them."""
         running = {name: child.pid for name, child in self.children.items() if child.running}
         for name, pid in {**running, PRIMARY: self.primary.pid}.items():

@@ -7,6 +7,7 @@ import os
 import shlex
 import signal
 from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,6 +17,8 @@ from threefold.assembly.local.existing_primary import ExistingPrimary
 from threefold.assembly.local.file_agents import agent_names, local_agents, local_paths, unasked_agents
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.lost_primary import FolderContents, check_primary_folder
+from threefold.assembly.local.primary import places_of
+from threefold.assembly.local.primary_watch import watch_primary
 from threefold.assembly.local.restarts import RestartCallbacks
 from threefold.assembly.local.stack import Stack
 from threefold.cli.shared.output import Output, Terminal
@@ -23,10 +26,14 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 
 _COLOURS: Final = {"S1": "cyan", "S2": "magenta", "S3": "yellow", "protect": "green", "crm": "blue"}
+_STOPPED_HINT: Final = "all other servers were stopped; start them again with `threefold up`"
 
 
 async def run(home: Home, output: Output, work: Callable[[Stack], Coroutine[Any, Any, None]]) -> None:
-    """Run ``work``, which starts the servers, until it fails or a signal arrives. Then stop them."""
+    """Run ``work``, which starts the servers, until it fails or a signal arrives. Then stop them.
+
+    Raises Unavailable if PostgreSQL had ended before the signal.
+    """
     console = Terminal(stderr=True)
 
     def print_log_line(process: str, line: str) -> None:
@@ -53,6 +60,8 @@ async def run(home: Home, output: Output, work: Callable[[Stack], Coroutine[Any,
                 output.note(f"stopping: {', '.join(stack.started)}")
         finally:  # the note raises an error if the terminal is closed
             await stack.stop()
+    if stack.failure:
+        raise Unavailable(stack.failure, hint=_STOPPED_HINT)
 
 
 def _handle_signals(stop: asyncio.Event) -> None:
@@ -73,8 +82,9 @@ def _handle_signals(stop: asyncio.Event) -> None:
 
 
 async def run_with_own_primary(
-    stack: Stack, output: Output, *, recover: bool, new_store: str | None, agents: Sequence[str]
+    stack: Stack, output: Output, *, recover: bool, new_store: str | None, agents: Sequence[str], stays: bool
 ) -> None:
+    """``stays``: keep running when PostgreSQL, the DRaaS server or the CRM ends."""
     output.note("starting three storage servers")
     await stack.start_stores(but=new_store)
     reports = RestartCallbacks(output.warn, output.note)
@@ -82,7 +92,7 @@ async def run_with_own_primary(
     await stack.recover_primary(recover, output.note)
     if new_store is not None:
         await begin_store(stack, new_store, reports)
-    is_new = check_primary_folder(stack.home.primary) is FolderContents.NOTHING
+    is_new = check_primary_folder(stack.primary.place.folder) is FolderContents.NOTHING
     output.note("starting PostgreSQL" + (" (first start: creating the database)" if is_new else ""))
     await stack.start_primary()
     output.note("starting the DRaaS server")
@@ -90,7 +100,7 @@ async def run_with_own_primary(
     await stack.start_protect()
     if started := await start_agents(stack, agents, reports):
         awaited = [name for name in started if name in stack.home.settings.files_standbys]
-        await ExistingPrimary(stack.home.superuser_conninfo()).until_confirming(awaited, SystemClock(), output.note)
+        await ExistingPrimary(stack.primary.conninfo()).until_confirming(awaited, SystemClock(), output.note)
         await stack.primary.make_synchronous()
     if not (await stack.run("status"))["snapshots"]:
         output.note("taking the first snapshot")
@@ -99,7 +109,7 @@ async def run_with_own_primary(
     await stack.start_records(reports)
     await stack.start_plan(reports)
     home = stack.home
-    port = home.primary_port
+    port = stack.primary.place.port
     facts = {
         "primary": {"port": port, "user": "postgres", "password_file": home.folder / "secrets/postgres.password"},
         "stores": {store.name: store.endpoint for store in home.settings.store},
@@ -122,8 +132,23 @@ async def run_with_own_primary(
         f"  threefold down {quoted(home.folder)}",
         "",
     )
-    failure = await stack.wait_for_failure()
-    raise Unavailable(failure, hint="all other servers were stopped; start them again with `threefold up`")
+    if stays:
+        await watch_primary(stack, SystemClock(), reports, partial(_after_the_primary, stack))
+    raise Unavailable(await stack.wait_for_failure(), hint=_STOPPED_HINT)
+
+
+def _after_the_primary(stack: Stack) -> str:
+    home, place = stack.home, stack.primary.place
+    folder, config = shlex.quote(str(home.folder)), shlex.quote(str(home.config))
+    lines = [
+        "The stores, the console and the other servers keep running.",
+        f"  To start PostgreSQL again: Ctrl-C, then: threefold up {folder}",
+    ]
+    if not stack.primary.failed_over:
+        lines += [f"  If {place.folder} is lost, add --recover."]
+        if len(places_of(home)) > 1:
+            lines += [f"  Or fail over, in the console or with: threefold failover --here --config {config}"]
+    return "\n".join(lines)
 
 
 async def begin_store(stack: Stack, name: str, reports: RestartCallbacks) -> None:

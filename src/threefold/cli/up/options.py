@@ -23,9 +23,10 @@ class UpOptions(Options, work="run:up"):
     With Patroni or CloudNativePG, --admin only prepares the role. The rest is shown in their terms.
 
     [bold]For a trial[/] (`threefold init` without --database) it also runs PostgreSQL, the CRM with a sample company,
-    `records serve`, `records watch` and `plan serve`, and prints links that enrol devices. If PostgreSQL, the DRaaS
-    server or the CRM ends, it stops everything. If DIR/primary is missing and the stores hold its database, use
-    --recover.
+    the plan and `records watch`, and prints links that enrol devices. If PostgreSQL ends, the rest keeps running for a
+    fail-over or a recovery. If DIR/primary is missing and the stores hold its database, use --recover.
+
+    Both start the console, and print its link to a terminal or with --json.
 
     Each server is a separate process, with its process id in DIR/run: kill -9 or kill -STOP simulates a failure. Ctrl-C
     stops all servers in order; so does closing the terminal, or `threefold down` in another one.
@@ -64,6 +65,14 @@ class UpOptions(Options, work="run:up"):
         typer.Option(
             "--recover",
             help="If DIR/primary is missing, first recover it from the stores, up to the last confirmed change.",
+        ),
+    ] = False
+    stop_on_failure: Annotated[
+        bool,
+        typer.Option(
+            "--stop-on-failure",
+            help="For a trial: stop everything if PostgreSQL, the DRaaS server or the CRM ends. This is the default "
+            "without a terminal, if the settings have no section for the console.",
         ),
     ] = False
     new_store: Annotated[

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from functools import partial
 
 from threefold.assembly.local.home import Home
@@ -33,9 +34,15 @@ def up(given: UpOptions) -> None:
             recover=given.recover,
             new_store=given.new_store,
             agents=given.agent or (),
+            stays=_stays(given, home),
         )
         execute(foreground.run(home, output, work), output)
         output.result({"stopped": True}, "everything is stopped; no confirmed change is lost")
+
+
+def _stays(given: UpOptions, home: Home) -> bool:
+    """Settings without [console] may belong to a script or a unit that relies on the end of `up`."""
+    return not given.stop_on_failure and ("console" in home.settings.model_fields_set or sys.stderr.isatty())
 
 
 def _check_options(given: UpOptions, home: Home) -> None:
@@ -50,6 +57,11 @@ def _check_options(given: UpOptions, home: Home) -> None:
         raise BadInput(
             f"--admin and --stores-only are for an existing database, but {given.folder} has its own",
             hint="omit them: `threefold up` configures this database, and --recover recovers it",
+        )
+    if given.stop_on_failure and not home.owns_primary:
+        raise BadInput(
+            "--stop-on-failure is for a database in DIR/primary, but these settings name an existing one",
+            hint="omit it: commits wait for these servers, so `threefold up` restarts them",
         )
     if given.recover and not home.owns_primary:
         raise BadInput(
