@@ -1,4 +1,4 @@
-"""The console's folder: where it is, the lock of the running console, and the URL at which it last served."""
+"""The console's folder: the lock of the running console and the URL at which it last served."""
 
 from __future__ import annotations
 
@@ -8,19 +8,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from threefold.assembly.settings.web import Console as ConsoleSection
 from threefold.kernel.errors import BadInput, Refused
 
 LOCK: Final = "console.lock"
-_STATE: Final = Path("/var/lib/threefold")
-
-
-def folder_of(section: ConsoleSection, settings_folder: Path, config: Path | None) -> Path:
-    """``config``: the settings of the console's one system; None for all systems in ``settings_folder``."""
-    if section.folder is not None:
-        return settings_folder / section.folder.expanduser()
-    name = "console" if config is None or config.stem == "threefold" else f"console-{config.stem}"
-    return (_STATE if settings_folder.is_relative_to("/etc") else settings_folder) / name
 
 
 def create_folder(folder: Path) -> None:

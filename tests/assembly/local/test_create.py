@@ -22,9 +22,9 @@ def test_the_other_ports_follow_the_crms_and_skip_used_ones(tmp_path: Path) -> N
         other.listen()
         ports = ports_with(crm)
         taken = other.getsockname()[1]
-    all_ports = [ports.crm, ports.primary, *ports.stores, ports.recovery, ports.records, ports.plan]
+    all_ports = [ports.crm, ports.primary, *ports.stores, ports.recovery, ports.records, ports.plan, ports.console]
     assert ports.crm == crm
-    assert len(set(all_ports)) == 8
+    assert len(set(all_ports)) == 9
     assert taken not in all_ports
     home = Home.at(create_home(tmp_path / "crm", ports=ports).folder)
     assert home.settings.crm is not None

@@ -10,7 +10,7 @@ import pytest
 
 from threefold.assembly.local.create import create_home, random_ports
 from threefold.assembly.local.home import Home
-from threefold.assembly.local.records_commands import records_commands
+from threefold.assembly.local.records_commands import api_database, watches
 from threefold.assembly.local.survey import obstacles
 from threefold.kernel.errors import BadInput
 
@@ -20,10 +20,7 @@ pytestmark = pytest.mark.usefixtures("quick_passphrases")
 def test_the_settings_decide_which_records_processes_run(tmp_path: Path) -> None:
     created = create_home(tmp_path / "crm", ports=random_ports())
     home = Home.at(created.folder)
-    assert records_commands(home.settings) == {
-        "records": ["records", "serve", "--api-only", "--database", "crm"],
-        "alerts": ["records", "watch"],
-    }
+    assert (api_database(home.settings), watches(home.settings)) == ("crm", True)
     (home.folder / "secrets/records.token").unlink()
     with socket.create_server(("127.0.0.1", created.ports.records)):
         assert len(_records_obstacles(home)) == 2
@@ -32,7 +29,7 @@ def test_the_settings_decide_which_records_processes_run(tmp_path: Path) -> None
             Home.at(home.folder)
         _remove(home, r"^records_token.*\n")
         old = Home.at(home.folder)
-        assert records_commands(old.settings) == {}
+        assert (api_database(old.settings), watches(old.settings)) == (None, False)
         assert _records_obstacles(old) == []
 
 

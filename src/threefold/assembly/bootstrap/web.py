@@ -1,14 +1,17 @@
-"""Opens the address and checks the certificate of a server with secret links: the plan's or the console's."""
+"""The address and the certificate of the plan's server or the console, and the console's folder."""
 
 from __future__ import annotations
 
 import socket
 from pathlib import Path
+from typing import Final
 
-from threefold.assembly.settings.web import WebServer
+from threefold.assembly.settings.web import Console, WebServer
 from threefold.kernel.errors import BadInput
 from threefold.kernel.loopback import is_loopback
 from threefold.ui.web import server
+
+STATE_DIR: Final = Path("/var/lib/threefold")
 
 
 def listener_of(section: WebServer, address: str, *, or_free_port: bool = False) -> socket.socket:
@@ -30,6 +33,14 @@ def certificate_of(section: WebServer, folder: Path) -> tuple[Path, Path] | None
     key = section.tls_key or section.tls_certificate
     files = folder / section.tls_certificate.expanduser(), folder / key.expanduser()
     return server.check_certificate(files, _name(section))
+
+
+def console_folder_of(section: Console, settings_folder: Path, config: Path | None) -> Path:
+    """``config``: the settings of the console's one system; None for all systems in ``settings_folder``."""
+    if section.folder is not None:
+        return settings_folder / section.folder.expanduser()
+    name = "console" if config is None or config.stem == "threefold" else f"console-{config.stem}"
+    return (STATE_DIR if settings_folder.is_relative_to("/etc") else settings_folder) / name
 
 
 def _name(section: WebServer) -> str:

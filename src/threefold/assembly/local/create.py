@@ -76,6 +76,9 @@ records_token = "file:secrets/records.token"
 
 [plan]                            # the disaster plan and the incidents, also while the database is gone
 listen = "127.0.0.1:{plan_port}"         # `threefold plan link` prints the link; telephones need an address with TLS
+
+[console]
+listen = "127.0.0.1:{console_port}"         # `threefold console --link` prints the links
 """
 _STORE_TOML = """
 [[store]]
@@ -99,6 +102,7 @@ class Ports:
     recovery: int
     records: int
     plan: int
+    console: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,6 +212,7 @@ def _fill(folder: Path, ports: Ports, standby: str, policy: str) -> None:
             recovery_port=ports.recovery,
             records_port=ports.records,
             plan_port=ports.plan,
+            console_port=ports.console,
             standby=standby,
             policy=policy,
             stores=stores.lstrip(),
@@ -246,7 +251,8 @@ def new_passphrase() -> str:
 def default_ports() -> Ports:
     """The usual ports, or the next free ones."""
     crm = _free_from(_CRM_PORT)
-    records = _free_from(max(8090, crm + 1))
+    console = _free_from(max(8085, crm + 1))
+    records = _free_from(max(8090, console + 1))
     return Ports(
         _free_from(5440),
         (_free_from(9101), _free_from(9201), _free_from(9301)),
@@ -254,6 +260,7 @@ def default_ports() -> Ports:
         _free_from(5540),
         records,
         _free_from(max(8095, records + 1)),
+        console,
     )
 
 
@@ -268,13 +275,13 @@ def ports_with(crm: int) -> Ports:
     if crm < _FIRST_USER_PORT:  # PostgreSQL never runs as root, so it could not listen on the ports that follow
         return replace(default_ports(), crm=crm)
     found: list[int] = []
-    for _ in range(7):
+    for _ in range(8):
         port = _free_from(max([crm, *found]) + 1)
         if port > _LAST_PORT:
-            raise BadInput(f"there are no seven free ports above {crm}", hint=f"choose a lower one: --port {_CRM_PORT}")
+            raise BadInput(f"there are no eight free ports above {crm}", hint=f"choose a lower one: --port {_CRM_PORT}")
         found.append(port)
-    primary, first, second, third, recovery, records, plan = found
-    return Ports(primary, (first, second, third), crm, recovery, records, plan)
+    primary, first, second, third, recovery, records, plan, console = found
+    return Ports(primary, (first, second, third), crm, recovery, records, plan, console)
 
 
 def store_ports(first: int | None) -> tuple[int, ...]:
@@ -296,8 +303,8 @@ def _suggested(port: int) -> int:
 
 def random_ports() -> Ports:
     """Random free ports, for a temporary folder."""
-    primary, first, second, third, crm, recovery, records, plan = free_ports(8)
-    return Ports(primary, (first, second, third), crm, recovery, records, plan)
+    primary, first, second, third, crm, recovery, records, plan, console = free_ports(9)
+    return Ports(primary, (first, second, third), crm, recovery, records, plan, console)
 
 
 def free_ports(count: int) -> list[int]:

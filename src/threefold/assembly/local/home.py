@@ -9,6 +9,7 @@
     storage/S1 S2 S3        the disks of the three storage servers
     primary/                PostgreSQL's data folder
     crm/                    the CRM's erasure ledger, which must be outside of the database
+    console/                the console's links, jobs and copies
     up.lock                 locked by the running `threefold up`, with its process id
     run/S1.pid ...          process ids, for example to kill a process in a test
     log/                    PostgreSQL's log
@@ -101,7 +102,7 @@ class Home:
 
     @property
     def serves_plan(self) -> bool:
-        """Whether `threefold up` runs `threefold plan serve`. A folder without [plan] has no port for it."""
+        """Whether `threefold up` serves the plan. A folder without [plan] has no port for it."""
         return "plan" in self.settings.model_fields_set
 
     def storage(self, name: str) -> Path:

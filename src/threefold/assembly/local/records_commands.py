@@ -1,21 +1,16 @@
-"""The `threefold records` commands that `threefold up` runs for the settings of a folder."""
+"""What `threefold up` runs of `threefold records` for the settings of a folder."""
 
 from __future__ import annotations
-
-from typing import Final
 
 from threefold.assembly.settings.sections import Settings
 from threefold.postgres.conninfo import database_name
 
-RECORDS: Final = "records"
-ALERTS: Final = "alerts"
+
+def api_database(settings: Settings) -> str | None:
+    """The database of the records API, which the console serves for the CRM. None without a CRM or a token."""
+    return database_name(settings.crm.dsn) if settings.crm and settings.records_token is not None else None
 
 
-def records_commands(settings: Settings) -> dict[str, list[str]]:
-    """Arguments by process name. The CRM's service needs a token; the alert runs with it, or with [alerts]."""
-    commands = {}
-    if settings.crm is not None and settings.records_token is not None:
-        commands[RECORDS] = ["records", "serve", "--api-only", "--database", database_name(settings.crm.dsn)]
-    if commands or "alerts" in settings.model_fields_set:
-        commands[ALERTS] = ["records", "watch"]
-    return commands
+def watches(settings: Settings) -> bool:
+    """Whether `records watch` runs."""
+    return api_database(settings) is not None or "alerts" in settings.model_fields_set

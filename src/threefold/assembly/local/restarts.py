@@ -1,4 +1,4 @@
-"""Restarts a storage server or a `records` or `plan` process of `threefold up` when it exits.
+"""Restarts a server of `threefold up` when it exits.
 
 The other servers keep running, because the loss of one store is tolerated. The delay grows with each exit. Exits and
 starts are reported until the delay reaches its maximum, which is reported once. Reports resume after the server has run

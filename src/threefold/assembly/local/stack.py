@@ -35,7 +35,7 @@ from threefold.assembly.local.processes import (
     start,
     wait_until_ready,
 )
-from threefold.assembly.local.records_commands import ALERTS, RECORDS, records_commands
+from threefold.assembly.local.records_commands import api_database, watches
 from threefold.assembly.local.restarts import RestartCallbacks, keep_running, report
 from threefold.assembly.local.shutdown import names_folder, switched_agents
 from threefold.assembly.settings.sections import Store
@@ -53,6 +53,8 @@ from threefold.storage.server.serve import create_bucket
 PROTECT = "protect"
 STANDBY = "standby"
 CRM = "crm"
+CONSOLE = "console"
+ALERTS = "alerts"
 PLAN = "plan"
 FILES = "files"
 SOURCE = "source"
@@ -262,13 +264,19 @@ class Stack:
         child = await self._start(CRM, [CRM, "serve", "--config", str(self.home.config)], environment)
         await wait_until_ready(accepts_connections(crm.listen), child, f"it served {crm.listen}", within=_CRM_TIMEOUT_S)
 
-    async def start_records(self, reports: RestartCallbacks) -> None:
-        """Start `records serve` and `records watch`, and restart them whenever they end.
+    async def start_console(self, reports: RestartCallbacks, listen: str | None = None) -> None:
+        """Start the console, which also serves the records API and the plan, and restart it whenever it ends.
 
-        Returns immediately: the protection and the CRM work without them.
+        Returns immediately: the protection and the CRM work without it.
         """
-        for name, arguments in records_commands(self.home.settings).items():
-            await self.keep(name, arguments, reports)
+        options = [f"--listen={listen}"] if listen else []
+        options += [f"--with-records-api={name}"] if (name := api_database(self.home.settings)) else []
+        options += ["--with-plan"] if self.home.serves_plan else []
+        await self.keep(CONSOLE, [CONSOLE, *options], reports)
+
+    async def start_alerts(self, reports: RestartCallbacks) -> None:
+        if watches(self.home.settings):
+            await self.keep(ALERTS, ["records", "watch"], reports)
 
     async def start_agents(self, standbys: Sequence[str], reports: RestartCallbacks) -> None:
         """Start a files agent for each standby name, and restart it whenever it ends."""
@@ -299,16 +307,8 @@ class Stack:
         child = self.children.get(name) or await again()
         self._restarts[name] = asyncio.create_task(keep_running(child, again, reports, self._clock))
 
-    async def start_plan(self, reports: RestartCallbacks | None = None) -> None:
-        """Start `threefold plan serve`, and return when it listens. Does nothing without a [plan] section.
-
-        With ``reports`` it returns immediately, and the process is restarted whenever it ends.
-        """
-        if not self.home.serves_plan:
-            return
-        if reports is not None:
-            await self.keep(PLAN, [PLAN, "serve"], reports)
-            return
+    async def start_plan(self) -> None:
+        """Start `threefold plan serve` without a console, and return when it listens."""
         address = self.home.settings.plan.listen
         refuse_if_in_use(address, "the plan's server")
         child = await self._start(PLAN, [PLAN, "serve", "--config", str(self.home.config)])
@@ -393,14 +393,14 @@ class Stack:
         return [*(["PostgreSQL"] if self.primary.pid is not None else []), *self.children]
 
     async def stop(self) -> None:
-        """Stop the `records` and `plan` processes, the CRM, PostgreSQL, the DRaaS server and agents, and the stores.
+        """Stop the console, `records watch`, the CRM, PostgreSQL, the DRaaS server and agents, and the stores.
 
         PostgreSQL stops while the DRaaS server can still receive its last changes. Only processes that were started
         here are stopped; those of another `threefold up` on the same folder keep running.
         """
         await cancel_and_wait(*self._awaited_paths)
-        # The plan's server stops first, so that it does not record the shutdown as a failure of the site.
-        await asyncio.gather(*map(self.stop_process, (RECORDS, ALERTS, PLAN, SOURCE)))
+        # The console stops first, so that the plan does not record the shutdown as a failure of the site.
+        await asyncio.gather(*map(self.stop_process, (CONSOLE, ALERTS, PLAN, SOURCE)))
         await self.stop_process(CRM)
         await self.primary.stop()
         agents = [name for name in self.children if name.partition("_")[0] == FILES]

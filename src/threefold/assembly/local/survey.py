@@ -14,14 +14,14 @@ from urllib.parse import urlsplit
 from threefold.assembly.local.home import SUPERUSER, Home
 from threefold.assembly.local.ports import localhost_problem, port_problem
 from threefold.assembly.local.preflight import Listener, Obstacle, port_obstacles, running_obstacle
-from threefold.assembly.local.records_commands import RECORDS, records_commands
+from threefold.assembly.local.records_commands import api_database
 from threefold.assembly.local.shutdown import RunningServer as Running
 from threefold.assembly.local.shutdown import servers
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.process import Server
 
-_CALLED = {"primary": "PostgreSQL", "crm": "the CRM", RECORDS: "the records service", "plan": "the plan's server"}
+_CALLED = {"primary": "PostgreSQL", "crm": "the CRM", "records": "the records service", "plan": "the plan's server"}
 
 
 def standby_folder(home: Home) -> Path | None:
@@ -49,6 +49,7 @@ def obstacles(home: Home, *, new_store: str | None = None, stores_only: bool = F
 def _listeners(home: Home, running: list[Running]) -> Iterator[Listener]:
     """All servers and their addresses. Servers that already run get no port problem: they are reported separately."""
     names = {each.name for each in running}
+    names |= {"records", "plan"} if "console" in names else set()
     settings = home.settings
     addresses = [
         (store.name, home.address(store), f"endpoint of [[store]] {store.name}") for store in home.local_stores
@@ -59,8 +60,8 @@ def _listeners(home: Home, running: list[Running]) -> Iterator[Listener]:
         addresses.append(("standby's PostgreSQL", settings.recovery.listen, "listen in [recovery]"))
     if settings.crm is not None:
         addresses.append(("crm", settings.crm.listen, "listen and public_url in [crm]"))
-    if RECORDS in records_commands(settings):
-        addresses.append((RECORDS, settings.records_listen, "records_url in [crm]"))
+    if api_database(settings):
+        addresses.append(("records", settings.records_listen, "records_url in [crm]"))
     if home.serves_plan:
         addresses.append(("plan", settings.plan.listen, "listen in [plan]"))
     for name, address, setting in addresses:
@@ -94,7 +95,7 @@ def _files(home: Home, *, stores_only: bool) -> Iterator[Obstacle]:
     settings = home.settings
     references = [each for store in settings.store for each in (store.access_key_id, store.secret_access_key)]
     references += [settings.system.password, settings.crm.password if settings.crm else None]
-    references.append(settings.records_token if RECORDS in records_commands(settings) else None)
+    references.append(settings.records_token if api_database(settings) else None)
     references += [f"file:secrets/{SUPERUSER}.password", settings.keys.wrapped] if home.owns_primary else []
     if not stores_only and not any(os.environ.get(name) for name in ("THREEFOLD_PASSPHRASE", "THREEFOLD_SHARE_FILES")):
         references.append(settings.keys.master)

@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from threefold.assembly.bootstrap import keys
-from threefold.assembly.bootstrap.web import certificate_of, listener_of
+from threefold.assembly.bootstrap.web import certificate_of, console_folder_of, listener_of
 from threefold.assembly.settings.host import load_host_console
 from threefold.assembly.settings.web import Console as ConsoleSection
 from threefold.cli.console.options import ConsoleOptions
@@ -52,9 +52,9 @@ def _setup(given: ConsoleOptions) -> _Setup:
     if given.all_systems:
         all_systems()
         section, home = load_host_console(), systems_folder().absolute()
-        return _Setup(section, home, console_folder.folder_of(section, home, None), all_systems)
+        return _Setup(section, home, console_folder_of(section, home, None), all_systems)
     settings = given.settings
-    folder = console_folder.folder_of(settings.console, settings.folder, given.config)
+    folder = console_folder_of(settings.console, settings.folder, given.config)
     return _Setup(settings.console, settings.folder, folder, lambda: {settings.system.name: given.config.absolute()})
 
 

@@ -36,6 +36,7 @@ def init(given: InitOptions) -> None:
         "crm_port": home.ports.crm,
         "records_port": home.ports.records,
         "plan_port": home.ports.plan,
+        "console_port": home.ports.console,
     }
     name = escape(str(home.folder))
     human = [

@@ -26,6 +26,7 @@ from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
 from threefold.cli.status import view
 from threefold.cli.up import existing_text as text
+from threefold.cli.up.console import UpConsole
 from threefold.cli.up.foreground import begin_store, run, start_agents
 from threefold.cli.up.options import UpOptions
 from threefold.engine.check.cluster_rules import SLOT
@@ -139,6 +140,9 @@ class _Protection:
                     reported = True
                     if settings.catch_up.token is not None and await _has_log(stack):
                         await self._start_servers(stack)
+                    console = UpConsole(stack, self._output)
+                    await console.start()
+                    self._output.note("\n".join(console.lines(await console.facts())))
             await self._clock.sleep(_PRIMARY_POLL_S)
 
     async def _prepare(self, access: Access) -> None:
@@ -201,8 +205,8 @@ class _Protection:
             await stack.keep(SOURCE, [SOURCE, "run"], self._reports)
         if settings.crm is not None:
             await stack.keep(CRM, [CRM, "serve"], self._reports)
-        await stack.start_records(self._reports)
-        await stack.start_plan(self._reports)
+        await stack.start_alerts(self._reports)
+        await UpConsole(stack, self._output).start()
 
     async def _first_snapshot(self, stack: Stack, schedule: Schedule) -> None:
         """Also after a recovery, so that the next one need not replay the earlier timeline."""
@@ -258,6 +262,9 @@ class _Protection:
         processes = {name: child.pid for name, child in stack.children.items()}
         facts |= {"processes": processes, "schedule": schedule.due, "statements": list(last.statements)}
         facts |= {"manager": last.manager.record() if last.manager else None, "manager_steps": list(last.steps)}
+        console = UpConsole(stack, self._output)
+        facts["console"] = await console.facts()
+        state += ["", *map(escape, console.lines(facts["console"]))]
         self._output.result(facts, "", *state, "", *text.running(self._home, schedule.due, last, waits=waits))
 
     async def _measure(self, *, settle: bool) -> SystemStatus:

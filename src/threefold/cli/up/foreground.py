@@ -6,7 +6,7 @@ import asyncio
 import os
 import shlex
 import signal
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -22,6 +22,7 @@ from threefold.assembly.local.primary_watch import watch_primary
 from threefold.assembly.local.restarts import RestartCallbacks
 from threefold.assembly.local.stack import Stack
 from threefold.cli.shared.output import Output, Terminal
+from threefold.cli.up.console import UpConsole
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 
@@ -82,9 +83,16 @@ def _handle_signals(stop: asyncio.Event) -> None:
 
 
 async def run_with_own_primary(
-    stack: Stack, output: Output, *, recover: bool, new_store: str | None, agents: Sequence[str], stays: bool
+    stack: Stack,
+    output: Output,
+    *,
+    recover: bool,
+    new_store: str | None,
+    agents: Sequence[str],
+    stays: bool,
+    prepare: Callable[[Stack], Awaitable[None]] | None = None,
 ) -> None:
-    """``stays``: keep running when PostgreSQL, the DRaaS server or the CRM ends."""
+    """``stays``: keep running when PostgreSQL, the DRaaS server or the CRM ends. ``prepare``: a last step."""
     output.note("starting three storage servers")
     await stack.start_stores(but=new_store)
     reports = RestartCallbacks(output.warn, output.note)
@@ -105,9 +113,13 @@ async def run_with_own_primary(
     if not (await stack.run("status"))["snapshots"]:
         output.note("taking the first snapshot")
         await stack.run("snapshot")
+    console = UpConsole(stack, output)
+    await console.start()
     people = await _start_crm(stack, output)
-    await stack.start_records(reports)
-    await stack.start_plan(reports)
+    await stack.start_alerts(reports)
+    if prepare is not None:
+        await prepare(stack)
+    links = await console.facts()
     home = stack.home
     port = stack.primary.place.port
     facts = {
@@ -116,11 +128,13 @@ async def run_with_own_primary(
         "processes": {name: child.pid for name, child in stack.children.items()},
         "crm": {"url": home.settings.crm.public_url, **people} if home.settings.crm else None,
         "plan": {"url": home.settings.plan.url()} if home.serves_plan else None,
+        "console": links,
     }
     output.result(
         facts,
         "",
         "[bold green]Everything is running.[/]",
+        *map(escape, console.lines(links)),
         *_crm_lines(home, people),
         *_plan_lines(home),
         f"To connect to PostgreSQL, on port {port}:",

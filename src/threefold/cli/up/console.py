@@ -1,0 +1,78 @@
+"""Starts the console of `threefold up`, and shows its link. No fault of the console stops `up`."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import sys
+from contextlib import suppress
+from typing import Final
+
+from threefold.assembly.bootstrap.web import console_folder_of
+from threefold.assembly.local.create import free_ports
+from threefold.assembly.local.ports import port_problem
+from threefold.assembly.local.restarts import RestartCallbacks
+from threefold.assembly.local.stack import CONSOLE, Stack
+from threefold.assembly.telemetry import is_journal
+from threefold.cli.shared.output import Output
+from threefold.console.folder import LOCK, last_url, note_url
+from threefold.console.links import Links, Role
+from threefold.engine.protect.agent_process import is_locked
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import ThreefoldError
+
+_START_TIMEOUT_S: Final = 60.0
+_POLL_S: Final = 0.1
+
+
+class UpConsole:
+    def __init__(self, stack: Stack, output: Output) -> None:
+        self._stack = stack
+        self._output = output
+        self._section = stack.home.settings.console
+        self._folder = console_folder_of(self._section, stack.home.settings.folder, stack.home.config)
+
+    async def start(self) -> None:
+        """Returns at once. Does nothing if it was started."""
+        if CONSOLE in self._stack.children:
+            return
+        with suppress(OSError):
+            if not is_locked(self._folder / LOCK):
+                note_url(self._folder, "")  # another program may have that port now, and must not get the link
+        await self._stack.start_console(RestartCallbacks(self._output.warn, self._output.note), self._other_address())
+
+    def _other_address(self) -> str | None:
+        """A free port if the configured one is in use, because the plan and the records API need the process."""
+        host, _, port = self._section.listen.rpartition(":")
+        is_configured = "listen" in self._section.model_fields_set  # otherwise the console chooses
+        if not is_configured or self._section.public_url or not (problem := port_problem(host, int(port))):
+            return None
+        self._output.warn(f"the console uses another port: {port} {problem}. To keep one, set [console] listen")
+        return f"{host}:{free_ports(1)[0]}"
+
+    async def facts(self) -> dict[str, str | None]:
+        """Waits until it listens or has ended. ``url`` is None if it does not listen, and the links in a log."""
+        clock, child = SystemClock(), self._stack.children[CONSOLE]
+        deadline = clock.monotonic() + _START_TIMEOUT_S
+        while not last_url(self._folder) and child.running and clock.monotonic() < deadline:
+            await clock.sleep(_POLL_S)
+        url = last_url(self._folder) if is_locked(self._folder / LOCK) else ""
+        facts = {"url": url or None} | {f"{role}_link": None for role in Role}
+        with suppress(ThreefoldError, OSError):
+            if url and _may_show_secrets(self._output):
+                facts |= {f"{role}_link": f"{url}/{Links(self._folder).secret(role)}" for role in Role}
+        return facts
+
+    def lines(self, facts: dict[str, str | None]) -> list[str]:
+        """Plain text."""
+        if link := facts["operator_link"]:
+            return ["The console shows the protection, and recovers. Keep its link secret:", f"  {link}"]
+        state = f"is at {facts['url']}. To get" if facts["url"] else "does not run yet. When it does, to get"
+        command = f"threefold console --link --config {shlex.quote(str(self._stack.home.config))}"
+        return [f"The console {state} its secret link:", f"  {command}"]
+
+
+def _may_show_secrets(output: Output) -> bool:
+    """A terminal and a program that reads JSON get the links. A container's output is kept as a log."""
+    is_log = is_journal(sys.stdout) or "THREEFOLD_IMAGE" in os.environ
+    return not is_log and (sys.stdout.isatty() or output.as_json)
