@@ -67,8 +67,10 @@ async def test_a_first_evening() -> None:
         assert "INSERT 0 1" in waiting.output
 
         await guide.run()  # kills PostgreSQL
+        await up.says("PostgreSQL ended")
+        await guide.to("threefold down")
+        await guide.run()
         assert await up.ended() == 1
-        await guide.to("threefold up evening")
         await guide.run(code=3)
         up = await guide.start(UP)
         await guide.run()  # every row is there

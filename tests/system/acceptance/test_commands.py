@@ -163,7 +163,7 @@ def test_up_starts_and_stops_all_processes(place: Path) -> None:
 
         (home / "run").rename(place / "run")
         for _ in Polls("new pid files"):
-            if len(list(home.glob("run/*.pid"))) >= 9:
+            if len(list(home.glob("run/*.pid"))) >= 8:
                 break
 
         _lose_stores(Home.at(home), "S3")
@@ -178,9 +178,9 @@ def test_up_starts_and_stops_all_processes(place: Path) -> None:
         assert wrong.returncode == 2
         assert "does not open the master key" in wrong.stderr
         pids = [int(file.read_text()) for file in (home / "run").iterdir()]
-        assert len(pids) == 9
+        assert len(pids) == 8
         down = last_line(threefold("down", "--json", cwd=place))  # finds the only folder
-        assert sorted(down["stopped"]) == ["S1", "S2", "S3", "alerts", "crm", "plan", "primary", "protect", "records"]
+        assert sorted(down["stopped"]) == ["S1", "S2", "S3", "alerts", "console", "crm", "primary", "protect"]
         assert last_line(threefold("down", str(home), "--json"))["stopped"] == []
     finally:
         up.send_signal(signal.SIGINT)
@@ -246,6 +246,7 @@ def test_up_ends_with_its_terminal_and_refuses_a_used_port(place: Path) -> None:
 def test_up_reports_a_killed_process_and_stops_the_others(place: Path) -> None:
     threefold("init", "crm", cwd=place)
     home = Home.at(place / "crm")
+    home.config.write_text(home.config.read_text().partition("[console]")[0])  # as an earlier release wrote it
     with _up(home) as (up, _):
         for victim in ("S2", "crm"):  # S2 is waiting for its restart when everything is stopped
             os.kill(int(home.pid_file(victim).read_text()), signal.SIGKILL)
@@ -260,7 +261,7 @@ def test_up_reports_a_killed_process_and_stops_the_others(place: Path) -> None:
 def test_up_restores_a_lost_primary_and_a_lost_store_on_request(place: Path) -> None:
     threefold("init", "crm", cwd=place)
     home = Home.at(place / "crm")
-    with _up(home) as (up, answer):
+    with _up(home, "--stop-on-failure") as (up, answer):
         assert answer["type"] == "result", answer
         with psycopg.connect(home.superuser_conninfo(), autocommit=True) as connection:
             connection.execute("CREATE TABLE notes (text text)")

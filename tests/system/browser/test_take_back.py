@@ -114,7 +114,7 @@ async def test_an_overwritten_contact_is_found_and_restored(running: RunningHome
 
 async def test_a_stopped_service_is_explained_and_restarted(running: RunningHome) -> None:
     page = running.ada.page
-    records = psutil.Process(int(running.home.pid_file("records").read_text()))
+    records = psutil.Process(int(running.home.pid_file("console").read_text()))
     up = records.parent()
     up.suspend()  # delays the restart
     try:
