@@ -62,7 +62,7 @@ def test_systemd_accepts_every_unit_and_reads_its_paths(systems: Systems) -> Non
     storage = ["s1", "--data", systems.folder / "s1", "--credentials", keys, "--listen", "127.0.0.1:443"]
     assert threefold("service", "install-storage", *storage, "--unit-dir", systems.units).code == 0
     files = sorted(systems.units.iterdir())
-    assert len(files) == 20
+    assert len(files) == 21
     assert not any("hunter2" in file.read_text() for file in files)
 
     done = subprocess.run(["systemd-analyze", "verify", *files], capture_output=True, text=True, check=False)
@@ -81,7 +81,7 @@ def test_a_dry_run_writes_nothing_and_a_second_run_changes_only_what_differs(sys
     systems.add()
     assert "[Service]\nExecStart=" in systems.install("crm", "--dry-run").stdout
     assert not systems.units.exists()
-    assert list(systems.changes("crm").values()) == ["new"] * 9
+    assert list(systems.changes("crm").values()) == ["new"] * 10
     systems.add(more='[failover]\nwithout_quorum = "spool"\n')
     changed = [unit for unit, change in systems.changes("crm").items() if change != "unchanged"]
     assert changed == ["threefold-protect@crm.service"]
@@ -98,6 +98,19 @@ def test_a_daily_timer_starts_due_drills_and_the_plan_is_served(systems: Systems
     writable = set(systems.values("drill@crm", "ReadWritePaths"))
     assert {f"-{systems.folder}/drills/crm", f"-{systems.folder}/copy"} <= writable
     assert "plan serve --config" in " ".join(systems.values("plan@crm", "ExecStart"))
+
+
+def test_the_jobs_of_the_console_can_write_and_its_databases_outlive_it(systems: Systems) -> None:
+    systems.add(more='[recovery]\ndata_dir = "site/data"\n')
+    assert "For the console's links:  threefold console --config" in systems.install("crm").stdout
+    assert systems.values("console@crm", "KillMode") == ["process"]
+    names = ("console-crm", "site", "drills/crm", "records-audit.jsonl")
+    assert {f"-{systems.folder}/{name}" for name in names} <= set(systems.values("console@crm", "ReadWritePaths"))
+
+    systems.add(more='[recovery]\ndata_dir = "data"\n[console]\nfolder = "/var/lib/threefold/own"\n')
+    assert f"THREEFOLD_CONSOLE__FOLDER={systems.state}/own threefold console" in systems.install("crm").stdout
+    assert f"THREEFOLD_CONSOLE__FOLDER={systems.state}/own" in systems.values("console@crm", "Environment")
+    assert f"-{systems.folder}" not in systems.values("console@crm", "ReadWritePaths")
 
 
 def test_the_files_agent_is_installed_where_the_files_are_and_can_only_read(systems: Systems) -> None:
@@ -128,7 +141,14 @@ def test_all_systems_share_one_draas_server(systems: Systems) -> None:
     systems.add()
     systems.add("shop", WARM)
     systems.changes("crm")
-    assert systems.install("--all", "--json").result["replaced"] == ["threefold-protect@crm.service"]
+    assert systems.install("--all", "--json").result["replaced"] == [
+        "threefold-console@crm.service",
+        "threefold-protect@crm.service",
+    ]
+    assert systems.values("console-all", "ExecStart")[-2:] == ["console", "--all"]
+    assert systems.values("console-all", "ExecReload") == []  # SIGHUP would end it
+    writable = {f"-{systems.folder}/{name}" for name in ("console", "standby", "drills/crm", "drills/shop")}
+    assert writable <= set(systems.values("console-all", "ReadWritePaths"))
     assert "THREEFOLD_AGENT_SERVICES=shop" in systems.values("protect-all", "Environment")
     assert systems.values("standby@shop", "KillMode") == systems.values("protect-all", "KillMode") == ["process"]
     assert "hint: to add a system: threefold service install --all" in systems.install("shop").stderr

@@ -20,6 +20,7 @@ class Role(StrEnum):
     RECORDS = "records"
     WATCH = "watch"
     PLAN = "plan"
+    CONSOLE = "console"
     SNAPSHOT = "snapshot"
     PRUNE = "prune"
     SCRUB = "scrub"
@@ -27,7 +28,7 @@ class Role(StrEnum):
     STORAGE = "storage"
 
 
-SHARED_ROLES: Final = (Role.PROTECT, Role.SENTINEL)  # their verbs have --all
+SHARED_ROLES: Final = (Role.PROTECT, Role.SENTINEL, Role.CONSOLE)  # their verbs have --all
 
 _NAME: Final = r"[A-Za-z0-9][A-Za-z0-9_.-]{0,99}"
 _UNIT: Final = re.compile(rf"threefold-({'|'.join(Role)})(?:-all|@({_NAME}))\.(?:service|timer)")

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -14,11 +15,13 @@ from threefold.assembly.bootstrap.calls import spool_folders
 from threefold.assembly.bootstrap.components import site_of
 from threefold.assembly.bootstrap.failover import data_dir_of
 from threefold.assembly.bootstrap.file_paths import folders_written_at
+from threefold.assembly.bootstrap.web import STATE_DIR, console_folder_of
 from threefold.assembly.local.file_agents import agent_names, local_agents
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.schedule import JOBS, Job
 from threefold.assembly.local.up_lock import LOCK
 from threefold.assembly.settings.sections import Settings, Site
+from threefold.assembly.settings.web import Console
 from threefold.kernel.errors import BadInput, Fenced
 from threefold.postgres.conninfo import database_name
 from threefold.service.roles import SHARED_ROLES, Role, service_name
@@ -26,6 +29,7 @@ from threefold.service.system_settings import SystemSettings, check_shared_envir
 from threefold.service.units import Schedule, Service
 
 AGENT_SERVICES: Final = "THREEFOLD_AGENT_SERVICES"  # `protect` starts no agent for these systems
+CONSOLE_FOLDER: Final = "THREEFOLD_CONSOLE__FOLDER"
 _STORES: Final = ("system", "keys", "store")
 # role: (description, command, the sections whose secrets it reads)
 _ROLES: Final = {
@@ -39,6 +43,7 @@ _ROLES: Final = {
     Role.RECORDS: ("records API", "records serve --api-only", (*_STORES, "records", "crm")),
     Role.WATCH: ("mass change alerts", "records watch", (*_STORES, "records", "alerts")),
     Role.PLAN: ("disaster plan", "plan serve", (*_STORES, "crm", "calls")),
+    Role.CONSOLE: ("console", "console", _STORES),
     Role.SNAPSHOT: ("daily snapshot", JOBS["snapshot"].command, _STORES),
     Role.PRUNE: ("daily prune", JOBS["prune"].command, _STORES),
     Role.SCRUB: ("monthly scrub", JOBS["scrub"].command, _STORES),
@@ -67,7 +72,8 @@ def shared_services(systems: Sequence[SystemSettings], roles: Sequence[Role], si
         each = [_service(system, role, site) for system in concerned if role in _roles(system, roles)]
         if each and role in SHARED_ROLES:
             check_shared_environment(systems)
-            each = [_merge(role, each, systems[0].file.parent)]
+            merge = _merge_consoles if role is Role.CONSOLE else partial(_merge, role)
+            each = [merge(each, systems[0].file.parent)]
         services += each
     return services
 
@@ -86,7 +92,8 @@ def _roles(system: SystemSettings, chosen: Sequence[Role], agent: str | None = N
         Role.RECORDS: settings.crm and settings.crm.records_url,
         Role.PLAN: "plan" in settings.model_fields_set,
     }
-    roles = set(chosen) or {Role.PROTECT, *map(Role, JOBS), *(role for role, setting in implied.items() if setting)}
+    always = Role.PROTECT, Role.CONSOLE, *map(Role, JOBS)
+    roles = set(chosen) or {*always, *(role for role, setting in implied.items() if setting)}
     if Role.PROTECT in roles and _has_agent(settings):
         roles.add(Role.STANDBY)  # `protect` would otherwise start it, without a watchdog and outside the journal
     return [role for role in Role if role in roles]
@@ -124,6 +131,7 @@ def _service(system: SystemSettings, role: Role, site: str | None, agent: str | 
         Role.SOURCE: _source,
         Role.RECORDS: _records,
         Role.PLAN: _plan,
+        Role.CONSOLE: _console,
         Role.DRILL: _drill,
     }
     return additions[role](service, system, settings) if role in additions else service
@@ -252,6 +260,52 @@ def _drill(service: Service, system: SystemSettings, settings: Settings) -> Serv
     work_dir = (system.path(settings.drill.work_dir),) if settings.drill.work_dir else ()
     reports = system.path(settings.drill.reports) / settings.system.name
     return replace(service, folders=(reports, *work_dir), mounts=bool(settings.files))
+
+
+def _console(service: Service, system: SystemSettings, settings: Settings) -> Service:
+    """Its jobs drill, undo and recover. The folder of the settings stays read-only, also if it has a site's data."""
+    own, records, drill = settings.console, settings.records, _drill(service, system, settings)
+    audit = system.path(records.audit)
+    work_dirs = (*drill.folders, *([system.path(records.work_dir)] if records.work_dir else []))
+    sites = [site.data_dir.resolve() for site in settings.sites() if site.data_dir]
+    configured = (system.file.parent.resolve(), settings.folder.resolve())
+    places = [each if any(path.is_relative_to(each.parent) for path in configured) else each.parent for each in sites]
+    service = replace(
+        drill,
+        reads=(*service.reads, *(system.path(path) for path in (own.tls_certificate, own.tls_key) if path)),
+        folders=work_dirs,
+        files=() if os.path.lexists(audit) else (audit,),
+        may_write=(audit, *work_dirs, *places, *folders_written_at(settings, settings.sites()[1])),
+        socket_dirs=_SOCKET_DIRS,
+        starts_postgres=True,
+        watchdog_s=_SLOW_WATCHDOG_S,
+        port=int(own.listen.rpartition(":")[2]),
+    )
+    return _with_console_folder(service, system.path(console_folder_of(own, settings.folder, system.file)))
+
+
+def _with_console_folder(service: Service, folder: Path) -> Service:
+    """The default in /var/lib/threefold follows --state-dir and --user."""
+    if folder.parent == STATE_DIR:
+        return replace(service, in_state_dir={CONSOLE_FOLDER: folder.name})
+    return replace(service, folders=(*service.folders, folder))
+
+
+def _merge_consoles(services: Sequence[Service], systems_dir: Path) -> Service:
+    """It finds new systems without a reload, and uses no system's [console]."""
+    may_write = tuple(path for each in services for path in each.may_write)
+    merged = _merge(Role.CONSOLE, services, systems_dir)
+    merged = replace(
+        merged,
+        folders=tuple(path for path in merged.folders if path in may_write),
+        files=tuple(path for each in services for path in each.files),
+        may_write=may_write,
+        in_state_dir={},
+        mounts=any(each.mounts for each in services),
+        reloads=False,
+        port=None,
+    )
+    return _with_console_folder(merged, console_folder_of(Console(), systems_dir, None))
 
 
 def _merge(role: Role, services: Sequence[Service], systems_dir: Path) -> Service:

@@ -92,6 +92,8 @@ class Service:
     files: tuple[Path, ...] = ()
     data_dirs: tuple[Path, ...] = ()  # of PostgreSQL: never created by the installation
     disks: tuple[Path, ...] = ()  # of stores: never created, and not required, because two of three are enough
+    may_write: tuple[Path, ...] = ()  # only some of its work needs them: neither created nor checked
+    in_state_dir: Mapping[str, str] = field(default_factory=dict)  # variables that name a folder in the state folder
     socket_dirs: tuple[Path, ...] = ()  # where its PostgreSQL may create a socket, if they exist
     schedule: Schedule | None = None
     watchdog_s: int = 60
@@ -127,7 +129,8 @@ def targets_dir_of(text: str) -> Path | None:
 
 
 def _service(service: Service, runtime: Runtime) -> Iterator[str]:
-    writable = sorted({runtime.state_dir, runtime.targets_dir, *service.folders, *service.files, *service.data_dirs})
+    own = {*service.folders, *service.files, *service.data_dirs, *service.may_write}
+    writable = sorted({runtime.state_dir, runtime.targets_dir, *own})
     if service.reads_all:
         writable = [runtime.temporary_dir]
     yield from ("[Unit]", f"Description={_literal(service.description)}")
@@ -139,6 +142,7 @@ def _service(service: Service, runtime: Runtime) -> Iterator[str]:
     yield from _job(service.schedule) if service.schedule else _server(service, runtime)
     yield from (f"SyslogIdentifier={service.name}", f"User={runtime.user}", "LimitNOFILE=65536")
     environment = {"THREEFOLD_LOG": runtime.log_format, "TMPDIR": runtime.temporary_dir, **service.environment}
+    environment |= {name: runtime.state_dir / folder for name, folder in service.in_state_dir.items()}
     environment[_TARGETS] = runtime.targets_dir
     yield from (f"Environment={_word(f'{name}={value}')}" for name, value in environment.items())
     for path in service.environment_files:  # a pattern, without quotes

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
+import shlex
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
+from threefold.assembly.bootstrap.web import STATE_DIR
 from threefold.cli.service.options import UnitOptions
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
@@ -72,13 +74,22 @@ def _summary(plan: Installation, create: str, remove: str) -> Iterator[str]:
         yield f"{create:<10} the user {plan.runtime.user}"
     yield from (f"{create:<10} {path}{'/' if is_folder else ''}" for path, is_folder in plan.new_paths.items())
     yield ""
-    for service in (each for each in plan.services if each.socket_dirs):
+    for service in plan.services:
+        if service.arguments[0] == "console":
+            yield f"For the console's links:  {_link_command(service, plan.runtime)}"
+    for service in (each for each in plan.services if each.data_dirs):
         yield (
             f"After a switch, the PostgreSQL of {service.name} can write only to the unit's ReadWritePaths=. Add the "
             f"folders of archive_command and of new tablespaces:  systemctl edit {service.name}"
         )
     if any(service.schedule is None for service in plan.services):
         yield f"For Prometheus, list in file_sd_configs:  {plan.runtime.targets_dir}/*.json"
+
+
+def _link_command(console: Service, runtime: Runtime) -> str:
+    moved = console.in_state_dir.items() if runtime.state_dir != STATE_DIR else ()
+    variables = [f"{name}={shlex.quote(str(runtime.state_dir / folder))}" for name, folder in moved]
+    return " ".join([*variables, shlex.join(["threefold", *console.arguments, "--link"])])
 
 
 def _facts(plan: Installation) -> dict[str, Any]:

@@ -46,10 +46,10 @@ class UnitOptions(Options):
 class InstallOptions(UnitOptions, work="run:install"):
     """Write the systemd units of a system, and enable and start them.
 
-    By default these are the DRaaS server, timers for snapshot, prune, scrub and drill, and what the settings describe:
-    the files agent if the files are on this host, local stores, a warm standby, a managed source, the CRM, the plan.
-    Variables for env: secrets come from /etc/threefold/NAME.env. A second run restarts only the services whose units
-    changed.
+    By default these are the DRaaS server, the console, timers for snapshot, prune, scrub and drill, and what the
+    settings describe: the files agent if the files are on this host, local stores, a warm standby, a managed source,
+    the CRM, the plan. Variables for env: secrets come from /etc/threefold/NAME.env. A second run restarts only the
+    services whose units changed.
 
     [bold]Examples:[/]
 
@@ -63,12 +63,12 @@ class InstallOptions(UnitOptions, work="run:install"):
     name: Annotated[
         str | None, typer.Argument(help="The system whose settings are /etc/threefold/NAME.toml.", metavar="NAME")
     ] = None
-    every: Annotated[bool, typer.Option("--all", help="All systems, with one DRaaS server process for them.")] = False
+    every: Annotated[bool, typer.Option("--all", help="All systems, with one DRaaS server and one console.")] = False
     role: Annotated[
         list[str] | None,
         typer.Option(
             help="Only these roles, separated by commas: protect, files, stores, standby, sentinel, source, crm, "
-            "records, watch, plan, snapshot, prune, scrub, drill.",
+            "records, watch, plan, console, snapshot, prune, scrub, drill.",
             metavar="ROLES",
         ),
     ] = None
