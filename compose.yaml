@@ -32,6 +32,7 @@ services:
       - ${THREEFOLD_DIR:-/etc/threefold/crm}:/etc/threefold
       - ${THREEFOLD_FILES:-/srv/files}:${THREEFOLD_FILES:-/srv/files}:ro,rslave
       - work:/var/lib/threefold
+    ports: ["127.0.0.1:${THREEFOLD_CONSOLE_PORT:-}:8085"]  # its console, if [console] has TLS; default: a free port
     healthcheck:
       <<: *health
       test: [CMD, curl, -fsS, --noproxy, 127.0.0.1, "http://127.0.0.1:9780/readyz"]
@@ -70,6 +71,18 @@ services:
       <<: *health
       test: [CMD, curl, -fsS, --noproxy, 127.0.0.1, "http://127.0.0.1:9784/readyz"]
 
+  # In the host's network, so that its loopback address and the ports of its copies are the host's.
+  console:
+    <<: *threefold
+    profiles: [console]
+    command: [console]
+    network_mode: host
+    environment:
+      TMPDIR: /var/lib/threefold
+    volumes:
+      - ${THREEFOLD_DIR:-/etc/threefold/crm}:/etc/threefold  # drills and undos write their records there
+      - console:/var/lib/threefold
+
   # After a disaster: the database goes to THREEFOLD_RECOVERED/data, and the files to their empty folder.
   recover:
     <<: *threefold
@@ -104,5 +117,6 @@ services:
       test: [CMD, curl, -fsS, --noproxy, 127.0.0.1, "http://127.0.0.1:9783/readyz"]
 
 volumes:
+  console:
   storage:
   work:

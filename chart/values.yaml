@@ -57,6 +57,19 @@ jobs:
       requests: {cpu: 500m, memory: 1Gi}
     workVolume: {}  # a volume's source with room for a copy of the database; default: emptyDir
 
+# It listens on the pod's loopback address, for `kubectl port-forward`. With settings.console.public_url, and its
+# tls_certificate or behind_proxy, it has the Service NAME-console.
+console:
+  enabled: false
+  size: 20Gi  # for its links and jobs, and for the copies of the database
+  storageClass: ""
+  service:
+    type: ClusterIP
+    port: 8085
+    annotations: {}
+  resources:
+    requests: {cpu: 100m, memory: 512Mi}
+
 # One of the three stores. Install it in another cluster than the database and the other stores.
 storage:
   enabled: false
@@ -79,7 +92,8 @@ metrics:
   rules: ""  # the output of `threefold alerts rules`, given with --set-file
   labels: {}  # by which your Prometheus selects both
 
-# For all pods. protect, storage and each job can have their own nodeSelector, tolerations and priorityClassName.
+# For all pods. protect, console, storage and each job can have their own nodeSelector, tolerations
+# and priorityClassName.
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""

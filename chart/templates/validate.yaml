@@ -27,6 +27,15 @@
 {{- else if not $storage.enabled -}}
   {{- $faults = append $faults "nothing to install; hint: set protect.enabled or storage.enabled" -}}
 {{- end -}}
+{{- if (default dict .Values.console).enabled -}}
+  {{- $console := default dict $settings.console -}}
+  {{- if not .Values.protect.enabled -}}
+    {{- $faults = append $faults "the console needs the settings; hint: set protect.enabled" -}}
+  {{- end -}}
+  {{- if and $console.public_url (not (or $console.tls_certificate $console.behind_proxy)) -}}
+    {{- $faults = append $faults "settings.console.tls_certificate is required with public_url; hint: behind a proxy with TLS, set settings.console.behind_proxy" -}}
+  {{- end -}}
+{{- end -}}
 {{- if and $storage.enabled (not $storage.credentialsSecret) -}}
   {{- $faults = append $faults "storage.credentialsSecret is required; hint: name a Secret with access-key-id and secret-access-key" -}}
 {{- end -}}

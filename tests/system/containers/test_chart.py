@@ -90,6 +90,23 @@ def test_only_changed_settings_restart_the_servers() -> None:
     assert same == again != changed
 
 
+def test_the_console_has_a_volume_and_leaves_its_pod_only_with_tls() -> None:
+    values, name = example("patroni") | {"console": {"enabled": True}}, "crm-threefold-console"
+    objects = render(values)
+    assert pod_of(objects[f"StatefulSet/{name}"])["containers"][0]["args"] == ["console", "--listen=127.0.0.1:8085"]
+    assert objects[f"StatefulSet/{name}"]["spec"]["volumeClaimTemplates"]
+    assert f"Service/{name}" not in objects
+
+    values["settings"]["console"] = {"public_url": "https://dr.example.com"}
+    assert "settings.console.tls_certificate is required" in template(values).stderr
+    values["settings"]["console"]["tls_certificate"] = {"secretName": "dr", "key": "tls.pem"}
+    objects = render(values)
+    (container,) = pod_of(objects[f"StatefulSet/{name}"])["containers"]
+    assert container["args"] == ["console", "--listen=0.0.0.0:8085"]
+    assert "/mnt/console-tls-certificate" in [each["mountPath"] for each in container["volumeMounts"]]
+    assert f"Service/{name}" in objects
+
+
 def test_a_storage_server_has_no_settings_and_creates_no_bucket_unasked() -> None:
     objects = render(example("storage"))
     assert {each["kind"] for each in objects.values()} == {"StatefulSet", "Service"}
