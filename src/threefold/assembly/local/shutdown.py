@@ -85,6 +85,18 @@ def stop(folder: Path, standby: Path | None = None, note: Callable[[str], None] 
     return [each.name for each in found]
 
 
+def kill_databases(folder: Path) -> None:
+    """Kill every PostgreSQL whose data is below the folder, before the folder is deleted."""
+    for file in folder.rglob("postmaster.pid"):
+        with suppress(psutil.Error, OSError):
+            if (process := _process(file)) is not None and Path(process.cwd()) == file.parent.resolve():
+                server = RunningServer(file.parent.name, process, 0, database=True)
+                for each in _with_children(server):
+                    with suppress(psutil.Error):
+                        each.kill()
+                _still_running([server])
+
+
 def names_folder(pid: int, folder: Path) -> bool:
     """Whether the command line of a process names the folder. Process ids are reused, so an id alone proves nothing."""
     with suppress(OSError):

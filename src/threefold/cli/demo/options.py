@@ -24,7 +24,7 @@ class DemoOptions(Options, work="run:demo"):
 
     [bold]Examples:[/]
 
-    threefold demo --keep
+    threefold demo --keep-running
 
     threefold demo --failover
 
@@ -36,6 +36,12 @@ class DemoOptions(Options, work="run:demo"):
         typer.Option("--dir", help="Run in this new or empty folder, and keep it afterwards.", metavar="DIR"),
     ] = None
     keep: Annotated[bool, typer.Option("--keep", help="Leave everything running at the end.")] = False
+    keep_running: Annotated[
+        bool,
+        typer.Option(
+            "--keep-running", help="At the end, protect the recovered CRM again and serve the console, until Ctrl-C."
+        ),
+    ] = False
     failover: Annotated[
         bool,
         typer.Option("--failover", help="Show an automatic fail-over to a second site while customers use the CRM."),

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import shutil
 import tempfile
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import asdict
 from pathlib import Path
 from typing import Final
@@ -16,6 +16,7 @@ from threefold.assembly.demo.narrator import Narrator
 from threefold.assembly.demo.run import play
 from threefold.cli.demo.failover import failover_closing_note, failover_table
 from threefold.cli.demo.incident import incident_closing_note, incident_tables
+from threefold.cli.demo.keep_running import keep_running
 from threefold.cli.demo.options import DemoOptions
 from threefold.cli.demo.stage import closing_note, make_narrator, outcome_table
 from threefold.kernel.clock import SystemClock
@@ -27,27 +28,41 @@ _REPORT_HINT: Final = "run the demo again with --keep, and report the problem"
 async def demo(given: DemoOptions) -> None:
     if given.failover and given.incident:
         raise BadInput("--failover and --incident exclude each other", hint="--incident includes a fail-over")
+    if given.keep_running and (given.keep or given.failover or given.incident):
+        raise BadInput("--keep-running excludes --keep, --failover and --incident", hint="omit one of them")
     await (_incident if given.incident else _failover if given.failover else _demo)(given)
 
 
-@asynccontextmanager
-async def _stage(given: DemoOptions) -> AsyncIterator[tuple[Path, Narrator]]:
-    """The given folder or a temporary one, and the display."""
+@contextmanager
+def _place(given: DemoOptions) -> Iterator[Path]:
+    """The given folder or a temporary one."""
     place = given.folder or Path(tempfile.mkdtemp(prefix="threefold-demo-", dir="/tmp"))
     try:
-        async with make_narrator(given.output) as narrator:
-            yield place, narrator
+        yield place
     finally:
         if given.folder is None and not given.keep:
             shutil.rmtree(place, ignore_errors=True)
 
 
+@asynccontextmanager
+async def _stage(given: DemoOptions) -> AsyncIterator[tuple[Path, Narrator]]:
+    with _place(given) as place:
+        async with make_narrator(given.output) as narrator:
+            yield place, narrator
+
+
 async def _demo(given: DemoOptions) -> None:
-    async with _stage(given) as (place, narrator):
-        world, outcome = await play(place, narrator, SystemClock(), seed=given.seed, keep=given.keep)
-    given.output.result(
-        outcome.facts(), outcome_table(outcome), closing_note(world, keep=given.keep, folder=given.folder)
-    )
+    with _place(given) as place:
+        async with make_narrator(given.output) as narrator:
+            world, outcome = await play(place, narrator, SystemClock(), seed=given.seed, keep=given.keep)
+        if stays := given.keep_running and outcome.exact:
+            given.output.result(outcome.facts(), outcome_table(outcome))
+            await keep_running(world.home, given.output)
+    closing = closing_note(world, keep=given.keep, folder=given.folder)
+    if stays:
+        given.output.result({"stopped": True}, closing)
+    else:
+        given.output.result(outcome.facts(), outcome_table(outcome), closing)
     if not outcome.exact:
         raise Damaged("the recovered database does not match the confirmed changes", hint=_REPORT_HINT)
 

@@ -30,7 +30,9 @@ _COLOURS: Final = {"S1": "cyan", "S2": "magenta", "S3": "yellow", "protect": "gr
 _STOPPED_HINT: Final = "all other servers were stopped; start them again with `threefold up`"
 
 
-async def run(home: Home, output: Output, work: Callable[[Stack], Coroutine[Any, Any, None]]) -> None:
+async def run(
+    home: Home, output: Output, work: Callable[[Stack], Coroutine[Any, Any, None]], *, logs_to_files: bool = False
+) -> None:
     """Run ``work``, which starts the servers, until it fails or a signal arrives. Then stop them.
 
     Raises Unavailable if PostgreSQL had ended before the signal.
@@ -45,7 +47,7 @@ async def run(home: Home, output: Output, work: Callable[[Stack], Coroutine[Any,
 
     stop = asyncio.Event()
     _handle_signals(stop)
-    stack = Stack(home, SystemClock(), print_log_line, pretty_logs=not output.as_json)
+    stack = Stack(home, SystemClock(), print_log_line, pretty_logs=not output.as_json, logs_to_files=logs_to_files)
     stop_requested = asyncio.create_task(stop.wait())
     servers = asyncio.create_task(work(stack))
     try:
