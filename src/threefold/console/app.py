@@ -15,7 +15,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp
 
 from threefold.console.access import deny
-from threefold.console.pages import actions, drills, files, jobs, overview, plan, records, sites, systems
+from threefold.console.pages import actions, drills, files, jobs, overview, plan, records, sites, stores, systems
 from threefold.console.state import Console
 from threefold.console.visit import Visit
 from threefold.kernel.errors import NotFound, ThreefoldError
@@ -31,6 +31,7 @@ _PAGES: Final = (
     drills,
     records,
     files,
+    stores,
     actions,
     jobs,
 )

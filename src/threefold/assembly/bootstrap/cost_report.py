@@ -53,6 +53,14 @@ class CostReport:
     def has_objectives(self) -> bool:
         return (self.objectives.rpo_s, self.objectives.rto_s) != (None, None)
 
+    @property
+    def by_store(self) -> dict[str, tuple[Provider, Costs]]:
+        """The provider and the costs of each store."""
+        return {
+            name: (at, single_store_costs(self.measured, replace(self.plan, stores=(name,)), at))
+            for name, at in zip(self.plan.stores, self.plan.providers, strict=True)
+        }
+
 
 def report_of(
     settings: Settings,

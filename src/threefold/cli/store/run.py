@@ -145,7 +145,7 @@ def _status_tables(inventory: Inventory, roles: Mapping[str, str]) -> list[Table
         rows.add_row(
             each.name,
             roles[each.name],
-            str(sum(held.objects for held in each.holds.values())) + (" [red]?[/]" if each.trouble else ""),
+            str(each.total.objects) + (" [red]?[/]" if each.trouble else ""),
             *(size(held.bytes) for held in holds),
             *(str(each.found.get(what, 0)) for what in ("missing", "damaged")),
             f"{100 * score.answered:.2f} %" if score else "",

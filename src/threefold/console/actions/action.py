@@ -33,6 +33,7 @@ class Preview:
     refusal: ThreefoldError | None = None
     fields: Fields = field(default_factory=dict)
     facts: Mapping[str, Any] = field(default_factory=dict)
+    costs: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from threefold.console.actions import drill, restore_file, switch
+from threefold.console.actions import drill, restore_file, scrub, switch
 from threefold.console.actions.action import Action
 
 _ALL: Final[list[Action]] = [
     # each module's ACTIONS
     *switch.ACTIONS,
     *drill.ACTIONS,
+    *scrub.ACTIONS,
     *restore_file.ACTIONS,
 ]
 ACTIONS: Final = {action.name: action for action in _ALL}

@@ -31,6 +31,11 @@ class StoreStatus:
     today: Tally = field(default_factory=Tally)
     score: Score | None = None
 
+    @property
+    def total(self) -> StoreListing:
+        holds = self.holds.values()
+        return StoreListing(sum(each.objects for each in holds), sum(each.bytes for each in holds))
+
 
 @dataclass(slots=True)
 class Inventory:
@@ -49,8 +54,8 @@ async def take_inventory(
         *(_add_holdings(stores, prefix, clock, found) for prefix in PREFIXES),
     )
     for health_now in health.snapshot(clock.monotonic()):
-        today = found[health_now.name].today
-        today.took(health_now)
+        if health_now.name in found:
+            found[health_now.name].today.took(health_now)
     tallies = {
         name: [*(day[name] for _, day in sorted(record.days.items()) if name in day), status.today]
         for name, status in found.items()

@@ -1,0 +1,93 @@
+"""The page of the stores. Only their state is live; the facts that need further requests are each loaded once."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from urllib.parse import urlsplit
+
+from starlette.responses import Response
+
+from threefold.assembly.bootstrap.cost import measure_cost, prices_of
+from threefold.assembly.settings.sections import Settings
+from threefold.console.store_facts import answering, contents_of, newest_locks
+from threefold.console.visit import SYSTEM, Visit, route
+from threefold.kernel.words import exact_duration
+from threefold.operations.cost.objectives import Objectives
+from threefold.operations.cost.prices import money
+from threefold.operations.status.system_status import ProtectionStatus
+from threefold.operations.status.wording import Line, Tone, store_state
+from threefold.operations.upkeep.scrub_record import read_record
+from threefold.operations.upkeep.scrub_words import last_scrub
+
+
+@dataclass(frozen=True, slots=True)
+class StoreRow:
+    """``write_ms``: the median time of the leader's writes; 0 if it is unknown."""
+
+    name: str
+    provider: str
+    address: str
+    state: Line
+    reason: str
+    write_ms: float
+
+
+def rows_of(settings: Settings, status: ProtectionStatus | None) -> list[StoreRow]:
+    """``status``: None before the first measurement."""
+    lives = bool(status and status.leader_seen and status.leader_seen.lives)
+    lines = {each.name: each for each in status.leader.stores} if status and status.leader else {}
+    observed = {each.name: each for each in status.stores} if status else {}
+    rows = []
+    for store in settings.store:
+        line, seen = lines.get(store.name), observed.get(store.name)
+        state = Line(Tone.UNKNOWN, lead="unknown" if status else "measuring")
+        if seen or (line and lives):
+            state = store_state(line, seen, lives=lives)
+        reported = line if lives and state.tone is not Tone.UNKNOWN else None
+        reason = (seen.reason if seen else "") or (reported.reason if reported else "")
+        host = urlsplit(store.endpoint or "").netloc.rpartition("@")[2]
+        address = f"{store.url} at {host}" if host else store.url
+        write_ms = reported.p50_ms if reported and state.tone is not Tone.BAD else 0.0
+        rows.append(StoreRow(store.name, store.provider, address, state, reason, write_ms))
+    return rows
+
+
+async def _page(visit: Visit) -> Response:
+    settings = visit.system.settings
+    period = exact_duration(settings.locks.period.total_seconds())
+    return visit.page("stores.html", rows=rows_of(settings, None), settings=settings, lock_period=period)
+
+
+async def _state(visit: Visit) -> Response:
+    return visit.page("stores_state.html", rows=rows_of(visit.system.settings, await visit.system.measure()))
+
+
+async def _scrub(visit: Visit) -> Response:
+    async with answering(visit) as (parts, _):
+        record = await read_record(parts.stores, parts.keyring)
+    return visit.page("stores_scrub.html", record=record, text=last_scrub(record))
+
+
+async def _space(visit: Visit) -> Response:
+    return visit.page("stores_space.html", contents=await contents_of(visit))
+
+
+async def _cost(visit: Visit) -> Response:
+    async with answering(visit) as (parts, _):
+        report = await measure_cost(parts, prices_of(parts.settings), Objectives(None, None))
+    return visit.page("stores_cost.html", report=report, money=money)
+
+
+async def _locks(visit: Visit) -> Response:
+    async with answering(visit) as (parts, _):
+        return visit.page("stores_locks.html", settings=parts.settings, ends=await newest_locks(parts))
+
+
+ROUTES = [
+    route(f"{SYSTEM}/stores", _page),
+    route(f"{SYSTEM}/stores/state", _state),
+    route(f"{SYSTEM}/stores/scrub", _scrub),
+    route(f"{SYSTEM}/stores/space", _space),
+    route(f"{SYSTEM}/stores/cost", _cost),
+    route(f"{SYSTEM}/stores/locks", _locks),
+]
