@@ -57,7 +57,7 @@ def places_of(home: Home) -> list[Place]:
 
 
 class LocalPrimary:
-    """The server at ``place``, whose data folder is ``primary/`` until a fail-over."""
+    """The server at ``place``. Until a fail-over, its data folder is ``primary/``."""
 
     def __init__(self, home: Home, clock: Clock) -> None:
         self._home = home

@@ -33,7 +33,7 @@ class UpConsole:
         self._folder = console_folder_of(self._section, stack.home.settings.folder, stack.home.config)
 
     async def start(self) -> None:
-        """Returns at once. Does nothing if it was started."""
+        """Does not wait for the console. Does nothing if it was started."""
         if CONSOLE in self._stack.children:
             return
         with suppress(OSError):
