@@ -18,7 +18,6 @@ from threefold.assembly.bootstrap.switch_host import is_carried_out_here, why_no
 from threefold.assembly.bootstrap.switch_request import cluster_warning, dry_run, read_request
 from threefold.console.actions.action import Action, Fields, Preview
 from threefold.console.visit import Visit
-from threefold.engine.failover.switching.steps import StepKind
 from threefold.engine.failover.switching.switch_request import SwitchRequest, health_evidence, refusal
 from threefold.engine.failover.switching.switch_words import STEP_TEXTS, differences_text, remaining_steps
 from threefold.kernel.errors import Refused
@@ -132,7 +131,7 @@ async def _continue(visit: Visit, _: Fields) -> Preview:
             return _refused(title, Refused(obstacle, hint=f"at {site.name} run `threefold standby --site {site.name}`"))
         preview = await _preview(parts, request, title, ["failover", f"--to={site.name}", "--here"])
     steps = [STEP_TEXTS[kind] for kind in remaining_steps(switch)]
-    takes = "The time of a snapshot." if switch.last.kind is StepKind.SERVING else preview.takes
+    takes = "The copy is complete: only the promotion and a snapshot remain." if switch.took_over else preview.takes
     return replace(preview, arguments=preview.arguments[:-1], happens=steps, takes=takes, loses="Nothing more.")
 
 

@@ -23,7 +23,7 @@ STEP_TEXTS: Final = {
 
 def remaining_steps(switch: Switch) -> list[StepKind]:
     """The steps that follow unless the switch is abandoned."""
-    order = [kind for kind in StepKind if kind is not StepKind.ABANDONED]
+    order: list[StepKind] = [kind for kind in StepKind if kind is not StepKind.ABANDONED]
     later = [] if switch.concluded else order[order.index(switch.last.kind) + 1 :]
     return [kind for kind in later if kind is not StepKind.STOPPED or _stops_source(switch)]
 
