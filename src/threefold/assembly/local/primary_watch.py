@@ -48,7 +48,7 @@ async def watch_primary(stack: Stack, clock: Clock, reports: RestartCallbacks, a
 def _is_being_recovered(stack: Stack) -> bool:
     """Commits of a recovered server do not wait for the stores at first. Those of a promoted standby do."""
     with suppress(ThreefoldError):
-        return check_primary_folder(stack.home.primary) is FolderContents.UNFINISHED and not stack.primary.failed_over
+        return check_primary_folder(stack.primary.place.folder) is FolderContents.UNFINISHED
     return False
 
 
