@@ -57,6 +57,7 @@ class Services:
     mail_sender: str = ""
     webhooks_private: bool = False  # receivers of webhooks may be in private networks
     records: RecordsBackend | None = None  # None: no records service is configured
+    console_url: str = ""  # without a secret, so it gives no access
 
 
 def provide(app: FastAPI, services: Services | None, edge: EdgeServices) -> None:

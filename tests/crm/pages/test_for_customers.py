@@ -39,7 +39,7 @@ def test_only_employees_see_the_details_of_a_server_error(role: Role | None, sta
 )
 def test_the_live_event_of_a_customer_has_its_fields_but_no_name_or_epoch(site: ServingSite) -> None:
     event = site.as_event(customer=True)
-    assert list(event) == ["state", "words", "line", "writes"]
+    assert list(event) == ["state", "words", "line", "writes", "waiting"]
     assert not any(text in str(event) for text in ("south", "77"))
     assert bool(event["line"]) == (site.state != "live")
     assert "south" in site.as_event(customer=False)["words"]

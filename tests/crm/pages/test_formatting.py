@@ -79,9 +79,9 @@ def test_a_case_that_waits_for_the_customer_is_marked() -> None:
 
 def test_the_banner_appears_only_with_old_data_or_without_writes() -> None:
     assert (ServingSite("north", 7).state, ServingSite("north", 7).line) == ("live", "")
-    assert ServingSite("north", 7).words == "north · epoch 7 · live"
+    assert ServingSite("north", 7).words == "Protection unknown · north"
     stale = ServingSite("south", 8, age_seconds=200, writable=False, deferring=True)
-    assert stale.words == "south · epoch 8 · as of 3 min 20 s ago"
+    assert stale.words == "Protection unknown · as of 3 min 20 s ago · south"
     assert stale.line == (
         "You see data from 3 min 20 s ago, served by south. New issues and answers are saved and entered when the "
         "system is back. Other changes are not possible."

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from dataclasses import replace
 from functools import partial
 
 import psycopg
 from psycopg.conninfo import make_conninfo
 
 from threefold.assembly.bootstrap.crm_mail import accepts_changes, mail_tasks
+from threefold.assembly.bootstrap.crm_protection import CrmProtection
 from threefold.assembly.bootstrap.deferral import DeferralStores
 from threefold.assembly.settings.sections import CrmSettings
 from threefold.crm import api, pages
@@ -35,6 +35,7 @@ from threefold.crm.exchange.webhook_delivery import DeliveryWorker
 from threefold.crm.exchange.webhook_sending import WebhookClient
 from threefold.crm.mail_out import opt_out
 from threefold.crm.model.actor import SYSTEM
+from threefold.crm.model.serving_site import UNNAMED
 from threefold.crm.pages.admin.records_client import RecordsClient
 from threefold.crm.pages.rendering import STATIC
 from threefold.crm.readiness.plan.reminders import reminding
@@ -179,7 +180,8 @@ def application(
 ) -> MeasuredApp:
     """The CRM's web application. Raises BadInput for a public URL that browsers create no keys for.
 
-    ``protection``: the stores, where they are configured; without them no write is deferred.
+    ``protection``: the stores, where they are configured; without them no write is deferred, and the protection is
+    unknown.
     ``sites``: site names by server address.
     ``read_only``: this process accepts no changes.
     ``prepared``: the tables of the current primary are up to date.
@@ -188,9 +190,8 @@ def application(
     clock = SystemClock()
     database = database_of(settings, clock)
     live = ChangeHub(database, clock)
-    about = SiteInfo(crm.site or "this machine", dict(sites or {}))
-    if protection is not None:
-        about = replace(about, epoch=protection.epoch, lacking=protection.lacking)
+    measured = CrmProtection(protection, clock)
+    about = SiteInfo(crm.site or UNNAMED, dict(sites or {}), measured.epoch, measured.lacking, measured.state)
     writer_loops: tuple[BackgroundTask, ...] = (
         partial(escalation, database, clock),
         partial(reminding, database, clock),
@@ -207,6 +208,7 @@ def application(
         mail_sender=crm.mail.name or crm.mail.address or "",
         webhooks_private=crm.webhooks_to_private,
         records=_records_client(settings),
+        console_url=settings.console.url(),
     )
     app = create_app(
         AppDeps(
@@ -217,7 +219,8 @@ def application(
             pages=Pages(pages.router, pages.shell_page, str(STATIC), pages.problem_page),
             trust_proxy=crm.trust_proxy,
             opens=(live, *((protection,) if protection else ())),
-            loops=((protection.poll_beacons,) if protection else ()) + (() if read_only else writer_loops),
+            loops=((measured.measure, measured.read_mass_changes) if protection else ())
+            + (() if read_only else writer_loops),
             stores=protection,
             about=about,
             read_only=ReadOnlyState(on=True, reason=_BY_FLAG, by_flag=True) if read_only else ReadOnlyState(),

@@ -191,7 +191,7 @@ class _Queries:
         # The journal is read only from stores that have just answered. A longer deadline helps slow machines.
         if has_quorum:
             self._deadline = max(self._deadline, self._clock.monotonic() + _JOURNAL_TIMEOUT_S)
-        sites = await self._before_deadline(read_sites(self._parts, recent), unknown_sites)
+        sites = await self._before_deadline(read_sites(self._parts, memory), unknown_sites)
         dsn = memory.dsn = self._active_dsn(sites, leader) or self._settings.system.dsn
         if dsn != expected_dsn:
             source.cancel()

@@ -51,10 +51,12 @@ class StatusMemory:
     """``dsn``: that of the active site at the last measurement.
 
     ``primaries``: by DSN, the address, and whether it has several hosts. Parsing is a quarter of a measurement's work.
+    ``polls_journal``: each measurement looks for a new switch. Otherwise it is found when the leader's state changes.
     """
 
     recent: RecentAnswers
     silent: SilentStores | None = None
     links: KeptLinks | None = None
+    polls_journal: bool = True
     dsn: str = field(default="", repr=False)
     primaries: dict[str, tuple[PrimaryAddress, bool]] = field(default_factory=dict, repr=False)

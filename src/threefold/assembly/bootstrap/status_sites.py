@@ -7,21 +7,21 @@ from datetime import datetime
 from functools import partial
 
 from threefold.assembly.bootstrap.components import Components, journal_of
+from threefold.assembly.bootstrap.status_memory import StatusMemory
 from threefold.assembly.settings.sections import Site
 from threefold.engine.failover.agent_beacon import AgentStatus, read_agent
 from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.steps import Active, Switches
 from threefold.kernel.errors import ThreefoldError
-from threefold.operations.status.recent import RecentAnswers
 from threefold.operations.status.system_status import Sites
 
 
-async def read_sites(parts: Components, recent: RecentAnswers) -> Sites:
-    trouble, active, switches = "", None, Switches()
+async def read_sites(parts: Components, memory: StatusMemory) -> Sites:
+    trouble, active, switches, recent = "", None, Switches(), memory.recent
     sites: tuple[Site, ...] = ()
     try:
         sites = parts.settings.sites()
-        switches = await _read_switches(journal_of(parts), recent)
+        switches = await _read_switches(journal_of(parts), memory)
         active = switches.active(sites[0].name)
     except ThreefoldError as error:
         trouble = error.message
@@ -35,7 +35,8 @@ async def read_sites(parts: Components, recent: RecentAnswers) -> Sites:
     return Sites(active, switches, agents, ages, trouble, _find_former_primary(sites, active), since)
 
 
-async def _read_switches(journal: SwitchJournal, recent: RecentAnswers) -> Switches:
+async def _read_switches(journal: SwitchJournal, memory: StatusMemory) -> Switches:
+    recent = memory.recent
     """A journal whose last switch is concluded is read again only if the stores have a further order."""
     read: list[Switches] = []
 
@@ -44,7 +45,7 @@ async def _read_switches(journal: SwitchJournal, recent: RecentAnswers) -> Switc
         return read[-1]
 
     switches = await recent.get("switches", read_whole, keep=lambda found: not found.newest or found.newest.concluded)
-    if read or await journal.seems_newest(len(switches.all)):
+    if read or not memory.polls_journal or await journal.seems_newest(len(switches.all)):
         return switches
     recent.clear()
     return await journal.read()

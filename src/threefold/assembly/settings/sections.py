@@ -299,6 +299,7 @@ class CrmSettings(_File):
     model_config = SettingsConfigDict(extra="ignore")
 
     crm: Crm
+    console: Console = Console()
 
     def warnings(self) -> list[str]:
         """Settings that are valid, but limit what works."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 from functools import partial
@@ -13,7 +13,7 @@ from pathlib import Path
 from threefold.assembly import telemetry
 from threefold.assembly.bootstrap import components, crm, keys
 from threefold.assembly.bootstrap.deferral import DeferralStores, site_names_by_address
-from threefold.assembly.settings.sections import CrmSettings, Settings, load, load_crm, read_tables
+from threefold.assembly.settings.sections import CrmSettings, load, load_crm, read_tables
 from threefold.cli.crm.options import (
     InviteOptions,
     ReadOnlyAction,
@@ -29,15 +29,13 @@ from threefold.crm.edge import read_only_state
 from threefold.crm.edge.headers import origin_of
 from threefold.crm.edge.invitations import first_administrator, invite_contact
 from threefold.crm.model.actor import SYSTEM
-from threefold.kernel.clock import Clock, SystemClock
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.malloc import return_large_blocks
 from threefold.kernel.report import log_event
 from threefold.kernel.time_text import read_moment, read_time_of_day
 from threefold.operations.monitoring.endpoint import serve_metrics
 from threefold.service.notify import notify_ready
-from threefold.storage.stores.store import ObjectStore
 from threefold.ui.web.server import check_address, run_public
 
 _DATABASE_TIMEOUT_S = 60.0
@@ -50,8 +48,7 @@ def serve(given: ServeOptions) -> None:
         settings = settings.model_copy(update={"crm": settings.crm.model_copy(update={"listen": given.listen})})
     for warning in settings.warnings():
         output.warn(warning)
-    clock = SystemClock()
-    sites, protection = _protection(given.config, clock, output)
+    sites, protection = _protection(given.config, output)
     system = load(given.config).system.name if _has_protection(given.config) else ""
     name = system or settings.crm.listen.rpartition(":")[2]
     metrics = partial(serve_metrics, "crm", name, given.metrics_listen, log_event)
@@ -81,29 +78,23 @@ def _has_protection(config: Path) -> bool:
     return {"store", "keys", "system"} <= read_tables(config).keys()
 
 
-def _protection(config: Path, clock: Clock, output: Output) -> tuple[dict[str, str], DeferralStores | None]:
+def _protection(config: Path, output: Output) -> tuple[dict[str, str], DeferralStores | None]:
     """The names of the sites by address, and access to the stores, where the settings describe them.
 
-    The stores keep the requests that customers send while the database is unavailable. That requires the master key.
+    The stores keep the requests that customers send while the database is unavailable, and show the protection.
+    That requires the master key.
     """
     if not _has_protection(config):
         return {}, None
     settings = load(config)
-    names = tuple(site.name for site in settings.sites()) if settings.system.site != settings.recovery.site else ()
-    sites = site_names_by_address(settings) if names else {}
+    sites = site_names_by_address(settings) if settings.system.site != settings.recovery.site else {}
     try:
         keys.keyring_from(settings)
     except ThreefoldError as error:
         if not {keys.PASSPHRASE, keys.SHARE_FILES} & os.environ.keys():
             output.warn(f"no requests can be kept while the database is unavailable: {error.message}")
             return sites, None
-    return sites, DeferralStores(lambda: _stores(settings), clock, names)
-
-
-@asynccontextmanager
-async def _stores(settings: Settings) -> AsyncIterator[tuple[Mapping[str, ObjectStore], Keyring, int]]:
-    async with components.open_parts(settings, verb="crm") as parts:
-        yield parts.stores, parts.keyring, parts.membership.generation
+    return sites, DeferralStores(partial(components.open_parts, settings, verb="crm"))
 
 
 async def _prepare(settings: CrmSettings, output: Output, *, allow_standby: bool = False) -> bool:

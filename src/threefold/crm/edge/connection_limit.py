@@ -1,7 +1,8 @@
 """Limits how many database connections one customer uses at the same time.
 
 A customer can send many slow queries, such as a text search over all products. More than a few at the same time have to
-wait, so that connections remain for other users. Employees are not limited.
+wait, so that connections remain for other users. Employees are not limited. Reads and writes have separate pools and
+separate limits, so that a customer can read while commits wait.
 """
 
 from __future__ import annotations
@@ -22,15 +23,15 @@ _TIMEOUT_SECONDS: Final = 5.0
 
 class ConnectionLimit:
     def __init__(self) -> None:
-        self._slots: WeakValueDictionary[UUID, asyncio.Semaphore] = WeakValueDictionary()
+        self._slots: WeakValueDictionary[tuple[UUID, bool], asyncio.Semaphore] = WeakValueDictionary()
 
     @asynccontextmanager
-    async def slot(self, actor: Actor) -> AsyncIterator[None]:
+    async def slot(self, actor: Actor, *, writes: bool = False) -> AsyncIterator[None]:
         """Hold one of the customer's connection slots. Raises TooMany. Nested calls could deadlock."""
         if not actor.is_customer or actor.user is None:
             yield
             return
-        slots = self._slots.setdefault(actor.user, asyncio.Semaphore(MAX_CONNECTIONS))
+        slots = self._slots.setdefault((actor.user, writes), asyncio.Semaphore(MAX_CONNECTIONS))
         try:
             async with asyncio.timeout(_TIMEOUT_SECONDS):
                 await slots.acquire()

@@ -27,7 +27,7 @@ from uuid import UUID
 import psycopg
 from psycopg.types.json import Jsonb
 
-from threefold.crm.model.errors import Conflict, Invalid
+from threefold.crm.model.errors import InProgress, Invalid
 from threefold.crm.request_context import Reply, Tx
 
 RETENTION: Final = timedelta(days=14)
@@ -55,13 +55,13 @@ def fingerprint(method: str, target: str, body: bytes) -> bytes:
 async def replayed(tx: Tx, user: UUID, key: str, request_digest: bytes) -> Reply | None:
     """The stored answer; None if the key is new. The key is then locked until this transaction ends.
 
-    Raises Conflict while another transaction holds the lock, and Invalid if the key was used for another request.
+    Raises InProgress while another transaction holds the lock, and Invalid if the key was used for another request.
     """
     lock = int.from_bytes(hashlib.sha256(user.bytes + key.encode()).digest()[:8], signed=True)
     cursor = await tx.connection.execute("SELECT pg_try_advisory_xact_lock(%s) AS locked", (lock,))
     row = await cursor.fetchone()
     if row is None or not row["locked"]:
-        raise Conflict(_UNDER_WAY, hint="ask again in a moment, with the same Idempotency-Key")
+        raise InProgress(_UNDER_WAY, hint="ask again in a moment, with the same Idempotency-Key")
     # A separate statement: its snapshot is taken after the lock, so it sees what the previous holder committed.
     cursor = await tx.connection.execute(
         "SELECT fingerprint, status, media_type, headers, body FROM edge.replies WHERE user_id = %s AND key = %s",
@@ -99,7 +99,7 @@ async def keep(tx: Tx, user: UUID, key: str, request_digest: bytes, reply: Reply
             ),
         )
     except psycopg.errors.UniqueViolation:
-        raise Conflict(_UNDER_WAY, hint="ask again in a moment, with the same Idempotency-Key") from None
+        raise InProgress(_UNDER_WAY, hint="ask again in a moment, with the same Idempotency-Key") from None
 
 
 def _about(tx: Tx) -> list[UUID]:

@@ -117,7 +117,7 @@ def problem_of(error: Exception, clock: Clock) -> Problem:
 def _known_error(error: ThreefoldError, status: int, code: str, clock: Clock) -> Problem:
     headers: dict[str, str] = {}
     more: dict[str, str] = {}
-    if status == 503:
+    if status == 503 or isinstance(error, errors.InProgress):
         headers |= _LATER
     if isinstance(error, edge_errors.TooMany | edge_errors.ReadOnlyError):
         headers["Retry-After"] = str(math.ceil(error.wait))

@@ -124,7 +124,7 @@ class EdgeRequestContext:
 
     async def _once(self, work: Work, keyed: tuple[UUID, str, bytes] | None) -> Reply:
         try:
-            async with self._connection_limit.slot(self.actor), self._database.write(self.actor) as tx:
+            async with self._connection_limit.slot(self.actor, writes=True), self._database.write(self.actor) as tx:
                 if keyed is not None:
                     kept = await idempotency.replayed(tx, *keyed)
                     if kept is not None:

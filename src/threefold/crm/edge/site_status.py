@@ -1,13 +1,14 @@
 """The status of the CRM for the banner and the response headers: site, age of the data, whether it takes changes.
 
-The site is derived from the address of the database server that answers reads. The epoch and the missing redundancy
-come from the beacons in the stores, if this host has access to them (`SiteInfo`).
+The site is derived from the address of the database server that answers reads. The protection, the epoch and the
+missing redundancy are measured only if this host has access to the stores (`SiteInfo`). That commits wait is also seen
+in the database itself.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any, Final, Protocol
 
@@ -15,15 +16,20 @@ from threefold.crm.edge import read_only_state
 from threefold.crm.edge.intake import DeferredRequests
 from threefold.crm.edge.read_only_state import ReadOnlyState
 from threefold.crm.model.protection import ProtectionState
-from threefold.crm.model.serving_site import OPEN_INCIDENTS, ServingSite, open_incidents
+from threefold.crm.model.serving_site import OPEN_INCIDENTS, UNNAMED, ServingSite, open_incidents
 from threefold.crm.request_context import Tx
 from threefold.crm.sql.database import Database
 from threefold.crm.sql.server_monitor import ServerMonitor
 
+# Whether a commit of any CRM process has waited for a second. PostgreSQL shows a role the waits of its own sessions.
+_COMMITS_WAIT: Final = b"""
+    SELECT FROM pg_stat_get_activity(NULL)
+    WHERE wait_event = 'SyncRep' AND right(query, 6) = 'COMMIT' AND query_start < now() - interval '1 s'"""
 # Sent with each check of the database's servers, so that a page needs no query for its banners.
-SELECT_STATE: Final = b"SELECT coalesce((%b), '{}') AS value, (%b) AS incidents" % (
+SELECT_STATE: Final = b"SELECT coalesce((%b), '{}') AS value, (%b) AS incidents, EXISTS (%b) AS commits_wait" % (
     read_only_state.SELECT_MODE,
     OPEN_INCIDENTS,
+    _COMMITS_WAIT,
 )
 _UNKNOWN_AGE_S: Final = 7 * 24 * 3600  # shown if the age of the data is unknown
 
@@ -33,14 +39,15 @@ class SiteInfo:
     """Information that does not come from the database.
 
     ``sites``: the names of the sites, by host:port. ``name``: the name of a site that is not in ``sites``. ``epoch``:
-    from the leader's beacon. ``lacking``: a sentence about the missing redundancy, or "".
+    from the leader's beacon. ``lacking``: a sentence about the missing redundancy, or "". ``protection``: that of the
+    database with this system identifier.
     """
 
-    name: str = "this machine"
+    name: str = UNNAMED
     sites: dict[str, str] = field(default_factory=dict)
     epoch: Callable[[], int | None] = lambda: None
     lacking: Callable[[], str] = lambda: ""
-    protection: Callable[[], ProtectionState] = ProtectionState
+    protection: Callable[[int | None], ProtectionState] = lambda _: ProtectionState()
 
 
 class SiteStatus:
@@ -57,6 +64,9 @@ class SiteStatus:
         found, told = self._watch.found, self._mode()
         reader = found.reader if found else None
         age = self._watch.age()
+        protection = self._about.protection(reader.system if reader else None)
+        if (self._watch.also or {}).get("commits_wait"):
+            protection = replace(protection, waiting=protection.likely_cause)
         return ServingSite(
             name=self._about.sites.get(reader.address, self._about.name) if reader else self._about.name,
             epoch=self._about.epoch(),
@@ -68,7 +78,7 @@ class SiteStatus:
             reachable=found is None or reader is not None,
             lacking=self._about.lacking(),
             incidents=open_incidents(self._watch.also),
-            protection=self._about.protection(),
+            protection=protection,
         )
 
     def headers(self) -> list[tuple[bytes, bytes]]:

@@ -24,7 +24,7 @@ class Forbidden(ThreefoldError):
 
 
 class Conflict(ThreefoldError):
-    """The request conflicts with the current state: a duplicate, or the same request still in progress. HTTP 409.
+    """The request conflicts with the current state: a duplicate, for example. HTTP 409.
 
     ``fields``: for a change to many records, the reason for each record that failed.
     """
@@ -32,6 +32,10 @@ class Conflict(ThreefoldError):
     def __init__(self, message: str, fields: Mapping[str, str] | None = None, *, hint: str = "") -> None:
         super().__init__(message, hint=hint)
         self.fields = dict(fields or {})
+
+
+class InProgress(Conflict):
+    """A request with the same Idempotency-Key has not ended yet. HTTP 409 with Retry-After."""
 
 
 class Stale(ThreefoldError):

@@ -54,10 +54,22 @@ class Drills:
 
 
 @dataclass(frozen=True, slots=True)
+class Alert:
+    """A fault or a mass change in the bell. ``at``: when the mass change was committed."""
+
+    id: str
+    headline: str
+    text: str
+    hint: str = ""
+    at: datetime | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class ProtectionState:
     """``faults``: why the level is not "protected", the most severe first. ``waiting``: None unless commits wait.
 
     ``drills``: None if unknown. ``mass_changes``: those of the last day, the newest first.
+    ``likely_cause``: the cause to name if the database shows that commits wait before the measurement does.
     """
 
     level: Level = Level.UNKNOWN
@@ -65,6 +77,15 @@ class ProtectionState:
     waiting: WaitCause | None = None
     drills: Drills | None = None
     mass_changes: tuple[MassChange, ...] = ()
+    likely_cause: WaitCause = WaitCause.OTHER
+
+    @property
+    def alerts(self) -> tuple[Alert, ...]:
+        """What the bell shows to administrators."""
+        faults = [Alert(each.text, self.words, each.text, each.hint) for each in self.faults]
+        changes = [Alert(each.id, "Mass change", each.summary, at=each.at) for each in self.mass_changes]
+        drills = [Alert(each.text, "Drill", each.text, each.hint) for each in (self.drills or Drills()).faults]
+        return (*faults, *changes, *drills)
 
     @property
     def words(self) -> str:

@@ -1,4 +1,4 @@
-"""The site that serves a page: its name, its epoch, the age of its data, and whether it accepts changes. Pure."""
+"""The site that serves a page: its protection, the age of its data, and whether it accepts changes. Pure."""
 
 from __future__ import annotations
 
@@ -6,9 +6,11 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
-from threefold.crm.model.protection import ProtectionState
+from threefold.crm.model.protection import Level, ProtectionState
 from threefold.kernel.words import duration
 
+UNNAMED: Final = "this machine"
+_TONES: Final = {Level.PROTECTED: "green", Level.DEGRADED: "amber", Level.UNPROTECTED: "red", Level.UNKNOWN: "grey"}
 # The server monitor sends this query with each check. Real incidents come before exercises.
 OPEN_INCIDENTS: Final = b"""
     SELECT json_agg(i) FROM (
@@ -43,9 +45,10 @@ class ServingSite:
     ``reachable``: a database answers.
     ``lacking``: the missing parts of the protection, as text. Only employees see it.
     ``incidents``: the open incidents. Only employees see them.
+    ``protection``: as last measured. Customers only learn that commits wait.
     """
 
-    name: str = "this machine"
+    name: str = UNNAMED
     epoch: int | None = None
     age_seconds: int = 0
     writable: bool = True
@@ -64,7 +67,7 @@ class ServingSite:
 
     @property
     def state(self) -> str:
-        """The state that sets the colour of the site indicator."""
+        """Whether the data is current, and can be changed."""
         if self.read_only and self.age_seconds == 0:
             return "read-only"
         if not self.writable:
@@ -72,12 +75,23 @@ class ServingSite:
         return "stale" if self.age_seconds > 0 else "live"
 
     @property
+    def waits(self) -> bool:
+        """Whether the database accepts changes, but does not confirm them."""
+        return self.writable and self.protection.waiting is not None
+
+    @property
+    def tone(self) -> str:
+        """The colour of the indicator. It is green only for a protected site that works normally."""
+        tone = _TONES[self.protection.level]
+        if self.state == "away" or self.waits:
+            return "red"
+        return "amber" if self.state != "live" and tone != "red" else tone
+
+    @property
     def words(self) -> str:
-        """The short text of the site indicator: ``north · epoch 7 · live``."""
-        which = [f"epoch {self.epoch}"] if self.epoch is not None else []
-        if not which and self.timeline is not None:
-            which = [f"timeline {self.timeline}"]
-        return " · ".join([self.name, *which, self._age()])
+        """The short text of the indicator: ``Protected · north``."""
+        name = "" if self.name == UNNAMED else self.name
+        return " · ".join(filter(None, [self.protection.words, self._age(), name]))
 
     def _age(self) -> str:
         if not self.reachable:
@@ -85,7 +99,7 @@ class ServingSite:
         if self.state == "read-only":
             return "read-only"
         if self.state == "live":
-            return "live"
+            return "saving is delayed" if self.waits else ""
         return f"as of {duration(self.age_seconds)} ago" if self.age_seconds else "reading only"
 
     @property
@@ -97,6 +111,14 @@ class ServingSite:
     def customer_line(self) -> str:
         """The text of the customers' banner. It does not name the site."""
         return self._line("")
+
+    def waiting_line(self, *, customer: bool) -> str:
+        """Why changes are not confirmed, for a banner and for the forms; empty if they are."""
+        if not self.waits:
+            return ""
+        if customer:
+            return "Saving is delayed by a technical problem on our side."
+        return f"Changes cannot be saved at the moment: {self.protection.waiting}."
 
     def _line(self, served_by: str) -> str:
         if self.state == "live":
@@ -115,7 +137,10 @@ class ServingSite:
 
     def as_event(self, *, customer: bool = True) -> dict[str, Any]:
         """The data of the live stream's ``site`` event. Customers get no name, epoch or timeline."""
+        shared = {"state": self.state, "words": "", "line": self.customer_line, "writes": self.writes}
+        shared["waiting"] = self.waiting_line(customer=customer)
         if customer:
-            return {"state": self.state, "words": "", "line": self.customer_line, "writes": self.writes}
-        data = {"state": self.state, "words": self.words, "line": self.line, "writes": self.writes}
+            return shared
+        indicator = {"protection": self.protection.level, "tone": self.tone, "title": self.protection.explanation}
+        data = {**shared, "words": self.words, "line": self.line, **indicator}
         return {**data, "lacking": self.lacking, "incidents": [asdict(each) for each in self.incidents]}

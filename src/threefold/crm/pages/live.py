@@ -1,8 +1,8 @@
 """The live stream (server-sent events): sends the ids of changed records to open pages.
 
 The events hold no record data. A page that receives one requests the affected part again, through its usual route and
-with its usual permissions. The hub (datalog/change_hub.py) filters the events by the reader's permissions. A heartbeat
-also carries the state of the site, so that a reader sees within seconds that the page comes from a standby.
+with its usual permissions. The hub (datalog/change_hub.py) filters the events by the reader's permissions. The stream
+also carries the state of the site. An employee's page shows it as unknown if no heartbeat arrives for a few seconds.
 
 The stream of an employee's page of a case is also its visit (datalog/presence.py): colleagues see the employee for as
 long as the stream is open, and the stream sends their names.
@@ -29,8 +29,9 @@ from threefold.crm.services import edge_services_of, services_of
 
 router = APIRouter()
 
-HEARTBEAT_SECONDS = 15.0
-SITE_CHECK_SECONDS = 1.0  # how often the site's state is compared, so that an outage shows without a heartbeat
+HEARTBEAT_SECONDS = 1.5  # sse.js waits 4 s for the next one
+CUSTOMER_HEARTBEAT_SECONDS = 15.0
+SITE_CHECK_SECONDS = 0.5  # how often the site's state is compared, so that an outage shows without a heartbeat
 _RETRY = b"retry: 3000\n\n"
 
 
@@ -81,7 +82,8 @@ async def _events(request: Request, ctx: RequestContext, case: UUID | None) -> A
     """
     last_sent = _site(request, ctx)
     yield _RETRY + _event(last_sent)
-    quiet_seconds = 0.0
+    clock = services_of(request).live.clock
+    sent_at, heartbeat_s = clock.monotonic(), CUSTOMER_HEARTBEAT_SECONDS if ctx.actor.is_customer else HEARTBEAT_SECONDS
     changes = services_of(request).live.subscribe(ctx.actor)
     viewer = _Viewer(services_of(request).live, ctx.actor, case)
     next_change: asyncio.Task[Any] | None = None
@@ -91,10 +93,9 @@ async def _events(request: Request, ctx: RequestContext, case: UUID | None) -> A
                 yield presence
             next_change = next_change or asyncio.ensure_future(anext(changes))
             done, _ = await asyncio.wait([next_change], timeout=SITE_CHECK_SECONDS)
-            quiet_seconds += 0.0 if done else SITE_CHECK_SECONDS
             now = _site(request, ctx)  # also after a change: on a busy day the wait never times out
-            if quiet_seconds >= HEARTBEAT_SECONDS or _state(now) != _state(last_sent):
-                quiet_seconds, last_sent = 0.0, now
+            if clock.monotonic() - sent_at >= heartbeat_s or _state(now) != _state(last_sent):
+                sent_at, last_sent = clock.monotonic(), now
                 yield _event(now)
             if not done:
                 continue
@@ -117,13 +118,16 @@ async def _events(request: Request, ctx: RequestContext, case: UUID | None) -> A
 
 
 def _site(request: Request, ctx: RequestContext) -> dict[str, Any]:
-    return edge_services_of(request).site().as_event(customer=ctx.actor.is_customer)
+    """An administrator's page reloads the bell when ``alerts`` changes."""
+    site = edge_services_of(request).site()
+    alerts = {"alerts": [each.id for each in site.protection.alerts]} if ctx.actor.is_administrator else {}
+    return site.as_event(customer=ctx.actor.is_customer) | alerts
 
 
 def _event(site: dict[str, Any]) -> bytes:
     return b"event: site\ndata: " + json.dumps(site).encode() + b"\n\n"
 
 
-def _state(site: dict[str, Any]) -> tuple[Any, ...]:
+def _state(site: dict[str, Any]) -> dict[str, Any]:
     """The parts of the site's state whose change is sent immediately. The data's age waits for the heartbeat."""
-    return site["state"], site["writes"], site.get("lacking"), site.get("incidents")
+    return {name: value for name, value in site.items() if name not in {"words", "line"}}

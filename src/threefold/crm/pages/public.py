@@ -29,6 +29,7 @@ _SHELL: Final = (
     "times.js",
     "typed.js",
     "sse.js",
+    "waiting.js",
     "outbox-forms.js",
     "drafts.js",
     "attach.js",

@@ -17,7 +17,7 @@ from threefold.crm.pages.query_parameters import id_or_none
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
 from threefold.crm.pages.staff import case_of, form_of, id_of, require_staff, text_fields, with_message
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx, no_content
-from threefold.crm.services import services_of
+from threefold.crm.services import edge_services_of, services_of
 
 router = APIRouter(include_in_schema=False)
 _IN_BELL: Final = 8
@@ -34,7 +34,7 @@ async def page(request: Request, ctx: CurrentContext, before: str = "") -> Respo
 
 
 async def _page(request: Request, ctx: RequestContext, before: UUID | None) -> Response:
-    context = await _listed(ctx, _PAGE_SIZE, before)
+    context = await _listed(request, ctx, _PAGE_SIZE, before)
     return render(request, "employee/notifications.html", context | {"before": before})
 
 
@@ -42,10 +42,10 @@ async def _page(request: Request, ctx: RequestContext, before: UUID | None) -> R
 async def bell(request: Request, ctx: CurrentContext) -> Response:
     """The contents of the bell's panel, with the number of unread notifications."""
     require_staff(ctx.actor)
-    return render(request, "employee/bell_panel.html", await _listed(ctx, _IN_BELL, None))
+    return render(request, "employee/bell_panel.html", await _listed(request, ctx, _IN_BELL, None))
 
 
-async def _listed(ctx: RequestContext, limit: int, before: UUID | None) -> dict[str, Any]:
+async def _listed(request: Request, ctx: RequestContext, limit: int, before: UUID | None) -> dict[str, Any]:
     async with ctx.read() as connection:
         rows = await inbox.newest(connection, ctx.actor, limit + 1, before)
         count = await inbox.count_unread(connection, ctx.actor)
@@ -54,6 +54,8 @@ async def _listed(ctx: RequestContext, limit: int, before: UUID | None) -> dict[
         "more": len(rows) > limit,
         "count": str(count) if count < inbox.MAX_COUNT else f"{inbox.MAX_COUNT - 1}+",
         "days": inbox.LIFETIME.days,
+        "alerts": edge_services_of(request).site().protection.alerts if ctx.actor.is_administrator else (),
+        "console_url": services_of(request).console_url,
     }
 
 

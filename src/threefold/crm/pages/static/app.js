@@ -70,6 +70,8 @@
   });
 
   threefold.problemText = (problem, status) => {
+    const waiting = (problem?.status === 503 || /in progress/.test(problem?.detail)) && threefold.waiting?.reason();
+    if (waiting) return `${waiting} The change is not confirmed yet.`;
     const { detail, hint } = threefold.problemForReader(problem, status);
     return detail ? detail[0].toUpperCase() + detail.slice(1) + (hint ? `: ${hint}` : "") + "." : `The server answered ${status}.`;
   };
@@ -112,7 +114,8 @@
   });
   document.addEventListener("htmx:afterRequest", (event) => {
     const { elt, xhr } = event.detail;
-    if (xhr.status && xhr.status < 500) idempotencyKeys.delete(elt);
+    const inProgress = xhr.status === 409 && xhr.getResponseHeader("Retry-After"); // an earlier attempt waits for its commit
+    if (xhr.status && xhr.status < 500 && !inProgress) idempotencyKeys.delete(elt);
   });
   // An error response is shown as a message and never swapped into the page. For a form in a dialog, the message appears
   // in the form, because the dialog would cover a toast.
@@ -145,8 +148,13 @@
     for (const fieldError of form.querySelectorAll("[data-error]")) fieldError.textContent = problem?.fields?.[fieldError.dataset.error] || "";
     form.querySelector("[data-error]:not(:empty)")?.closest(".field")?.querySelector("input:not([type=hidden]), select, textarea")?.focus();
   };
+  // A change without a response may have been saved.
   for (const eventName of ["htmx:sendError", "htmx:timeout"])
-    document.addEventListener(eventName, () => toast("No connection. Nothing was changed. Please try again.", { bad: true }));
+    document.addEventListener(eventName, ({ detail }) => {
+      const reason = threefold.waiting?.reason() || "No connection.";
+      const outcome = detail.requestConfig.verb === "get" ? "Please try again." : "The change is not confirmed. Please try again: it is not saved twice.";
+      toast(`${reason} ${outcome}`, { bad: true });
+    });
   document.addEventListener("htmx:beforeSwap", (event) => {
     const message = event.detail.xhr.getResponseHeader("Threefold-Message");
     if (message) toast(decodeURIComponent(message));

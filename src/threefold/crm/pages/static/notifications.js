@@ -8,6 +8,7 @@
   const WRITING_REPEAT_MS = 10_000;
   const WRITING_PAUSE_MS = 120_000;
   const OPENED = "threefold-notification";
+  const SHOWN = "threefold-shown-alerts";
 
   const request = (url, options) => threefold.device.fetch(url, options).catch(() => null);
   const post = (url, fields) => request(url, { method: "POST", body: new URLSearchParams(fields) });
@@ -28,12 +29,23 @@
     panel.innerHTML = html;
     if (hadFocus) (document.getElementById(focusedId) || panel.querySelector("a")).focus();
     document.dispatchEvent(new Event("threefold:shown"));
-    const count = panel.querySelector("[data-count]").dataset.count;
+    showCount();
+  };
+
+  // A fault or a mass change counts until the panel has shown it on this device: the database may confirm no read mark.
+  const showCount = () => {
+    const stored = panel.querySelector("[data-count]")?.dataset.count ?? "0";
+    const alerts = [...panel.querySelectorAll("[data-alert]")].map((alert) => alert.dataset.alert);
+    const shown = panel.matches(":popover-open") ? alerts : (localStorage.getItem(SHOWN) ?? "").split("\n");
+    if (alerts.length) localStorage.setItem(SHOWN, alerts.filter((id) => shown.includes(id)).join("\n"));
+    else localStorage.removeItem(SHOWN);
+    const count = stored.endsWith("+") ? stored : String(Number(stored) + alerts.filter((id) => !shown.includes(id)).length);
     const badge = bell.querySelector("[data-bell-count]");
     badge.hidden = count === "0";
     badge.replaceChildren(count, element("span", { className: "hear", textContent: " unread" }));
     document.title = badge.hidden ? pageTitle : `(${count}) ${pageTitle}`;
   };
+  panel?.addEventListener("toggle", showCount);
   const pageTitle = document.title;
   bell?.addEventListener("live", loadBell);
 

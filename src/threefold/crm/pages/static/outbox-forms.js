@@ -94,6 +94,7 @@
     for (const input of locked) input.readOnly = true;
     if (files.length) showNote(form, `Sending ${files.length === 1 ? "1 file" : `${files.length} files`}…`, "grey");
     self.threefold.drafts.save(form, { sending: true });
+    const endWatch = self.threefold.waiting.watch(form, { short: !files.length });
     try {
       const editedKey = form.dataset.mends;
       const result = await outbox.write(entry);
@@ -110,6 +111,7 @@
     } catch (error) {
       showNote(form, `This could not be saved on this device: ${error.message}. Copy your text before you leave the page.`, "red");
     } finally {
+      endWatch();
       for (const input of locked) input.readOnly = false;
       delete form.dataset.busy;
       form.removeAttribute("aria-busy");
@@ -147,7 +149,7 @@
     if (editedKey && editedKey !== entry.key) await outbox.discard(editedKey); // not earlier: until then, only the old entry has the text
     clearForm(form);
     const detail = outcome === "away" && problem?.detail ? `${problem.detail[0].toUpperCase()}${problem.detail.slice(1)}.` : "";
-    const reason = outcome === "signed-out" ? "You are signed out." : detail || (outcome === "away" ? "There is no connection." : "The server could not save it now.");
+    const reason = outcome === "signed-out" ? "You are signed out." : self.threefold.waiting.reason() || detail || (outcome === "away" ? "There is no connection." : "The server could not save it now.");
     const content = filesOf(entry).length ? "What you entered, with its files," : "Your text";
     showNote(form, `${reason} ${content} is saved on this device and will be sent automatically.`, "amber", "/outbox", "Open the outbox");
     form.querySelector("[data-form-note]").scrollIntoView({ block: "nearest" });

@@ -62,7 +62,8 @@
     if (response.redirected || response.status === 401 || unknownDevice)
       return { outcome: "signed-out", problem: responseBody };
     if ([502, 503, 504].includes(response.status)) return { outcome: "away", wait, problem: responseBody };
-    if (response.status >= 500 || [408, 425, 429].includes(response.status)) return { outcome: "later", wait, problem: responseBody };
+    const inProgress = response.status === 409 && wait > 0; // an earlier attempt waits for its commit
+    if (response.status >= 500 || inProgress || [408, 425, 429].includes(response.status)) return { outcome: "later", wait, problem: responseBody };
     if (response.status === 409) return { outcome: "conflict", wait, problem: responseBody };
     if (response.ok) return { outcome: "later", wait }; // not this server: for example the login page of a Wi-Fi network
     const detail = response.status === 413 ? "this is too large for the server" : `the server answered ${response.status}`; // from a proxy

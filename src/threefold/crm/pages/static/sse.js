@@ -3,6 +3,8 @@
 (() => {
   "use strict";
   const threefold = (self.threefold ||= {});
+  const MAX_SILENCE_MS = 4000;
+  const UNKNOWN = { state: "unknown", protection: "unknown", tone: "grey", words: "Protection unknown", title: "This page has no answer from the CRM's server." };
   let stream = null;
   let retryDelayMs = 2000;
   let missedChanges = false; // there may have been changes while the stream was closed
@@ -30,7 +32,11 @@
     return [...document.querySelectorAll("[data-live]")].filter((region) => region.dataset.live.split(/\s+/).some((name) => nameSet.has(name)));
   };
 
-  // The banner changes only with its text, so that a screen reader does not repeat it with each heartbeat.
+  // A banner changes only with its text, so that a screen reader does not repeat it with each heartbeat.
+  const setText = (element, text) => {
+    if (element.textContent !== text) element.textContent = text;
+  };
+
   const showIncidents = (incidents) => {
     const banner = document.querySelector("[data-incidents]");
     if (!banner) return;
@@ -42,21 +48,42 @@
     document.dispatchEvent(new CustomEvent("threefold:incidents", { detail: incidents }));
   };
 
-  let writeMode = "";
-  const showSiteStatus = (site) => {
-    if (writeMode && writeMode !== site.writes) document.dispatchEvent(new Event("threefold:site"));
-    writeMode = site.writes;
+  const showIndicator = ({ state, protection, tone, title, words }) => {
     for (const chip of document.querySelectorAll("[data-site]")) {
-      chip.dataset.state = site.state;
-      chip.textContent = site.words;
+      Object.assign(chip.dataset, { state, protection, tone });
+      chip.title = title;
+      setText(chip, words);
+    }
+  };
+
+  // The indicator is only as current as the last heartbeat (live.py).
+  let silenceTimer = null;
+  const expectHeartbeat = () => {
+    clearTimeout(silenceTimer);
+    silenceTimer = setTimeout(showIndicator, MAX_SILENCE_MS, UNKNOWN);
+  };
+
+  let writeMode = "";
+  let alerts = "";
+  const showSiteStatus = (site) => {
+    const mode = site.waiting ? "waiting" : site.writes;
+    if (writeMode && writeMode !== mode) document.dispatchEvent(new Event("threefold:site"));
+    writeMode = mode;
+    showIndicator(site);
+    expectHeartbeat();
+    if (alerts !== String(site.alerts ?? "")) findRegions("notifications").forEach(refresh);
+    alerts = String(site.alerts ?? "");
+    for (const banner of document.querySelectorAll("[data-waiting]")) {
+      banner.hidden = !site.waiting;
+      setText(banner.querySelector("[data-waiting-line]"), site.waiting ?? "");
     }
     for (const banner of document.querySelectorAll("[data-site-banner]")) {
       banner.hidden = !site.line;
-      banner.querySelector("[data-site-line]").textContent = site.line;
+      setText(banner.querySelector("[data-site-line]"), site.line);
     }
     for (const banner of document.querySelectorAll("[data-lacking]")) {
       banner.hidden = !site.lacking;
-      banner.querySelector("[data-lacking-line]").textContent = site.lacking;
+      setText(banner.querySelector("[data-lacking-line]"), site.lacking);
     }
     showIncidents(site.incidents ?? []);
   };
@@ -78,6 +105,7 @@
     if (stream || document.hidden || !document.querySelector(".frame")) return;
     const viewing = document.querySelector("[data-viewing]")?.dataset.viewing; // colleagues see who has a case open
     stream = new EventSource(viewing ? `/live?viewing=${viewing}` : "/live");
+    expectHeartbeat();
     stream.onopen = () => {
       retryDelayMs = 2000;
       if (missedChanges) document.querySelectorAll("[data-live]").forEach(refresh);
@@ -98,6 +126,7 @@
     stream.onerror = () => {
       missedChanges = true;
       showPresence([]);
+      showIndicator(UNKNOWN);
       if (stream?.readyState === EventSource.CLOSED) {
         disconnect();
         checkSessionAndReconnect();
@@ -114,6 +143,7 @@
   document.addEventListener("visibilitychange", () => {
     if (document.hidden) {
       disconnect();
+      showIndicator(UNKNOWN);
       missedChanges = true;
     } else connect();
   });

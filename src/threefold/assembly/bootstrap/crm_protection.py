@@ -1,0 +1,138 @@
+"""Measures the protection for the CRM's pages, as `threefold status` does, with the stores of the deferred writes.
+
+The number of requests does not depend on the open pages. Each measurement reads the beacons of the leader and the
+agents. The other answers are kept until the leader's state changes, or for [alerts] refresh.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import closing, suppress
+from dataclasses import replace
+from datetime import datetime
+from math import inf
+from typing import Final
+
+from threefold.assembly.bootstrap.deferral import DeferralStores
+from threefold.assembly.bootstrap.status import read_again
+from threefold.assembly.bootstrap.status_memory import KeptLinks, StatusMemory
+from threefold.crm.model.protection import Drills, Fault, Level, MassChange, ProtectionState, WaitCause
+from threefold.engine.failover.deficiency import Deficiency
+from threefold.engine.health.commit_wait import Effect
+from threefold.engine.health.protection import Protection, Reason
+from threefold.engine.undo.alerts.beacon import read_state
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.majority import QUORUM
+from threefold.operations.monitoring.faults import Finding
+from threefold.operations.status.recent import RecentAnswers
+from threefold.operations.status.system_status import ProtectionStatus
+from threefold.operations.status.watcher import watcher_of
+
+_INTERVAL_S: Final = 2.0
+_PROTECTED_VALID_S: Final = 4.0  # from the start of a measurement
+_FAULT_VALID_S: Final = 10.0  # a measurement takes longer while stores are silent
+_ALERTS_INTERVAL_S: Final = 10.0
+_OTHER_DATABASE: Final = Fault(
+    "the CRM's database is not on the protected server", "compare [crm] dsn with [system] dsn"
+)
+
+
+class CrmProtection:
+    """Without ``stores``, the protection stays unknown."""
+
+    def __init__(self, stores: DeferralStores | None, clock: Clock) -> None:
+        self._stores = stores
+        self._clock = clock
+        self._status: ProtectionStatus | None = None
+        self._state = ProtectionState()
+        self._valid_until = -inf
+        self._mass_changes: tuple[MassChange, ...] = ()
+        self._epoch: int | None = None
+
+    def epoch(self) -> int | None:
+        return self._epoch
+
+    def lacking(self) -> str:
+        """The missing redundancy, as the agents report it."""
+        record = self._status.sites.deficiency if self._status else None
+        return "; ".join(each.text for each in Deficiency.from_record(record, away_s=0.0).lacks()) if record else ""
+
+    def state(self, system_identifier: int | None) -> ProtectionState:
+        """``system_identifier``: that of the CRM's database, if it answers."""
+        state, status = self._state, self._status
+        if self._clock.monotonic() > self._valid_until:
+            state = ProtectionState(drills=state.drills)
+        elif status and status.leader and not status.source:  # with [source], the protected server has a copy
+            other = system_identifier not in {None, status.leader.system_identifier}
+            state = ProtectionState(Level.UNPROTECTED, (_OTHER_DATABASE,)) if other else state
+        return replace(state, mass_changes=self._mass_changes)
+
+    def record(self, status: ProtectionStatus | ThreefoldError, began: float) -> None:
+        """``began``: the monotonic time at which the measurement began."""
+        if isinstance(status, ThreefoldError):
+            self._status, self._state = None, ProtectionState(faults=(Fault(status.message, status.hint),))
+        else:
+            self._status, self._state = status, _state_of(status)
+            self._epoch = status.leader.epoch if status.leader else self._epoch
+        self._valid_until = began + (_PROTECTED_VALID_S if self._state.level is Level.PROTECTED else _FAULT_VALID_S)
+
+    async def measure(self) -> None:
+        """Loop: measure the protection."""
+        memory: StatusMemory | None = None
+        with closing(KeptLinks()) as links:
+            while True:
+                began = self._clock.monotonic()
+                if parts := self._stores and self._stores.parts:
+                    recent = RecentAnswers(self._clock, parts.settings.alerts.refresh.total_seconds())
+                    memory = memory or StatusMemory(recent, links=links, polls_journal=False)
+                    try:
+                        self.record(await read_again(parts, memory), began)
+                    except ThreefoldError as error:
+                        self.record(error, began)
+                await self._clock.sleep(max(began + _INTERVAL_S - self._clock.monotonic(), 0))
+
+    async def read_mass_changes(self) -> None:
+        """Loop: read the watcher's alerts. The known ones stay while the stores do not answer."""
+        while True:
+            if parts := self._stores and self._stores.parts:
+                with suppress(ThreefoldError):
+                    alerts = watcher_of(await read_state(parts.stores, parts.keyring), self._clock.now()).alerts
+                    self._mass_changes = tuple(
+                        MassChange(each.id, datetime.fromisoformat(each.at), each.summary) for each in alerts
+                    )
+            await self._clock.sleep(_ALERTS_INTERVAL_S)
+
+
+def _state_of(status: ProtectionStatus) -> ProtectionState:
+    cause, drills = _cause(status), status.drills
+    return ProtectionState(
+        Level(status.assessment.protection),
+        _faults(status.assessment.reasons),
+        waiting=cause if _commits_wait(status) else None,
+        drills=Drills(drills.history.passed_at, _faults(drills.faults)) if drills else None,
+        likely_cause=cause,
+    )
+
+
+def _faults(found: Iterable[Reason | Finding]) -> tuple[Fault, ...]:
+    return tuple(Fault(each.text, each.hint) for each in found)
+
+
+def _commits_wait(status: ProtectionStatus) -> bool:
+    """Whether the status says so, and neither the primary nor a spool confirms commits without the stores."""
+    problems = status.commits.problems if status.commits else None
+    if problems is None or any(each.effect is Effect.UNCONFIRMED for each in problems):
+        return False
+    if (status.leader and status.leader.state == "spooling") or status.source:
+        return False
+    ended = (each for each in status.assessment.reasons if each.protection is Protection.UNPROTECTED)
+    return any("commits wait" in each.text for each in ended)
+
+
+def _cause(status: ProtectionStatus) -> WaitCause:
+    if sum(each.answers for each in status.stores) < QUORUM:
+        return WaitCause.STORES
+    if status.leader_seen is None or not status.leader_seen.lives:
+        return WaitCause.SERVER
+    return WaitCause.STORES if sum(each.counts for each in status.stores) < QUORUM else WaitCause.OTHER

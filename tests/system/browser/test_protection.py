@@ -1,0 +1,183 @@
+"""The CRM's open pages show the measured protection, and say why commits wait."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+
+import pytest
+import pytest_asyncio
+from playwright.async_api import Browser, expect
+
+from tests.support.browser.internals import expect_no_internals
+from tests.support.browser.world import CrmServer, Person
+from tests.support.ports import free_port
+from tests.support.sites.protect_process import Process, Site, site
+from tests.support.waiting import HANG_S
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+_HANG_MS = HANG_S * 1000
+
+
+@dataclass
+class World:
+    here: Site
+    leader: Process
+    server: Process
+    crm: CrmServer
+    ada: Person  # an administrator
+    carla: Person  # a customer
+
+    async def shows(self, protection: str, tone: str) -> None:
+        chip = self.ada.page.locator(f'.site-chip[data-protection="{protection}"][data-tone="{tone}"]')
+        await expect(chip).to_be_visible(timeout=_HANG_MS)
+
+    async def count(self, table: str, condition: str) -> int:
+        return int((await self.here.primary.sql(f"SELECT count(*) FROM crm.{table} WHERE {condition}"))[0][0])
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def world(browser: Browser) -> AsyncIterator[World]:
+    async with site() as here:
+        crm = CrmServer(here.primary, free_port())
+        here.configure(
+            more=f'[crm]\nlisten = "127.0.0.1:{crm.port}"\npublic_url = "{crm.origin}"\ndsn = "{here.login()}"\n'
+            'password = "env:PRIMARY_PASSWORD"\n'
+        )
+        leader = await here.protect()
+        server = here.run("crm", "serve", log="crm")
+        await here.done("snapshot")
+        await server.wait_for_output("the CRM is at")
+        async with (
+            crm.person(browser, await crm.invite_administrator()) as ada,
+            crm.person(browser, await crm.invite_customer()) as carla,
+        ):
+            await ada.join()
+            await carla.join()
+            yield World(here, leader, server, crm, ada, carla)
+            assert ada.console_errors() == carla.console_errors() == []
+
+
+async def _report(person: Person, subject: str) -> None:
+    await person.open_live("/report")
+    await person.page.get_by_label("Subject").fill(subject)
+    await person.page.get_by_label("Description").fill("It drips on the desk.")
+    await person.page.get_by_role("button", name="Send", exact=True).click()
+
+
+async def test_two_stores_stop_and_return(world: World) -> None:
+    ada, carla, stores = world.ada.page, world.carla.page, world.here.stores
+    await _report(world.carla, "The window is open")
+    await world.carla.sees_heading("The window is open")
+    ((case,),) = await world.here.primary.sql("SELECT id FROM crm.queries")
+    await world.ada.open_live(f"/records/queries/{case}")
+    await world.shows("protected", "green")
+    await expect(ada.locator(".site-chip")).to_have_text("Protected")
+
+    stores["S1"].kill()
+    await world.shows("degraded", "amber")
+    await expect(ada.locator("[data-waiting]")).to_be_hidden()
+    stores["S2"].kill()
+    await ada.locator("#answer-body").fill("We will close it.")
+    await ada.locator("#answer-body").press("Control+Enter")
+    cause = "Changes cannot be saved at the moment: too few of the backup stores answer."
+    await expect(ada.locator("form [data-waiting-note]")).to_contain_text(f"{cause} This is not saved yet.")
+    await expect(ada.locator("#answer-body")).to_have_value("We will close it.")
+    await expect(ada.locator("[data-waiting]")).to_contain_text(cause)
+
+    # A customer sends a form, and again after a reload. The pages still open.
+    await _report(world.carla, "The roof leaks")
+    await expect(carla.locator("[data-waiting-note]")).to_contain_text("a technical problem on our side")
+    await expect(carla.get_by_label("Subject")).to_have_value("The roof leaks")
+    await expect_no_internals(world.carla)
+    await world.carla.check_accessibility()
+    await world.carla.check_layout("customer-commits-wait")
+    await carla.reload()
+    await expect(carla.get_by_label("Subject")).to_have_value("The roof leaks")
+    await carla.get_by_role("button", name="Send", exact=True).click()
+    await expect(carla.locator("[data-form-note]")).to_contain_text("will be sent automatically")
+    await expect_no_internals(world.carla)
+    await world.carla.open_live("/")
+    await expect(carla.get_by_role("link", name="The window is open")).to_be_visible()
+
+    await world.shows("unprotected", "red")
+    await expect(ada.locator("[data-bell-count]")).to_be_visible()
+    await world.ada.check_layout("employee-commits-wait")
+    await ada.locator("#bell").click()
+    await expect(ada.locator("#bell-panel")).to_contain_text("S2 does not answer")
+    await expect(ada.get_by_role("link", name="Open the console")).to_have_attribute("href", "http://127.0.0.1:8085")
+    await world.ada.check_accessibility()
+    await world.ada.check_layout("bell-faults")
+    await ada.keyboard.press("Escape")
+
+    for name in ("S1", "S2"):
+        stores[name].start()
+    await world.shows("protected", "green")
+    await expect(ada.locator("[data-waiting]")).to_be_hidden()
+    await expect(ada.locator("[data-waiting-note]")).to_have_count(0)
+    await expect(ada.locator("[data-alert]")).to_have_count(0)
+    await expect(ada.locator("#answer-body")).to_have_value("")
+    await expect(carla.get_by_role("link", name="The roof leaks")).to_be_visible(timeout=_HANG_MS)
+    for page in (ada, carla):
+        await expect(page.locator("#outbox-badge")).to_be_hidden(timeout=_HANG_MS)
+    assert await world.count("queries", "subject = 'The roof leaks'") == 1
+    assert await world.count("interactions", "body = 'We will close it.'") == 1
+
+
+async def test_an_open_page_turns_grey_while_the_crm_is_silent(world: World) -> None:
+    await world.ada.open_live("/queue")
+    await world.shows("protected", "green")
+    world.server.signal(signal.SIGSTOP)
+    try:
+        await world.shows("unknown", "grey")
+        await expect(world.ada.page.locator(".site-chip")).to_have_text("Protection unknown")
+    finally:
+        world.server.signal(signal.SIGCONT)
+    await world.shows("protected", "green")
+
+
+async def test_commits_that_do_not_wait_for_the_stores_are_not_protected(world: World) -> None:
+    await world.ada.open_live("/queue")
+    await world.here.primary.sql("ALTER DATABASE postgres SET synchronous_commit = local")
+    try:
+        await world.shows("unprotected", "red")
+        await expect(world.ada.page.locator("[data-waiting]")).to_be_hidden()
+    finally:
+        await world.here.primary.sql("ALTER DATABASE postgres RESET synchronous_commit")
+    await world.shows("protected", "green")
+
+
+async def test_a_form_of_htmx_waits_for_a_suspended_draas_server(world: World) -> None:
+    page = world.ada.page
+    await world.ada.open_live("/admin/settings")
+    world.leader.signal(signal.SIGSTOP)
+    try:
+        await world.shows("unprotected", "red")
+        await page.locator("#settings-form [type=submit]").click()
+        await expect(page.locator("#settings-form [data-waiting-note]")).to_contain_text("the server that writes")
+    finally:
+        world.leader.signal(signal.SIGCONT)
+    await expect(page.locator("[data-waiting-note]")).to_have_count(0, timeout=_HANG_MS)
+    await world.shows("protected", "green")
+
+
+async def test_a_mass_change_reaches_the_bell_of_administrators_only(world: World, browser: Browser) -> None:
+    page = world.ada.page
+    await world.here.primary.sql('CREATE TABLE "<b>many" AS SELECT generate_series(1, 2000) AS id')
+    await world.here.run("records", "watch").wait_for_output("watching for mass changes")
+    await world.ada.open_live("/queue")
+    await world.here.primary.sql('DELETE FROM "<b>many"')
+    async with world.crm.person(browser, await world.crm.invite_employee()) as emil:
+        await emil.join()
+        await expect(page.locator("[data-alert]", has_text="Mass change")).to_contain_text("<b>many", timeout=_HANG_MS)
+        await emil.page.goto("/notifications")
+        await expect(emil.page.get_by_text("No notifications yet").first).to_be_attached()
+        await expect(emil.page.locator("[data-alert]")).to_have_count(0)
+    unread = await page.locator("[data-bell-count]").inner_text()
+    await page.locator("#bell").click()
+    await expect(page.locator("[data-bell-count]:not([hidden])", has_text=unread)).to_have_count(0)
+    await world.ada.check_layout("bell-mass-change")
+    await page.goto("/notifications")
+    await expect(page.locator("#notification-rows [data-alert]")).to_contain_text("Mass change")
+    await world.ada.check_accessibility()
