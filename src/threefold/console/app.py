@@ -15,7 +15,20 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp
 
 from threefold.console.access import deny
-from threefold.console.pages import actions, drills, files, jobs, overview, plan, records, sites, stores, systems
+from threefold.console.pages import (
+    actions,
+    copies,
+    drills,
+    files,
+    jobs,
+    overview,
+    plan,
+    points,
+    records,
+    sites,
+    stores,
+    systems,
+)
 from threefold.console.state import Console
 from threefold.console.visit import Visit
 from threefold.kernel.errors import NotFound, ThreefoldError
@@ -26,6 +39,8 @@ from threefold.ui.web.undo.routes import status_of
 _PAGES: Final = (
     systems,
     overview,
+    points,
+    copies,
     plan,
     sites,
     drills,

@@ -78,7 +78,7 @@ class FilesOutcome:
         steps += [escape(f"{each.message}: {each.hint}") for each in self.held]
         if unknown := [each.name for each in placed if each.name not in {known.name for known in settings.files}]:
             steps.append(f"Add a \\[\\[files]] table to the settings for: {', '.join(unknown)}.")
-        if _is_folder_of_up(settings) and not managed:
+        if is_folder_of_up(settings) and not managed:
             command = escape(f"threefold up {shlex.quote(str(settings.folder))} --admin postgres")
             return [*steps, f"To protect the database and its files again:  {command}"] if placed else steps
         if placed:
@@ -142,7 +142,7 @@ async def files_recovery(
         await cancel_and_wait(listing)
 
 
-def _is_folder_of_up(settings: Settings) -> bool:
+def is_folder_of_up(settings: Settings) -> bool:
     """Whether `init --database` has written these settings, or `up` has protected an existing database with them."""
     home = Home(settings.folder, settings)
     used = settings.keys.master == "file:keys/master.key" or (home.folder / "schedule.json").exists()

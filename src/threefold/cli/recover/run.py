@@ -18,6 +18,7 @@ from threefold.cli.recover import managed
 from threefold.cli.recover.bootstrap import private_server
 from threefold.cli.recover.files import FilesOutcome, files_recovery, hold_sets
 from threefold.cli.recover.options import RecoverOptions
+from threefold.cli.recover.protection_steps import protection_steps
 from threefold.cli.shared import words
 from threefold.cli.shared.output import Terminal
 from threefold.engine.recover.connections import Connections
@@ -102,7 +103,7 @@ async def recover(given: RecoverOptions) -> None:
         recovery = replace(recovery, notes=(*recovery.notes, _UNCONFIRMED))
     promote = f"The managed database's copy is read-only until: threefold source promote --port {port or 'PORT'}"
     steps = [
-        *([] if recovery.connections.isolated else files.next_steps(settings, managed=bool(recovery.manager))),
+        *([] if recovery.connections.isolated else _successor_steps(given, recovery, files)),
         *managed.next_steps(recovery, settings, as_method=as_method),
         *([promote] if settings.source else []),
     ]
@@ -114,6 +115,12 @@ async def recover(given: RecoverOptions) -> None:
         *steps,
     )
     files.raise_failure()
+
+
+def _successor_steps(given: RecoverOptions, recovery: RecoveryResult, files: FilesOutcome) -> list[str]:
+    if recovery.manager or not recovery.server:
+        return files.next_steps(given.settings, managed=bool(recovery.manager))
+    return protection_steps(given.settings, given.config, files)
 
 
 def _plain(lines: list[str]) -> list[str]:
@@ -146,7 +153,7 @@ async def _continue_files(given: RecoverOptions, wanted: FilesRequest) -> None:
         with output.progress() as progress, present("recover", system_id(parts)):
             progress.note(f"{folder} contains a recovery whose files are unfinished: continuing with them")
             files = await recover_files(progress)
-    steps = files.next_steps(given.settings) if given.production else []
+    steps = protection_steps(given.settings, given.config, files) if given.production else []
     output.result(
         {"into": folder, "files_only": True, "files": files.facts(), "next_steps": _plain(steps)},
         f"[bold]{folder}[/] contains the database of the earlier run. It was neither changed nor started.",

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from threefold.console.actions import drill, restore_file, scrub, switch
+from threefold.console.actions import drill, recover, recover_application, restore_file, scrub, switch
 from threefold.console.actions.action import Action
 
 _ALL: Final[list[Action]] = [
     # each module's ACTIONS
+    *recover.ACTIONS,
+    *recover_application.ACTIONS,
     *switch.ACTIONS,
     *drill.ACTIONS,
     *scrub.ACTIONS,

@@ -17,7 +17,7 @@ from threefold.postgres.wal.timed_records import TimedKind, timed_records
 
 def check_first(into: Path, listening: Mapping[str, str] | None, run_as: str | None = None) -> None:
     """Check them. ``listening``: port and addresses of the server to start, if any. Raises BadInput, Refused."""
-    if Destination(into.absolute(), {}).check() and _was_used(into):
+    if Destination(into.absolute(), {}).check() and was_used(into):
         raise Refused(
             f"a server has run on {into} since its recovery was interrupted, and may have newer changes",
             hint="use it as it is, or delete it and its tablespaces and recover again; nothing was changed",
@@ -40,7 +40,7 @@ def check_access(destination: Destination, user: Account) -> None:
             )
 
 
-def _was_used(into: Path) -> bool:
+def was_used(into: Path) -> bool:
     """Whether an unfinished recovery's server has committed a transaction. It outlives a killed `threefold recover`."""
     record = read_marker(into) or {}
     if "replay_end" not in record:  # then only a folder of an earlier release has a control file

@@ -30,9 +30,11 @@ class TemporaryCopy:
     ``mark``: the environment variable that has the folder's path in each command that is started for this copy.
     """
 
-    def __init__(self, work_dir: Path, name: str, *, shutdown_s: float, mark: str = "") -> None:
+    def __init__(
+        self, work_dir: Path, name: str, *, shutdown_s: float, mark: str = "", data: Path | None = None
+    ) -> None:
         self.path = work_dir.resolve() / name
-        self.data = self.path / "data"
+        self.data = data.resolve() if data else self.path / "data"
         self._shutdown_s = shutdown_s
         self._mark = mark
         self._lock: int | None = None

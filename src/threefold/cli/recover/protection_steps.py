@@ -1,0 +1,31 @@
+"""The steps that protect a successor again, if no cluster manager runs it."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+
+from rich.markup import escape
+
+from threefold.assembly.local.home import Home
+from threefold.assembly.local.up_lock import is_free
+from threefold.assembly.settings.sections import Settings
+from threefold.cli.recover.files import FilesOutcome, is_folder_of_up
+from threefold.engine.health.commit_rules import wanted_standby_names
+
+
+def protection_steps(settings: Settings, config: Path, files: FilesOutcome) -> list[str]:
+    """In each step, a command follows a colon and two spaces."""
+    home, option = Home(settings.folder, settings), shlex.join(["--config", str(config.absolute())])
+    steps = (
+        [f"Write the key file again, with the passphrase:  {escape(home.key_export)}"] if home.lacks_key_file else []
+    )
+    if home.owns_primary and not is_free(home.folder):
+        return [*steps, *files.next_steps(settings, managed=True), "`threefold up` protects it again by itself."]
+    if is_folder_of_up(settings):
+        command = escape(f"threefold up {shlex.quote(str(settings.folder))} --admin postgres")
+        return [*steps, *(files.next_steps(settings) or [f"To protect the database again:  {command}"])]
+    steps += [f"Start the DRaaS server:  threefold protect {escape(option)}", *files.next_steps(settings)]
+    if not settings.files_standbys and not settings.source:
+        steps.append(f"Let commits wait: set synchronous_standby_names = '{wanted_standby_names()}'.")
+    return [*steps, f"Take a snapshot:  threefold snapshot {escape(option)}"]

@@ -1,0 +1,144 @@
+"""The action for a disaster: it recovers the successor of a lost primary, with its files.
+
+It deletes nothing. The folder of an interrupted recovery stays, and the same action continues there.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+from threefold.assembly.bootstrap.components import Components, journal_of
+from threefold.assembly.bootstrap.recovery import protected_server
+from threefold.assembly.settings.sections import Settings, Site
+from threefold.console.actions.action import Action, Fields, Preview
+from threefold.console.jobs.record import Job, command_text
+from threefold.console.planned_recovery import plan_recovery, read_target, refusal_facts, target_text, target_words
+from threefold.console.visit import Visit
+from threefold.engine.recover.addresses import check_addresses
+from threefold.engine.recover.destination import read_marker
+from threefold.engine.recover.file_sets import FilesRequest, only_files_remain
+from threefold.engine.recover.first_checks import check_first, was_used
+from threefold.engine.recover.protected_server import FRESH
+from threefold.engine.recover.targets import Latest, Target
+from threefold.engine.recover.temporary_copy import TemporaryCopy
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError
+from threefold.kernel.loopback import is_loopback
+from threefold.postgres.binaries import account
+
+_TITLE = "Recover the application"
+_SHUTDOWN_S = 10.0
+_INSTEAD = "for an earlier state, recover a copy or undo the change; to replace this server, stop it first"
+
+
+async def _prepare(visit: Visit, fields: Fields) -> Preview:
+    settings = visit.system.settings
+    try:
+        target = read_target(fields.get("to", ""), fields.get("zone", ""), visit.console.clock.now())
+        async with visit.system.parts() as parts:
+            planned, active = await asyncio.gather(plan_recovery(parts, target), _active_site(parts))
+            site = active if is_loopback(active.listen) else settings.sites()[1]
+            into = _folder(visit, site)
+            if not (files_only := only_files_remain(into, target)):
+                await _refuse_working_primary(parts)
+                await asyncio.to_thread(_check_place, into, site)
+            if read_marker(into) is None:
+                planned.check_room(into)
+    except ThreefoldError as error:
+        return Preview(_TITLE, "", [], [], "", refusal=error, facts=refusal_facts(error))
+    (host, port), to = _address(site), target_text(target)
+    arguments = ["recover", f"--to={to}", f"--into={into}", "--start", f"--port={port}", "--production"]
+    start = f"start it on `{site.listen}` as the new primary, with its subscriptions, scheduled jobs and archiving"
+    warm = "this system has a warm standby; if that still runs, a fail-over is faster"
+    return Preview(
+        _TITLE,
+        _TITLE,
+        [*arguments, *[f"--set=listen_addresses={host}"] * (host != "127.0.0.1")],
+        happens=[
+            *([f"keep the database in `{into}`, which is recovered"] if files_only else [*planned.steps(into), start]),
+            *_files_steps(settings, into),
+        ],
+        takes=planned.takes,
+        loses=_loses(settings, target),
+        warnings=[*planned.warnings, *[warm] * (settings.recovery.standby == "warm")],
+        needs_name=True,
+        fields={"to": to},
+        facts={
+            "into": str(into),
+            "disk": planned.disk(into),
+            "address": site.listen,
+            "moved": site != active,
+            "to": to,
+            "crm": command_text(["crm", "serve"], str(visit.system.config.absolute())) if settings.crm else "",
+        },
+    )
+
+
+async def _active_site(parts: Components) -> Site:
+    switched = [each.target for each in (await journal_of(parts).read()).all if each.took_over]
+    sites = parts.settings.sites()
+    return next((each for each in sites if [each.name] == switched[-1:]), sites[0])
+
+
+def _folder(visit: Visit, site: Site) -> Path:
+    settings = visit.system.settings
+    default = visit.console.folder / "recovered" / settings.system.name
+    return (site.data_dir or settings.sites()[1].data_dir or default).absolute()
+
+
+def _address(site: Site) -> tuple[str, str]:
+    host, _, port = site.listen.rpartition(":")
+    return host.strip("[]"), port
+
+
+async def _refuse_working_primary(parts: Components) -> None:
+    server = protected_server(parts)
+    address, report = await asyncio.gather(server.answering(), server.last_report())
+    if address:
+        raise Refused(f"the primary still answers at {address}", hint=_INSTEAD)
+    if report and report.streaming and abs(parts.clock.now() - report.at) <= FRESH:
+        hint = f"if both have just failed, reload this page in {FRESH.seconds} s; {_INSTEAD}"
+        raise Refused("the DRaaS server still reports that it receives the primary's log", hint=hint)
+
+
+def _check_place(into: Path, site: Site) -> None:
+    """The command's checks, with hints that name settings instead of options."""
+    host, port = _address(site)
+    try:
+        check_first(into, None)
+    except Refused as error:
+        hint = "nothing is overwritten: start the database there if it is intact, or else move the folder away"
+        raise Refused(error.message, hint=hint) from None
+    try:
+        check_addresses({"port": port, "listen_addresses": host}, account())
+    except BadInput as error:
+        raise BadInput(error.message, hint=f"free `{site.listen}`, or name another address in the settings") from None
+
+
+def _files_steps(settings: Settings, into: Path) -> list[str]:
+    beside = FilesRequest(into).folder
+    return [
+        f"restore the files of {each.name} into `{beside / each.name}`"
+        if each.is_bucket
+        else f"restore the files of {each.name} into `{settings.path(Path(each.path)).absolute()}`, or into "
+        f"`{beside / each.name}` if that path has other files"
+        for each in settings.files
+    ]
+
+
+def _loses(settings: Settings, target: Target) -> str:
+    if not isinstance(target, Latest):
+        return f"The application continues without the changes after {target_words(target)}."
+    if settings.system.durability == "async":
+        return "The last changes before the disaster, because commits did not wait for the stores."
+    return "No change that was confirmed while the system was protected. Nothing is overwritten."
+
+
+def _stop_unfinished(job: Job) -> None:
+    """The server outlives a killed command. It is stopped, so that the recovery can continue, unless it is in use."""
+    into = Path(job.facts["into"])
+    if (read_marker(into) or {}).get("finished") is False and not was_used(into):
+        TemporaryCopy(into.parent, into.name, shutdown_s=_SHUTDOWN_S, data=into).end_processes()
+
+
+ACTIONS = [Action("recover-application", "/points", _prepare, clean_up=_stop_unfinished)]

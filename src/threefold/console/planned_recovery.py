@@ -1,0 +1,189 @@
+"""What a recovery to a typed moment would restore, how long it would take, and why it cannot start."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta, tzinfo
+from pathlib import Path
+from typing import Any, Final
+from zoneinfo import ZoneInfo
+
+from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.bootstrap.recovery import points_of_all_parts
+from threefold.engine.health.files_beacon import find_agent
+from threefold.engine.recover.after_upgrade import programs_for
+from threefold.engine.recover.destination import Destination, existing_parent
+from threefold.engine.recover.log_part import part_for
+from threefold.engine.recover.replay_plan import Plan, choose
+from threefold.engine.recover.targets import Latest, Target, Time, parse_target
+from threefold.engine.undo.moments import parse_moment
+from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
+from threefold.kernel.time_text import clean, iso
+from threefold.kernel.words import duration, size
+from threefold.kernel.zones import check_not_repeated
+from threefold.operations.cost.measurements import last_recovery
+from threefold.operations.cost.traffic_recorder import read_record
+from threefold.operations.drill.reports.stored import StoredReports
+from threefold.operations.status.periods import nearest_recoverable, period_at, periods_of
+from threefold.operations.status.recovery_points import RecoveryPoints
+
+_ASSUMED_BYTES_PER_S: Final = 50e6
+_ASSUMED_START_S: Final = 5.0
+_DETAILS_TIMEOUT_S: Final = 3.0
+
+
+class NotRecoverable(BadInput):
+    def __init__(self, at: datetime, reason: str, nearest: datetime | None) -> None:
+        hint = f"the nearest recoverable moment is {iso(nearest)}" if nearest else "`threefold list` shows the cause"
+        super().__init__(f"the moment {iso(at)} cannot be recovered: {reason}", hint=hint)
+        self.nearest = nearest
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedRecovery:
+    """``files_bytes``: the present size of the sets; None: unknown."""
+
+    plan: Plan
+    files_bytes: int | None
+    takes: str
+    warnings: list[str]
+
+    @property
+    def bytes_needed(self) -> int:
+        return _database_bytes(self.plan) + (self.files_bytes or 0)
+
+    def steps(self, into: Path) -> list[str]:
+        snapshot = self.plan.snapshot
+        return [
+            f"restore the snapshot of {iso(snapshot.stopped)} ({size(snapshot.size)}) into `{into}`",
+            f"replay the log up to {target_words(self.plan.target)}",
+        ]
+
+    def disk(self, into: Path) -> str:
+        files = ", and room for the files" if self.files_bytes is None else ""
+        return f"It needs about {size(self.bytes_needed)}{files}; {size(_free_bytes(into))} are free."
+
+    def check_room(self, into: Path) -> None:
+        """For the database, as the command does. Raises BadInput."""
+        try:
+            Destination(into, {}).check_room({into: _database_bytes(self.plan)})
+        except BadInput as error:
+            raise BadInput(error.message, hint="free disk space, or remove a copy") from None
+
+
+def read_target(text: str, zone_name: str, now: datetime) -> Target:
+    """What `recover --to` takes, and also a time in the viewer's zone or relative to now. Raises BadInput."""
+    if clean(text).lower() in {"", "now"}:
+        return Latest()
+    with suppress(BadInput):
+        return parse_target(text)
+    zone = _zone(zone_name)
+    at = parse_moment(text, now, zone)
+    if at != parse_moment(text, now, UTC):  # the text has no zone of its own
+        check_not_repeated(at.astimezone(zone))
+    return Time(at.replace(microsecond=0))
+
+
+def target_text(target: Target) -> str:
+    return iso(target.at) if isinstance(target, Time) else str(target)
+
+
+def target_words(target: Target) -> str:
+    if isinstance(target, Time):
+        return iso(target.at)
+    return "the last confirmed change" if isinstance(target, Latest) else f"`{target}`"
+
+
+async def plan_recovery(parts: Components, target: Target) -> PlannedRecovery:
+    """Raises NotRecoverable, and the errors of the command's first step."""
+    all_parts, files_bytes, basis = await asyncio.gather(points_of_all_parts(parts), _files_bytes(parts), _basis(parts))
+    points = _points_for(all_parts, target)
+    assert points.extent is not None  # noqa: S101 - `_points_for` raises otherwise
+    plan = choose(points.catalogue.summaries, points.extent, target)
+    if why := points.unusable(plan.snapshot):
+        raise NotFound(f"the snapshot for this moment is not usable: {why}", hint="`threefold verify` shows the damage")
+    newest_major = max(points.catalogue.summaries, key=lambda each: each.part).major
+    await asyncio.to_thread(programs_for, plan.snapshot, newest_major, parts.binaries)
+    warnings = [*points.extent.notes, *["the snapshot has damaged pages"] * bool(plan.snapshot.damaged_pages)]
+    takes = _takes(plan.snapshot.size + plan.wal_bytes + (files_bytes or 0), basis)
+    return PlannedRecovery(plan, files_bytes, takes, warnings)
+
+
+def refusal_facts(error: ThreefoldError) -> dict[str, Any]:
+    return {"nearest": iso(error.nearest) if isinstance(error, NotRecoverable) and error.nearest else ""}
+
+
+def _points_for(all_parts: list[RecoveryPoints], target: Target) -> RecoveryPoints:
+    newest = all_parts[-1]
+    if isinstance(target, Time):
+        periods = periods_of(all_parts)
+        period = period_at(periods, target.at)
+        if period.points is None:
+            raise NotRecoverable(target.at, period.reason, _whole(nearest_recoverable(periods, target.at), target.at))
+        return period.points
+    if newest.extent is None:
+        raise NotFound("the stores have no log yet", hint="start `threefold protect` or `threefold up`")
+    part = part_for(newest.catalogue.summaries, newest.extent, target)
+    return next(each for each in all_parts if each.extent and each.extent.part == part)
+
+
+def _whole(nearest: datetime | None, wanted: datetime) -> datetime | None:
+    """Rounds to a whole second inside the period, because pages show no fractions."""
+    if nearest is None or not nearest.microsecond:
+        return nearest
+    return nearest.replace(microsecond=0) + timedelta(seconds=nearest > wanted)
+
+
+def _takes(total: int, basis: tuple[str, float, int] | None) -> str:
+    assumed = f"{size(_ASSUMED_BYTES_PER_S)}/s"
+    if basis is None:
+        seconds = _ASSUMED_START_S + total / _ASSUMED_BYTES_PER_S
+        return f"About {duration(round(seconds))}, assuming {assumed}: no recovery or drill was measured yet."
+    name, measured_s, measured_bytes = basis
+    more = max(total - measured_bytes, 0) if measured_bytes else 0
+    extra = f", and {size(more)} more are assumed to take {assumed}" if more >= _ASSUMED_BYTES_PER_S else ""
+    seconds = max(round(measured_s + more / _ASSUMED_BYTES_PER_S), 1)
+    return f"About {duration(seconds)}: {name} took {duration(measured_s)}{extra}."
+
+
+async def _basis(parts: Components) -> tuple[str, float, int] | None:
+    """The newer of the last recovery and the last drill: its name, its seconds, and its bytes if they are known."""
+    found = []
+    with suppress(TimeoutError, ThreefoldError):
+        async with asyncio.timeout(_DETAILS_TIMEOUT_S):
+            if last := last_recovery([await read_record(parts.stores, "recover", parts.keyring)]):
+                found.append((datetime.fromisoformat(last.at), "the recovery", last.seconds, last.size))
+            drill = (await StoredReports(parts.stores, parts.keyring, parts.clock).history()).passed
+            if drill and drill.recovery_seconds is not None:
+                found.append((drill.began, "the drill", drill.recovery_seconds, 0))
+    if not found:
+        return None
+    at, name, seconds, count = max(found)
+    return f"{name} of {iso(at)}", seconds, count
+
+
+async def _files_bytes(parts: Components) -> int | None:
+    sizes = {}
+    for standby in {each.standby for each in parts.settings.files}:
+        agent, _ = await find_agent(parts.stores, parts.keyring, standby)
+        sizes |= {each.name: each.bytes for each in agent.sets} if agent else {}
+    names = {each.name for each in parts.settings.files}
+    return sum(sizes[name] for name in names) if names <= sizes.keys() else None
+
+
+def _database_bytes(plan: Plan) -> int:
+    return plan.snapshot.size + plan.wal_bytes + plan.snapshot.segment_size
+
+
+def _free_bytes(folder: Path) -> int:
+    return shutil.disk_usage(existing_parent(folder)).free
+
+
+def _zone(name: str) -> tzinfo:
+    try:
+        return ZoneInfo(name) if name else UTC
+    except (KeyError, ValueError, OSError):
+        raise BadInput(f"unknown time zone: {name!r}", hint="write the time with its offset, such as +01:00") from None
