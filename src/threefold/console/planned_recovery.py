@@ -58,13 +58,13 @@ class PlannedRecovery:
     def steps(self, into: Path) -> list[str]:
         snapshot = self.plan.snapshot
         return [
-            f"restore the snapshot of {iso(snapshot.stopped)} ({size(snapshot.size)}) into `{into}`",
+            f"restore the snapshot of {iso(snapshot.stopped)} into `{into}`. {self._disk(into)}",
             f"replay the log up to {target_words(self.plan.target)}",
         ]
 
-    def disk(self, into: Path) -> str:
+    def _disk(self, into: Path) -> str:
         files = ", and room for the files" if self.files_bytes is None else ""
-        return f"It needs about {size(self.bytes_needed)}{files}; {size(_free_bytes(into))} are free."
+        return f"The recovery needs about {size(self.bytes_needed)} there{files}; {size(_free_bytes(into))} are free."
 
     def check_room(self, into: Path) -> None:
         """For the database, as the command does. Raises BadInput."""
@@ -155,7 +155,7 @@ async def _basis(parts: Components) -> tuple[str, float, int] | None:
     with suppress(TimeoutError, ThreefoldError):
         async with asyncio.timeout(_DETAILS_TIMEOUT_S):
             if last := last_recovery([await read_record(parts.stores, "recover", parts.keyring)]):
-                found.append((datetime.fromisoformat(last.at), "the recovery", last.seconds, last.size))
+                found.append((datetime.fromisoformat(last.at), "the recovery", last.seconds, last.bytes))
             drill = (await StoredReports(parts.stores, parts.keyring, parts.clock).history()).passed
             if drill and drill.recovery_seconds is not None:
                 found.append((drill.began, "the drill", drill.recovery_seconds, 0))

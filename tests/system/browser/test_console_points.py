@@ -144,7 +144,7 @@ async def test_the_axis_shows_the_events_and_chooses_a_moment(browser: Browser, 
         await page.keyboard.press("Enter")
         await _sees(person, "cannot be recovered: it is before the oldest snapshot")
         await _check(person, "recover-refused")
-        await page.get_by_role("link", name="Use the nearest recoverable moment").click()
+        await page.get_by_role("link", name="Use the nearest moment").click()
         await expect(page.get_by_role("button", name="Recover the copy")).to_be_visible()
         assert person.console_errors() == []
 
@@ -176,15 +176,19 @@ async def test_a_lost_segment_is_not_shown_as_recoverable(here: Site) -> None:
     await here.primary.sql("SELECT pg_switch_wal()")
     await here.primary.sql("INSERT INTO customers VALUES (-1)")
     start = Lsn.parse((await here.done("snapshot"))["start"])
+    await here.primary.sql("INSERT INTO customers VALUES (-2)")
     await here.whole()
-    lost = object_keys.segment_key(1, start // object_keys.SEGMENT_BYTES - 1)
+    lost, newest = (object_keys.segment_key(1, start // object_keys.SEGMENT_BYTES - back) for back in (1, 0))
     async with here.parts() as parts:
 
         async def is_everywhere() -> bool:
-            return all([lost in await list_keys(store, object_keys.WAL) for store in parts.stores.values()])
+            return all([{lost, newest} <= await list_keys(store, object_keys.WAL) for store in parts.stores.values()])
 
-        await until(is_everywhere, "the segment on all stores")
-        here.processes[0].kill()  # the DRaaS server would repair it
+        await until(is_everywhere, "the segments on all stores")
+        here.processes[0].kill()
+        leader = await here.protect("--take-over")  # the extent shows only a gap in the newest epoch
+        await here.primary.sql("INSERT INTO customers VALUES (-3)")
+        leader.kill()  # it would repair the gap
         for store in parts.stores.values():
             await store.delete([lost])
     async with console(here) as running:

@@ -46,7 +46,7 @@ async def _prepare_copy(visit: Visit, fields: Fields) -> Preview:
         loses="Nothing. Production, the log and the snapshots are not changed.",
         warnings=planned.warnings,
         fields={"to": to},
-        facts={"folder": str(copy.folder), "disk": planned.disk(copy.data)},
+        facts={"folder": str(copy.folder)},
     )
 
 

@@ -65,7 +65,6 @@ async def _prepare(visit: Visit, fields: Fields) -> Preview:
         fields={"to": to},
         facts={
             "into": str(into),
-            "disk": planned.disk(into),
             "address": site.listen,
             "moved": site != active,
             "to": to,

@@ -11,9 +11,9 @@ from threefold.operations.status.log_activity import Written
 from threefold.operations.status.periods import Period
 
 RANGES: Final = {
-    "hour": ("Last hour", timedelta(hours=1)),
-    "day": ("Last day", timedelta(days=1)),
-    "week": ("Last week", timedelta(weeks=1)),
+    "hour": ("Hour", timedelta(hours=1)),
+    "day": ("Day", timedelta(days=1)),
+    "week": ("Week", timedelta(weeks=1)),
     "all": ("All", None),
 }
 BARS: Final = 96

@@ -82,7 +82,9 @@ class ActivityReader:
         began = measured[0].since if measured else snapshots[-1].stopped
         points = [point for each in pieces for point in each.restore_points if point.end >= snapshots[0].stop]
         whole = not keys or keys[-len(pieces)][2] == first
-        return Activity(measured, list(_averages(snapshots, began)), points, None if whole else began)
+        if whole:
+            return Activity(measured, (), points)
+        return Activity(measured, list(_averages(snapshots, began)), points, began)
 
 
 def _examine(data: bytes, start: int, segment_size: int) -> _Piece:
