@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 import stat
 from contextlib import suppress
@@ -33,12 +34,14 @@ def remove_restored(job: Job) -> None:
         shutil.rmtree(job.folder / FOLDER)
 
 
-async def remove_expired(console: Console) -> None:
-    """Runs until it is cancelled."""
+def remove_expired(console_folder: Path, now: datetime) -> None:
+    for folder in list(console_folder.glob(f"jobs/*/*/{FOLDER}")):
+        job = load_job(folder.parent)
+        if job and (end := job.end()) and (now - datetime.fromisoformat(end.at)).total_seconds() >= KEPT_S:
+            remove_restored(job)
+
+
+async def keep_removing_expired(console: Console) -> None:
     while True:
-        for folder in list(console.folder.glob(f"jobs/*/*/{FOLDER}")):
-            job = load_job(folder.parent)
-            end = job.end() if job else None
-            if job and end and (console.clock.now() - datetime.fromisoformat(end.at)).total_seconds() >= KEPT_S:
-                remove_restored(job)
+        await asyncio.to_thread(remove_expired, console.folder, console.clock.now())
         await console.clock.sleep(_CHECK_INTERVAL_S)

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from threefold.console.app import create_app
 from threefold.console.records_site import remove_abandoned_copies
-from threefold.console.restored_files import remove_expired
+from threefold.console.restored_files import keep_removing_expired
 from threefold.console.state import Console
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import log_event
@@ -32,7 +32,7 @@ async def serve(
 ) -> None:
     console.jobs.settle_all()
     console.also["the removal of past copies"] = partial(remove_abandoned_copies, console)
-    console.also["the removal of restored files"] = partial(remove_expired, console)
+    console.also["the removal of restored files"] = partial(keep_removing_expired, console)
     app = create_app(console, Exposure(public_url, only_public_host=True))
     async with console.resources:
         console.resources.push_async_callback(console.systems.close)
