@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 import pytest
 
 from threefold.engine.recover.isolation import libraries_kept, switched_off
-from threefold.engine.recover.original_server import SILENCE_S, decide, decide_again
+from threefold.engine.recover.original_server import SILENCE_S, decide, decide_again, sign_of_life
 from threefold.engine.recover.protected_server import LeaderReport, ProtectedServer
 from threefold.kernel.clock import SystemClock
 
@@ -84,3 +84,18 @@ def test_libraries_that_open_connections_are_removed() -> None:
     assert "'pg_stat_statements', '$libdir/pg_cron.so', 'pg_net', 'auto_explain'" in found["pg_cron"]
     assert "scp" not in found["archive_command"]  # the command may contain a password
     assert not list(switched_off({"archive_command": ""}))
+
+
+@pytest.mark.parametrize(
+    ("address", "reports", "sign"),
+    [
+        ("db:5432", [1], "answers at db:5432"),
+        ("", [1, 1, 2], "still receives"),
+        ("", [None], "do not show"),
+        ("", [1], ""),
+    ],
+)
+async def test_only_a_silent_original_counts_as_lost(address: str, reports: list[int | None], sign: str) -> None:
+    found = await sign_of_life(protected_server(address, reports), InstantClock())
+    assert sign in found
+    assert bool(found) == bool(sign)

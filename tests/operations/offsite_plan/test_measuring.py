@@ -32,9 +32,9 @@ async def test_a_reader_gets_a_recent_measurement_or_unknown() -> None:
     assert (await measuring.get(0)).findings == ("unknown",)
     answers.put_nowait(FINE)
     assert await measuring.get(None) == await measuring.get(None) == FINE  # one measurement
-    clock.at += 10
+    clock.at += 3
     assert await measuring.get(0) == FINE
-    clock.at += 30
+    clock.at += 2
     assert (await measuring.get(0)).findings == ("unknown",)
     answers.put_nowait(FINE)
     assert await measuring.get(None) == FINE

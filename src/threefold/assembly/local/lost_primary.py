@@ -51,6 +51,26 @@ def check_primary_folder(folder: Path) -> FolderContents:
     )
 
 
+def is_active(folder: Path, site: str, status: Mapping[str, Any]) -> bool:
+    """Whether the database runs in the recovery site's ``folder``, so that the one in ``primary/`` is outdated.
+
+    Raises Refused if that site is active without a complete database, Unavailable if it may be active.
+    """
+    if status["active_site"] is None and major_of(folder) is not None and not (folder / "standby.signal").exists():
+        raise Unavailable(
+            f"{folder} holds a primary, and the active site is unknown: {status['sites_trouble']}",
+            hint="start again when two stores answer",
+        )
+    if status["active_site"] != site:
+        return False
+    if (found := check_primary_folder(folder)) is not FolderContents.DATABASE:
+        raise Refused(
+            f"the active site is {site}, and {folder} holds {found.value}",
+            hint="start with --stores-only, and recover into that folder (docs/howto/recover.md)",
+        )
+    return True
+
+
 def wants_recovery(
     found: FolderContents, folder: Path, status: Mapping[str, Any], *, site: str, requested: bool
 ) -> bool:

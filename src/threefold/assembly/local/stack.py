@@ -24,7 +24,7 @@ from threefold.assembly.bootstrap.components import agent_lock, open_parts
 from threefold.assembly.bootstrap.offsite_plan import link_of
 from threefold.assembly.local.file_agents import local_agents
 from threefold.assembly.local.home import Home
-from threefold.assembly.local.lost_primary import FolderContents, check_primary_folder, wants_recovery
+from threefold.assembly.local.lost_primary import FolderContents, check_primary_folder, is_active, wants_recovery
 from threefold.assembly.local.primary import LocalPrimary, Place, places_of
 from threefold.assembly.local.processes import (
     Child,
@@ -144,7 +144,8 @@ class Stack:
         Raises Refused or Unavailable if the primary can be neither started nor recovered.
         """
         for place in places_of(self.home)[1:]:
-            if major_of(place.folder) is not None and (await self.run("status"))["active_site"] == place.site:
+            was_used = major_of(place.folder) is not None or agent_lock(place.folder).exists()
+            if was_used and is_active(place.folder, place.site, await self.run("status")):
                 note(f"the active site is {place.site}: its database is in {place.folder}")
                 self.primary.place = place
         found = FolderContents.DATABASE if self.primary.failed_over else check_primary_folder(self.home.primary)

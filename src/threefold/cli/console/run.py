@@ -15,7 +15,6 @@ from threefold.assembly.settings.web import Console as ConsoleSection
 from threefold.cli.console.options import ConsoleOptions
 from threefold.cli.shared.common import ask_passphrase, execute
 from threefold.cli.shared.find_settings import all_systems, systems_folder
-from threefold.cli.shared.log_mode import stdout_is_log
 from threefold.console import folder as console_folder
 from threefold.console.jobs.launcher import Jobs
 from threefold.console.links import Links, Role
@@ -134,7 +133,7 @@ def _link_lines(links: Mapping[str, str]) -> list[str]:
 def _announce(given: ConsoleOptions, address: str, links: Mapping[str, str]) -> None:
     """A log gets no secret."""
     notify_ready()
-    if stdout_is_log() and not given.as_json:
+    if not given.output.may_show_secrets:
         text = f"the console is served at {links['url']}; `threefold console --link` prints its links"
         given.output.result({"listening": address, "url": links["url"]}, text)
     else:

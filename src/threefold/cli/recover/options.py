@@ -59,6 +59,13 @@ class RecoverOptions(KeyOptions, work="run:recover"):
             "archiving enabled.",
         ),
     ] = False
+    only_if_lost: Annotated[
+        bool,
+        typer.Option(
+            "--only-if-lost",
+            help="Refuse if a switch is under way, or if the old server works when the restore is complete.",
+        ),
+    ] = False
     isolated: Annotated[
         bool, typer.Option("--isolated", help="Create an isolated copy, even if the old server does not answer.")
     ] = False

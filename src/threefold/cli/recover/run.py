@@ -14,6 +14,7 @@ from rich.table import Table
 from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.bootstrap.drill_identity import system_id
 from threefold.assembly.bootstrap.recovery import protected_server
+from threefold.assembly.bootstrap.takeover_checks import refuse_during_switch, refuse_unless_lost
 from threefold.cli.recover import managed
 from threefold.cli.recover.bootstrap import private_server
 from threefold.cli.recover.files import FilesOutcome, files_recovery, hold_sets
@@ -68,6 +69,8 @@ async def recover(given: RecoverOptions) -> None:
         return
     port = given.port if given.start else None
     async with given.open("recover") as parts, files_recovery(parts, wanted, given.from_store) as recover_files:
+        if given.only_if_lost:
+            await refuse_during_switch(parts, folder)
         # A drill on this machine gives way while the mark is present.
         with (
             output.progress() as progress,
@@ -86,6 +89,7 @@ async def recover(given: RecoverOptions) -> None:
                 protected=protected_server(parts),
                 production=given.production,
                 isolated=given.isolated,
+                last_check=partial(refuse_unless_lost, parts, folder) if given.only_if_lost else None,
                 files=not no_files,
             )
             if request.files:

@@ -55,6 +55,14 @@ class Output:
     quiet: bool = False
     as_log: bool = field(default_factory=LOG_MODE.get)
 
+    @property
+    def may_show_secrets(self) -> bool:
+        """A terminal and a program that reads JSON get secret links. A container's output is kept as a log."""
+        from threefold.assembly.telemetry import is_journal  # noqa: PLC0415 - a slow import
+
+        is_log = is_journal(sys.stdout) or "THREEFOLD_IMAGE" in os.environ
+        return not is_log and (sys.stdout.isatty() or self.as_json)
+
     def result(self, facts: Mapping[str, Any], *human: RenderableType) -> None:
         """Print the result: ``facts`` with ``--json``, otherwise ``human``."""
         if self.as_json:

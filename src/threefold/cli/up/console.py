@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import shlex
-import sys
 from contextlib import suppress
 from typing import Final
 
@@ -13,7 +11,6 @@ from threefold.assembly.local.create import free_ports
 from threefold.assembly.local.ports import port_problem
 from threefold.assembly.local.restarts import RestartCallbacks
 from threefold.assembly.local.stack import CONSOLE, Stack
-from threefold.assembly.telemetry import is_journal
 from threefold.cli.shared.output import Output
 from threefold.console.folder import LOCK, last_url, note_url
 from threefold.console.links import Links, Role
@@ -59,7 +56,7 @@ class UpConsole:
         url = last_url(self._folder) if is_locked(self._folder / LOCK) else ""
         facts = {"url": url or None} | {f"{role}_link": None for role in Role}
         with suppress(ThreefoldError, OSError):
-            if url and _may_show_secrets(self._output):
+            if url and self._output.may_show_secrets:
                 facts |= {f"{role}_link": f"{url}/{Links(self._folder).secret(role)}" for role in Role}
         return facts
 
@@ -70,9 +67,3 @@ class UpConsole:
         state = f"is at {facts['url']}. To get" if facts["url"] else "does not run yet. When it does, to get"
         command = f"threefold console --link --config {shlex.quote(str(self._stack.home.config))}"
         return [f"The console {state} its secret link:", f"  {command}"]
-
-
-def _may_show_secrets(output: Output) -> bool:
-    """A terminal and a program that reads JSON get the links. A container's output is kept as a log."""
-    is_log = is_journal(sys.stdout) or "THREEFOLD_IMAGE" in os.environ
-    return not is_log and (sys.stdout.isatty() or output.as_json)

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from threefold.assembly.bootstrap.components import Components, journal_of
 from threefold.assembly.bootstrap.recovery import protected_server
+from threefold.assembly.bootstrap.takeover_checks import refuse_during_switch
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.console.actions.action import Action, Fields, Preview
 from threefold.console.jobs.record import Job, command_text
@@ -41,13 +42,22 @@ async def _prepare(visit: Visit, fields: Fields) -> Preview:
             into = _folder(visit, site)
             if not (files_only := only_files_remain(into, target)):
                 await _refuse_working_primary(parts)
+                await refuse_during_switch(parts, into)
                 await asyncio.to_thread(_check_place, into, site)
             if read_marker(into) is None:
                 planned.check_room(into)
     except ThreefoldError as error:
         return Preview(_TITLE, "", [], [], "", refusal=error, facts=refusal_facts(error))
     (host, port), to = _address(site), target_text(target)
-    arguments = ["recover", f"--to={to}", f"--into={into}", "--start", f"--port={port}", "--production"]
+    arguments = [
+        "recover",
+        f"--to={to}",
+        f"--into={into}",
+        "--start",
+        f"--port={port}",
+        "--production",
+        "--only-if-lost",
+    ]
     start = f"start it on `{site.listen}` as the new primary, with its subscriptions, scheduled jobs and archiving"
     warm = "this system has a warm standby; if that still runs, a fail-over is faster"
     return Preview(
@@ -140,4 +150,4 @@ def _stop_unfinished(job: Job) -> None:
         TemporaryCopy(into.parent, into.name, shutdown_s=_SHUTDOWN_S, data=into).end_processes()
 
 
-ACTIONS = [Action("recover-application", "/points", _prepare, clean_up=_stop_unfinished)]
+ACTIONS = [Action("recover-application", "/points", _prepare, clean_up=_stop_unfinished, group="switch")]

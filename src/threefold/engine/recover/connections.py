@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
@@ -45,6 +45,7 @@ class Connections:
     decision: Decision | None = None
     disabled: list[OutboundConnection] = field(default_factory=list)
     named: list[OutboundConnection] = field(default_factory=list)
+    last_check: Callable[[], Awaitable[None]] | None = None
     _before: Mapping[str, str] = field(default_factory=dict)
     _deciding: asyncio.Task[Decision] | None = None
     _protected: ProtectedServer | None = None
@@ -75,6 +76,8 @@ class Connections:
         return self.decision is not None and self.decision.isolated
 
     async def decided(self) -> None:
+        if self.last_check is not None:
+            await self.last_check()
         if self._deciding is None or self._protected is None:
             return
         earlier = self._deciding.done()

@@ -62,6 +62,22 @@ async def decide_again(before: Decision, protected: ProtectedServer) -> Decision
     return _REPORTS if _newer(report, before.report) else before
 
 
+async def sign_of_life(protected: ProtectedServer, clock: Clock) -> str:
+    """Why the original may still commit; empty if it is lost. A leader may report on without its primary."""
+    address, first = await asyncio.gather(protected.answering(), protected.last_report())
+    if address:
+        return _answers(address).reason
+    if first is None:
+        return "the stores do not show whether its leader still works"
+    until = clock.monotonic() + (SILENCE_S if first.streaming else 0)
+    while clock.monotonic() < until:
+        await clock.sleep(_POLL_S)
+        report = await protected.last_report()
+        if report is not None and _newer(report, first):
+            return "its leader still receives its log" if report.streaming else ""
+    return ""
+
+
 def _answers(address: str) -> Decision:
     return Decision(isolated=True, reason=f"the protected server answers at {address}")
 

@@ -10,7 +10,7 @@ import asyncio
 import math
 import os
 import shlex
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -103,6 +103,7 @@ class RecoveryRequest:
     production: bool = False
     isolated: bool = False
     drill: bool = False
+    last_check: Callable[[], Awaitable[None]] | None = None  # raises to leave the restored folder unfinished
     files: bool = False  # the caller restores the files next: the marker keeps their moment (file_sets.py)
     before_successor: Callable[[int], None] = lambda _: None  # gets the replayed timeline before a successor can start
 
@@ -153,6 +154,7 @@ async def recover(
     connections = Connections.of(
         protected, clock, progress_log, production=request.production, drill=request.drill, isolated=request.isolated
     )
+    connections.last_check = request.last_check
     vault = Vault(selected, keyring, clock, note=progress_log.note)
     search = PointSearch(vault, stores, progress_log, open_log, target, protected)
     work = _Work(vault, search, progress_log, into, connections)

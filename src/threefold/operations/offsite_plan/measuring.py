@@ -14,6 +14,7 @@ from threefold.operations.offsite_plan.overview import Measured
 _PAGE_WAIT_S: Final = 2.5
 _SHARED_S: Final = 2.0
 _MAX_AGE_S: Final = 30.0
+_MAX_ALL_CLEAR_AGE_S: Final = 4.0
 
 
 class Measuring:
@@ -35,7 +36,8 @@ class Measuring:
         if self._task is None or (self._task.done() and self._clock.monotonic() - self._began > _SHARED_S):
             self._task, self._began = asyncio.create_task(self._run()), self._clock.monotonic()
         await asyncio.wait({self._task}, timeout=wait_s)
-        if self._last is not None and self._clock.monotonic() - self._ended < _MAX_AGE_S:
+        max_age_s = _MAX_AGE_S if self._last and self._last.findings else _MAX_ALL_CLEAR_AGE_S
+        if self._last is not None and self._clock.monotonic() - self._ended < max_age_s:
             return self._last
         return Measured(self._unknown, self._clock.now())
 
