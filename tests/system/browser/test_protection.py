@@ -18,6 +18,8 @@ from tests.support.waiting import HANG_S
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 _HANG_MS = HANG_S * 1000
+# With the form's, they use all connections that a customer may have for writes.
+_TWO_WRITES = "for (const n of [1, 2]) threefold.device.post('/api/v1/queries', {subject: `More ${n}`}).catch(() => {})"
 
 
 @dataclass
@@ -43,7 +45,7 @@ async def world(browser: Browser) -> AsyncIterator[World]:
         crm = CrmServer(here.primary, free_port())
         here.configure(
             more=f'[crm]\nlisten = "127.0.0.1:{crm.port}"\npublic_url = "{crm.origin}"\ndsn = "{here.login()}"\n'
-            'password = "env:PRIMARY_PASSWORD"\n'
+            'password = "env:PRIMARY_PASSWORD"\n[alerts]\ninterval = "1s"\n'
         )
         leader = await here.protect()
         server = here.run("crm", "serve", log="crm")
@@ -98,6 +100,8 @@ async def test_two_stores_stop_and_return(world: World) -> None:
     await carla.get_by_role("button", name="Send", exact=True).click()
     await expect(carla.locator("[data-form-note]")).to_contain_text("will be sent automatically")
     await expect_no_internals(world.carla)
+    await carla.evaluate(f"() => {{ {_TWO_WRITES} }}")
+    await world.here.primary.until_waiting("SyncRep", 4)
     await world.carla.open_live("/")
     await expect(carla.get_by_role("link", name="The window is open")).to_be_visible()
 
@@ -181,3 +185,18 @@ async def test_a_mass_change_reaches_the_bell_of_administrators_only(world: Worl
     await page.goto("/notifications")
     await expect(page.locator("#notification-rows [data-alert]")).to_contain_text("Mass change")
     await world.ada.check_accessibility()
+
+
+@pytest.mark.nightly
+async def test_a_crm_without_the_stores_is_grey_and_sees_that_commits_wait(crm: CrmServer, browser: Browser) -> None:
+    token = await crm.invite_employee("Emma Employee", "emma@example.com")
+    async with crm.person(browser, await crm.invite_employee()) as emil, crm.person(browser, token) as emma:
+        await emil.join()
+        await expect(emil.page.locator('.site-chip[data-tone="grey"]')).to_have_text("Protection unknown · north")
+        await emma.page.goto(f"/join#{token}")
+        await crm.cluster.set(synchronous_standby_names="absent")
+        await emma.press("Continue with a passkey")
+        await expect(emma.page.locator("[data-waiting-note]")).to_contain_text("This is not saved yet.")
+        await expect(emil.page.locator("[data-waiting]")).to_contain_text("the backup does not confirm them")
+        await crm.cluster.set(synchronous_standby_names="")
+        await expect(emil.page.locator("[data-waiting]")).to_be_hidden()

@@ -88,7 +88,8 @@
 
   const post = async (url, body = {}, key = null) => {
     const headers = { "Content-Type": "application/json", Accept: "application/json" };
-    const response = await signedFetch(url, { method: "POST", headers, body: JSON.stringify(body) }, key);
+    const endWatch = threefold.waiting?.watch(null, { short: true });
+    const response = await signedFetch(url, { method: "POST", headers, body: JSON.stringify(body) }, key).finally(endWatch);
     const responseBody = response.status === 204 ? {} : await response.json().catch(() => ({}));
     if (!response.ok) throw Object.assign(new Error(responseBody.detail || responseBody.title || `the server answered ${response.status}`), { status: response.status, problem: responseBody });
     return responseBody;

@@ -5,7 +5,6 @@
   const threefold = (self.threefold ||= {});
   const CHECK_MS = 250;
   const SLOW_MS = 2000;
-  const NOT_SAVED = "This is not saved yet. What you entered is kept.";
 
   const reason = () => document.querySelector("[data-waiting]:not([hidden]) [data-waiting-line]")?.textContent ?? "";
 
@@ -17,12 +16,12 @@
     note.dataset.waitingNote = "";
     const timer = setInterval(() => {
       const why = reason() || (short && Date.now() - began >= SLOW_MS ? "Saving takes longer than usual." : "");
-      const text = `${why} ${NOT_SAVED}`;
+      const text = `${why} This is not saved yet.${form ? " What you entered is kept." : ""}`;
       if (!why || note.textContent === text) return;
       note.textContent = text;
-      if (!form?.checkVisibility?.()) return threefold.toast?.(`${why} This is not saved yet.`);
+      if (threefold.toast && !form?.checkVisibility?.()) return threefold.toast(text);
       if (note.isConnected) return;
-      form.prepend(note);
+      (form ?? document.querySelector(".card-body:not([hidden])"))?.prepend(note); // the sign-in pages have no toasts
       note.scrollIntoView({ block: "center" });
     }, CHECK_MS);
     return () => {
