@@ -166,7 +166,7 @@ async def _basis(parts: Components) -> tuple[str, float, int] | None:
 
 
 async def _files_bytes(parts: Components) -> int | None:
-    sizes = {}
+    sizes: dict[str, int] = {}
     for standby in {each.standby for each in parts.settings.files}:
         agent, _ = await find_agent(parts.stores, parts.keyring, standby)
         sizes |= {each.name: each.bytes for each in agent.sets} if agent else {}

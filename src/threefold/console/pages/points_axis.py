@@ -1,4 +1,4 @@
-"""Places periods, events and the rate of change on a time axis. Positions are percent of its width. Pure."""
+"""Places periods, events and the rate of change on a time axis. Positions are percent of its width."""
 
 from __future__ import annotations
 
