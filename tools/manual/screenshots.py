@@ -17,6 +17,8 @@ from tests.system.browser.conftest import FLAGS, chromium
 
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.processes import accepts_connections
+from threefold.console.folder import last_url
+from threefold.console.links import Links, Role
 
 IMAGES = Path(__file__).parents[2] / "docs/images"
 
@@ -31,6 +33,7 @@ async def test_take_the_pictures() -> None:
             await _daily_work(administrator.page)
             await _take_back(administrator, Home.at(shell.home / "crm"))
             await _disaster(administrator)
+            await _console(administrator.page, Home.at(shell.home / "crm"))
         await up.interrupt()
 
 
@@ -76,6 +79,13 @@ async def _disaster(person: Person) -> None:
     await person.press("Open the incident")
     await person.sees_heading("Power failure")
     await _save(page, "incident")
+
+
+async def _console(page: Page, home: Home) -> None:
+    folder = home.folder / "console"
+    await page.goto(f"{last_url(folder)}/{Links(folder).secret(Role.OPERATOR)}")
+    await page.get_by_text("Protected", exact=True).nth(1).wait_for()
+    await _save(page, "console")
 
 
 async def _save(page: Page, name: str) -> None:

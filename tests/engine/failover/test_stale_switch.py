@@ -13,8 +13,8 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import HANG_S, next_poll
 from threefold.engine.failover.agent_beacon import AgentStatus, write_agent
 from threefold.engine.failover.switching.journal import SwitchJournal
-from threefold.engine.failover.switching.stale_switch import StaleSwitchMonitor, agent_named
-from threefold.engine.failover.switching.steps import StepKind, Switch
+from threefold.engine.failover.switching.stale_switch import StaleSwitchMonitor
+from threefold.engine.failover.switching.steps import StepKind, Switch, agent_named
 from threefold.storage.quorum.object_keys import FORMAT, epoch_key
 from threefold.storage.quorum.store_status import Format
 

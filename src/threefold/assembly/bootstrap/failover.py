@@ -23,9 +23,9 @@ from threefold.engine.failover.detection.store_monitor import read_reports
 from threefold.engine.failover.preflight import FailoverReadiness
 from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.site_files import SiteFiles
-from threefold.engine.failover.switching.stale_switch import StaleSwitchMonitor, agent_named
+from threefold.engine.failover.switching.stale_switch import StaleSwitchMonitor
 from threefold.engine.failover.switching.standby_manager import StandbyManager
-from threefold.engine.failover.switching.steps import Active, Switch
+from threefold.engine.failover.switching.steps import Active, Switch, agent_named
 from threefold.engine.failover.switching.switch import SwitchDeps
 from threefold.engine.health.beacon import read_leader
 from threefold.engine.health.commit_rules import wanted_standby_names

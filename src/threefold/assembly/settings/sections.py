@@ -1,8 +1,7 @@
 """Reads threefold.toml and the environment into frozen settings.
 
-The TOML file names the protected database, the stores and the keys. The settings hold plain values; only
-bootstrap/components.py builds clocks, stores and keyrings from them. The environment overrides the file:
-``THREEFOLD_SYSTEM__DSN`` replaces ``dsn`` of ``[system]``.
+The settings hold plain values; only bootstrap/components.py builds clocks, stores and keyrings from them. The
+environment overrides the file: ``THREEFOLD_SYSTEM__DSN`` replaces ``dsn`` of ``[system]``.
 
 Secrets are given by reference (``env:NAME``, ``file:PATH``, relative to the file's folder) and read when they are
 needed, so that settings can be shown and logged. An unknown key is an error, so that a misspelt ``durability`` does not

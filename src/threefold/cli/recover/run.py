@@ -45,6 +45,13 @@ _UNCONFIRMED = (
 )
 
 
+def _check_exclusive_options(given: RecoverOptions) -> None:
+    if given.no_files and given.files_into:
+        raise BadInput("--no-files and --files-into exclude each other", hint="remove one of them")
+    if given.isolated and given.production:
+        raise BadInput("--isolated and --production exclude each other", hint="remove one of them")
+
+
 async def recover(given: RecoverOptions) -> None:
     output = given.output
     target = parse_target(given.to)
@@ -56,10 +63,7 @@ async def recover(given: RecoverOptions) -> None:
         output.warn("--port applies only with --start: the folder keeps the old server's port")
     tablespace_folders = dict(_parse_tablespace(each) for each in given.tablespace or [])
     overrides = dict(_parse_setting(each) for each in given.setting or [])
-    if given.no_files and given.files_into:
-        raise BadInput("--no-files and --files-into exclude each other", hint="remove one of them")
-    if given.isolated and given.production:
-        raise BadInput("--isolated and --production exclude each other", hint="remove one of them")
+    _check_exclusive_options(given)
     no_files = given.no_files or (as_method and not given.files_into)
     wanted = FilesRequest(folder, given.files_into, given.production)
     wanted.check()

@@ -1,4 +1,4 @@
-"""The overview's charts of the commit wait and the lag, from the history in the leader's beacon. Pure."""
+"""The overview's charts of the commit wait and the lag, from the history in the leader's beacon."""
 
 from __future__ import annotations
 

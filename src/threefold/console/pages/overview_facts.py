@@ -1,4 +1,4 @@
-"""The RPO, the last snapshot and the last drill, as the overview and the list of systems show them. Pure."""
+"""The RPO, the last snapshot and the last drill, as the overview and the list of systems show them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The overview's picture: the parts of a system, and whether data flows between them. Pure."""
+"""The overview's picture: the parts of a system, and whether data flows between them."""
 
 from __future__ import annotations
 

@@ -12,8 +12,7 @@ from threefold.assembly.settings.sections import Settings
 from threefold.console.visit import SYSTEM, Visit, route
 from threefold.engine.failover.agent_beacon import AgentStatus
 from threefold.engine.failover.switching import switch_words
-from threefold.engine.failover.switching.stale_switch import is_automatic
-from threefold.engine.failover.switching.steps import Switch
+from threefold.engine.failover.switching.steps import Switch, is_automatic
 from threefold.engine.failover.switching.switch_request import bytes_behind
 from threefold.engine.health.beacon import SILENCE_S
 from threefold.kernel.words import size

@@ -1,4 +1,4 @@
-"""The state of the sites in plain text. `threefold status` and the pages show these words. Pure."""
+"""The state of the sites in plain text. `threefold status` and the pages show these words."""
 
 from __future__ import annotations
 

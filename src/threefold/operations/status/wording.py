@@ -1,4 +1,4 @@
-"""The status of a system in plain text. `threefold status` and the pages show these words. Pure."""
+"""The status of a system in plain text. `threefold status` and the pages show these words."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The result of a scrub or repair in plain text. `threefold store` and the console show these words. Pure."""
+"""The result of a scrub or repair in plain text. `threefold store` and the console show these words."""
 
 from __future__ import annotations
 

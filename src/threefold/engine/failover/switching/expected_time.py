@@ -6,8 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from threefold.engine.failover.switching.stale_switch import is_automatic
-from threefold.engine.failover.switching.steps import StepKind, Switch
+from threefold.engine.failover.switching.steps import StepKind, Switch, is_automatic
 from threefold.kernel.words import duration
 
 _WARM_S: Final = 2.0  # measured in docs/explanation/performance.md

@@ -18,7 +18,7 @@ from typing import Final
 
 from threefold.engine.failover.agent_beacon import BeaconWatch, read_agent
 from threefold.engine.failover.switching.journal import SwitchJournal
-from threefold.engine.failover.switching.steps import StepKind, Switch
+from threefold.engine.failover.switching.steps import StepKind, Switch, is_automatic
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.keys import Keyring
@@ -26,16 +26,6 @@ from threefold.kernel.report import Report
 from threefold.storage.stores.store import ObjectStore
 
 _CHECK_INTERVAL_S: Final = 1.0
-
-
-def agent_named(site: str) -> str:
-    """The author name of the steps that the agent of ``site`` proposes."""
-    return f"agent of {site}"
-
-
-def is_automatic(switch: Switch) -> bool:
-    """Whether the target's agent ordered the switch automatically, and not an operator."""
-    return not switch.planned and switch.order.by == agent_named(switch.target)
 
 
 class StaleSwitchMonitor:

@@ -220,3 +220,13 @@ def decode(body: bytes, key: str, keyring: Keyring) -> Step:
 def _step_from(record: Mapping[str, Any]) -> Step:
     kind = StepKind(record["kind"])
     return Step(kind, str(record["by"]), str(record["at"]), float(record["seconds"]), dict(record["facts"]))
+
+
+def agent_named(site: str) -> str:
+    """The author name of the steps that the agent of ``site`` proposes."""
+    return f"agent of {site}"
+
+
+def is_automatic(switch: Switch) -> bool:
+    """Whether the target's agent ordered the switch automatically, and not an operator."""
+    return not switch.planned and switch.order.by == agent_named(switch.target)
