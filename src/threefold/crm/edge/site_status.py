@@ -39,8 +39,8 @@ class SiteInfo:
     """Information that does not come from the database.
 
     ``sites``: the names of the sites, by host:port. ``name``: the name of a site that is not in ``sites``. ``epoch``:
-    from the leader's beacon. ``lacking``: a sentence about the missing redundancy, or "". ``protection``: that of the
-    database with this system identifier.
+    from the leader's beacon. ``lacking``: a sentence about the missing redundancy, or "". ``protection``: returns the
+    state for the database with this system identifier.
     """
 
     name: str = UNNAMED
