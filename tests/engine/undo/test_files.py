@@ -11,7 +11,7 @@ from urllib.request import urlopen
 import pytest
 import pytest_asyncio
 
-from tests.support.sites.attachments import SETTINGS, attach, protect_files
+from tests.support.sites.attachments import SETTINGS, WAITS, attach, protect_files
 from tests.support.undo.server import ADA, TOKEN, finished, records_server
 from tests.support.undo.site import AUTHOR, SILENT, RecordsSite, records_site
 from threefold.assembly.bootstrap.undo import open_records
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def shop():
-    async with records_site(more=SETTINGS, prepare=protect_files) as running:
+    async with records_site(more=SETTINGS, prepare=protect_files, settings=WAITS) as running:
         yield running
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from tests.support.sites.attachments import SETTINGS, attach, protect_files
+from tests.support.sites.attachments import SETTINGS, WAITS, attach, protect_files
 from tests.support.sites.drill_site import begin, command, configure, drill, finished, lines, psql
 from tests.support.sites.protect_process import site
 
@@ -18,7 +18,7 @@ SETS = f'{SETTINGS}[[files]]\nname = "key"\npath = "secret.key"\n[[files]]\nname
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def here():
-    async with site(18) as running:
+    async with site(18, settings=WAITS) as running:
         (running.home / "secret.key").write_text("the key")
         (running.home / "themes").mkdir()
         configure(running, more=SETS)

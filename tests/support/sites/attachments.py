@@ -11,6 +11,7 @@ CREATE SCHEMA shop; ALTER DATABASE postgres SET search_path = shop;
 CREATE TABLE shop.customers (id int PRIMARY KEY);
 CREATE TABLE shop.attachments (
     path text PRIMARY KEY, customer int REFERENCES shop.customers ON DELETE CASCADE, size int, sha1 text)"""
+WAITS = {"synchronous_standby_names": "FIRST 2 (threefold, threefold_files)"}
 SETTINGS = """
 [[files]]
 name = "attachments"
@@ -21,11 +22,10 @@ references = "SELECT path, size, sha1 FROM attachments"
 
 
 async def protect_files(here: Site) -> None:
-    """The settings have to contain `SETTINGS`."""
+    """The settings have to contain `SETTINGS`, and those of PostgreSQL `WAITS`: ALTER SYSTEM cannot override them."""
     (here.home / "uploads").mkdir()
-    await here.primary.sql(SCHEMA)
     here.run("files", "run", log="files")
-    await here.primary.set(synchronous_standby_names="FIRST 2 (threefold, threefold_files)")
+    await here.primary.sql(SCHEMA)
     await here.primary.sql("INSERT INTO customers VALUES (0)")
 
 

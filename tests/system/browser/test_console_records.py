@@ -21,7 +21,7 @@ from playwright.async_api import Browser, expect
 from tests.support.browser.world import Person, browser_user
 from tests.support.console import Answer, RunningConsole, console, request
 from tests.support.ports import free_port
-from tests.support.sites.attachments import SETTINGS, protect_files
+from tests.support.sites.attachments import SETTINGS, WAITS, protect_files
 from tests.support.sites.protect_process import Site, site
 from tests.support.undo.server import ADA, TOKEN, commit, finished, past_copies
 from tests.support.waiting import until
@@ -36,7 +36,7 @@ _ROWS = "CREATE TABLE people (id int PRIMARY KEY, city text); INSERT INTO people
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def shop(browser: Browser) -> AsyncIterator[Site]:
-    async with site() as here:
+    async with site(settings=WAITS) as here:
         here.secrets["RECORDS_TOKEN"] = TOKEN
         records = '[records]\ntoken = "env:RECORDS_TOKEN"\nwork_dir = "past"\nlock_timeout = "2m"\n'
         here.configure(more=records + SETTINGS)
