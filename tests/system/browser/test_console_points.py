@@ -33,7 +33,7 @@ MARKUP = "<img src=x>"
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def here() -> AsyncIterator[Site]:
-    async with site() as running:
+    async with site(settings=attachments.WAITS) as running:
         running.configure(more=attachments.SETTINGS)
         await running.protect()
         await attachments.protect_files(running)
