@@ -90,6 +90,8 @@ class LeaderStatus:
 def encode(status: LeaderStatus, keyring: Keyring, nonce: bytes) -> bytes:
     record = asdict(status) | {"settled": str(status.settled), "received": str(status.received)}
     later = {name: record.pop(name) for name in _LATER_FIELDS}
+    if status.history is None:
+        del later["history"]
     record["timeline"] = line_of(status.part, status.timeline)
     record["puts_per_store"] = {**status.puts_per_store, _LATER: later}
     return _FORMAT.seal(record, LEADER, keyring, nonce)
