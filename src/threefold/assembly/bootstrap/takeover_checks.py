@@ -24,6 +24,6 @@ async def refuse_unless_lost(parts: Components, into: Path) -> None:
     """Takes seconds if the leader's last report says that it streams. Raises Refused, Unavailable."""
     if reason := await sign_of_life(protected_server(parts), parts.clock):
         raise Refused(
-            f"the old primary may still work: {reason}", hint="use it, or stop it for good and repeat the recovery"
+            f"the old primary may still work: {reason}", hint="use it, or stop it permanently and repeat the recovery"
         )
     await refuse_during_switch(parts, into)
