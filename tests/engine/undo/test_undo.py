@@ -124,7 +124,7 @@ async def test_commits_of_others_during_the_transaction_are_kept(here):
 
 async def test_the_terminal_names_the_rows_that_are_left_out(here):
     report = await here.undo(await here.commit("DELETE FROM t"), keys=("1",), apply=False, rows=1)
-    lines = [getattr(line, "text", line) for line in write_report(report, [], "", 1)]
+    lines = [getattr(line, "text", line) for line in write_report(report, ["undo"], "", 1)]
     assert "  public.t, 2 rows deleted: key 2 (b); ..." in lines
     assert "To list all rows that are left out, preview with --rows 2." in lines
 
