@@ -1,7 +1,7 @@
 """The console's two credentials: the secrets of the operator's link and of the viewer's link.
 
 They are in a file of the console's folder, so a link stays valid after a restart, and needs no store. The file is read
-for each request, so a replaced link stops working at once.
+for each request, so a replaced link stops working immediately.
 """
 
 from __future__ import annotations

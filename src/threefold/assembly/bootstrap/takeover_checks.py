@@ -1,4 +1,4 @@
-"""Refuses a recovery that would create a second primary: beside the original, or beside that of a switch."""
+"""Refuses a recovery that would create a second primary, in addition to the original or that of a switch."""
 
 from __future__ import annotations
 

@@ -114,7 +114,7 @@ def _amount(listing: StoreListing) -> str:
 
 
 def _takes(contents: Contents, work: StoreListing, rate: str) -> str:
-    """The copies of an object are read one after the other, and several objects at once."""
+    """The copies of an object are read one after the other, and several objects in parallel."""
     latency_s = sum(each.today.p50_ms for each in contents.stores.values()) / 1000
     transfer_s = work.bytes / min(_RATES[rate], contents.bytes_s or _ASSUMED_BYTES_S)
     return f"About {duration(ceil(_START_S + transfer_s + work.objects * latency_s / _OBJECTS_AT_ONCE))}."
