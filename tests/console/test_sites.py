@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
@@ -14,7 +15,9 @@ from tests.support.failover.samples import AT, agent_status, leader_status, swit
 from threefold.assembly.bootstrap.failover import lock_data_dir
 from threefold.assembly.bootstrap.switch_host import why_not_here
 from threefold.assembly.settings.sections import Settings, Site, load
+from threefold.console.actions.registry import ACTIONS
 from threefold.console.actions.switch import works
+from threefold.console.jobs.record import OUTPUT, Job
 from threefold.console.pages.sites import context_of
 from threefold.console.visit import TEMPLATES
 from threefold.engine.failover.switching.steps import Switches
@@ -77,6 +80,16 @@ def test_only_the_possible_ways_on_are_offered(settings: Settings, tmp_path: Pat
     assert offered("protected") == []
     with lock_data_dir(tmp_path / "standby"):
         assert offered("promoting") == []
+
+
+def test_a_further_switch_is_possible_from_the_promotion_on(settings: Settings, tmp_path: Path) -> None:
+    job = Job(tmp_path, "failover", "", [], "", "", AT)
+    for step, blocks in (("ordered", True), ("fenced", True), ("promoting", False), ("serving", False)):
+        with (tmp_path / OUTPUT).open("a") as output:
+            print(json.dumps({"type": "progress", "step": step}), file=output)
+        assert {ACTIONS[name].blocks_group(job) for name in ("failover", "failback", "continue-switch")} == {blocks}
+        assert ("Fail over to office" in _html(settings, **_during(step))) is not blocks
+    assert ACTIONS["recover-application"].blocks_group(job)
 
 
 @pytest.mark.parametrize(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+import shutil
 import zipfile
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -193,6 +194,52 @@ async def test_an_interrupted_switch_is_abandoned_or_continued(browser: Browser)
         await _confirm(person, "Continue the switch")
         await _sees(person, f"The active site is {AWAY}")
         await sites.writes(AWAY)
+
+
+@pytest.mark.nightly
+async def test_a_further_switch_follows_one_whose_target_died_during_its_promotion() -> None:
+    async with two_sites(more='process_gone = "1s"') as sites:
+        arguments = ["-c", DIES, "standby", "--site", AWAY, "--config", sites.here.config]
+        environment = {**sites.here.environment(), "DIE_AT": "before:serving"}
+        dying = Process(arguments, sites.here.home / "dying.log", environment)
+        sites.here.processes.append(dying)
+        await sites.ready(process=dying)
+        await sites.writes(HOME)
+        async with console(sites.here) as running:
+            first = await running.start("failover", force="1")
+            assert await dying.ended() == -9
+            for name in (HOME, AWAY):
+                sites.cluster(name).server.kill()
+                shutil.rmtree(sites.folders[name])
+
+            async def is_offered() -> bool:
+                page = await running.get("/actions/failover")
+                assert "Another job is running" not in page.text
+                return "job" in page.hidden_fields and "unplanned: " in page.text
+
+            await until(is_offered, "a further switch")
+            assert f"Fail over to {HOME}" in (await running.get("/sites")).text
+            assert "job" in (await running.get("/actions/recover-application")).hidden_fields
+            await running.ended(await running.start("failover"))
+            await sites.writes(HOME)
+            assert await sites.cluster(HOME).sql("SELECT count(*) FROM commits") == [(2,)]
+            assert "superseded by switch 2" in (await running.ended(first, "failed")).text
+
+
+@pytest.mark.nightly
+async def test_the_application_is_not_recovered_during_a_switch() -> None:
+    async with two_sites() as sites, console(sites.here) as running:
+        sites.here.primary.server.kill()
+        await _interrupted_switch(sites, "after:ordered")
+        into = sites.places / "recovered"
+        error = await sites.here.refused("recover", "--into", into, "--production", "--only-if-lost")
+        assert error["error"] == f"a switch to {AWAY} is under way"
+        assert not into.exists()
+
+        async def is_refused() -> bool:
+            return f"A switch to {AWAY} is under way" in (await running.get("/actions/recover-application")).text
+
+        await until(is_refused, "the preview's refusal")
 
 
 async def test_a_switch_without_an_agent_outlives_the_console() -> None:

@@ -44,6 +44,7 @@ class Action:
     ``clean_up``: runs without the console, after the command has ended in any way but success. It can run twice.
     ``runs_to_end``: neither the operator nor the console's end stops the command.
     ``group``: actions of one group run one at a time in a system. Default: its own name.
+    ``frees_group``: the step from which a running job no longer blocks its group.
     """
 
     name: str
@@ -52,3 +53,8 @@ class Action:
     clean_up: Callable[[Job], None] | None = None
     runs_to_end: bool = False
     group: str = ""
+    frees_group: str = ""
+
+    def blocks_group(self, job: Job) -> bool:
+        """``job``: a running one of this action."""
+        return all(step.get("step") != self.frees_group for step in job.output().steps)

@@ -2,7 +2,7 @@
 
 No job of a switch can be cancelled, and the console's end does not stop it. Only the journal decides a switch's end,
 so abandoning is an action of its own. If an agent carries the switch out, the job ends when the new site accepts
-writes: the snapshot may take hours, and a further switch must be possible meanwhile.
+writes: the snapshot may take hours. From ``promoting`` on, a job blocks no other: the new site may fail as well.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from threefold.assembly.bootstrap.switch_host import is_carried_out_here, why_no
 from threefold.assembly.bootstrap.switch_request import cluster_warning, dry_run, read_request
 from threefold.console.actions.action import Action, Fields, Preview
 from threefold.console.visit import Visit
+from threefold.engine.failover.switching.steps import StepKind
 from threefold.engine.failover.switching.switch_request import SwitchRequest, health_evidence, refusal
 from threefold.engine.failover.switching.switch_words import STEP_TEXTS, differences_text, remaining_steps
 from threefold.kernel.errors import Refused
@@ -158,8 +159,8 @@ def _refused(title: str, why: Refused) -> Preview:
 
 
 ACTIONS = [
-    Action("failover", "/sites", _failover, runs_to_end=True, group="switch"),
-    Action("failback", "/sites", _failback, runs_to_end=True, group="switch"),
-    Action("continue-switch", "/sites", _continue, runs_to_end=True),
+    Action("failover", "/sites", _failover, runs_to_end=True, group="switch", frees_group=StepKind.PROMOTING),
+    Action("failback", "/sites", _failback, runs_to_end=True, group="switch", frees_group=StepKind.PROMOTING),
+    Action("continue-switch", "/sites", _continue, runs_to_end=True, frees_group=StepKind.PROMOTING),
     Action("abandon-switch", "/sites", _abandon, runs_to_end=True),
 ]

@@ -73,7 +73,8 @@ async def _prepare(visit: Visit, fields: Fields) -> _Prepared:
 
 def _running_in_group(visit: Visit, action: Action) -> Job | None:
     names = {each.name for each in ACTIONS.values() if (each.group or each.name) == (action.group or action.name)}
-    return next((job for job in visit.console.jobs.running(visit.system_name) if job.action in names), None)
+    running = visit.console.jobs.running(visit.system_name)
+    return next((job for job in running if job.action in names and ACTIONS[job.action].blocks_group(job)), None)
 
 
 def _objection(visit: Visit, prepared: _Prepared) -> ThreefoldError | None:
