@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable
 from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 from unittest.mock import Mock
@@ -18,12 +18,17 @@ from tests.support.sites.two_sites import AWAY, two_sites
 from tests.support.waiting import HANG_S, outlast, until
 from threefold.console import systems
 from threefold.console.systems import CURRENT_S, System, Systems
+from threefold.engine.failover.agent_beacon import AgentStatus, write_agent
+from threefold.engine.snapshot.damaged_pages import ServerDamage, record_damage
 from threefold.kernel import keyfile, wrapped_keys
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
 from threefold.kernel.wrapped_keys import Opener, Passphrase, wrap
 from threefold.operations.status import prompt_answers
 from threefold.operations.status.system_status import ProtectionStatus
+from threefold.storage.quorum.upgrade_notice import UpgradeNotice, write_notice
+from threefold.storage.stores.store import list_keys
+from threefold.storage.vault.page_damage import DamagedFile
 
 pytestmark = pytest.mark.long
 
@@ -66,19 +71,60 @@ async def test_requests_are_few_and_a_silent_store_is_not_asked_again(monkeypatc
         with ExitStack() as stack:
             config, proxies = _through(stack, here)
 
-            async def measures_with(system: System, *counts: int) -> bool:
+            async def measures_with(system: System, count: int, *names: str) -> bool:
                 await outlast(CURRENT_S)
-                before = [each.requests for each in proxies.values()]
+                before = {name: each.requests for name, each in proxies.items()}
                 await system.status()
-                return tuple(each.requests - was for each, was in zip(proxies.values(), before, strict=True)) == counts
+                sent = {name: each.requests - before[name] for name, each in proxies.items()}
+                return sum(sent.values()) == count and tuple(name for name in sent if sent[name]) == names
 
             async with _system(here, config) as system:
                 status = await _until_state(system, "protected")
                 assert status.leader.history.lags_s(status.at.timestamp()) != [None] * 90
-                await until(lambda: measures_with(system, 2, 2, 1), "measurement with five requests")
+                await until(lambda: measures_with(system, 9, "S1", "S2", "S3"), "measurement with nine requests")
                 proxies["S3"].do(Fault.BLACK_HOLE)
-                await until(lambda: measures_with(system, 2, 2, 0), "measurement without the silent store")
+                await until(lambda: measures_with(system, 8, "S1", "S2"), "measurement without the silent store")
                 assert (await system.status()).assessment.protection != "protected"
+
+
+async def test_no_kept_answer_hides_a_fault(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(systems, "_MIN_RARE_S", 10 * HANG_S)
+    monkeypatch.setattr(systems, "CURRENT_S", 0.05)
+    async with site(settings={"archive_mode": "on"}) as here, _system(here) as system, system.parts() as parts:
+        await here.protect()
+        await here.primary.set(archive_command="true")
+        await here.done("snapshot")
+        two, keyring, clock = {name: parts.stores[name] for name in ("S1", "S2")}, parts.keyring, parts.clock
+
+        async def reasons_after(change: Awaitable[object]) -> str:
+            for _ in range(4):
+                await outlast(systems.CURRENT_S)
+                await system.status()
+            await change
+            for _ in range(2):
+                await outlast(systems.CURRENT_S)
+                status = await system.status()
+            return "; ".join(each.text for each in status.assessment.reasons)
+
+        async def fail_to_archive() -> None:
+            await here.primary.set(archive_command="false")
+            await here.primary.sql("SELECT pg_logical_emit_message(false, 'test', ''), pg_switch_wal()")
+            await until(lambda: here.primary.sql("SELECT FROM pg_stat_archiver WHERE failed_count > 0"), "failure")
+
+        async def delete_snapshots() -> None:
+            for store in parts.stores.values():
+                await store.delete(sorted(await list_keys(store, "snapshots")))
+
+        await _until_state(system, "protected")
+        now = clock.now().isoformat()
+        damage = ServerDamage("primary", "1/1", now, (DamagedFile("base/5/1", 1),))
+        agent = AgentStatus(AWAY, "run", 1, now, "", "", 1, "protected", "standby", copy_ready=False)
+        assert "damaged pages" in await reasons_after(record_damage(two, keyring, clock, damage, None))
+        assert "an upgrade" in await reasons_after(write_notice(two, keyring, clock, UpgradeNotice(since=now)))
+        assert "cannot archive" in await reasons_after(fail_to_archive())
+        assert "snapshot" in await reasons_after(delete_snapshots())
+        here.configure(more=f'[recovery]\nsite = "{AWAY}"\nlisten = "127.0.0.1:1"\ndata_dir = "away"')
+        assert "cannot take over" in await reasons_after(write_agent(two, agent, keyring, clock))
 
 
 async def test_a_console_that_is_not_viewed_sends_no_request() -> None:

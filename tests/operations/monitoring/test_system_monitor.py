@@ -11,7 +11,7 @@ from threefold.engine.failover.agent_beacon import AgentStatus, write_agent
 from threefold.engine.health.beacon import LEADER
 from threefold.engine.health.commit_wait import CommitWaitProblem, Effect
 from threefold.kernel.clock import SystemClock
-from threefold.operations.monitoring.site_faults import SiteFaults
+from threefold.operations.monitoring.site_faults import Archiver, SiteFaults
 from threefold.operations.monitoring.source_fault import SourceFault
 from threefold.operations.upkeep.scrub_record import ScrubRecord, write_record
 
@@ -165,7 +165,7 @@ async def test_a_source_that_cannot_be_measured_has_no_finding() -> None:
 
 async def test_a_standby_that_does_not_replay_is_reported_once(world, monkeypatch) -> None:
     async def no_archiver(dsn, timeout_s):
-        return []
+        return Archiver([])
 
     async def messages(seconds: int, *, ready: bool) -> list[str]:
         found = []
@@ -176,7 +176,7 @@ async def test_a_standby_that_does_not_replay_is_reported_once(world, monkeypatc
             found += await world.after(5)
         return [each for each in found if each.startswith("standby")]
 
-    monkeypatch.setattr("threefold.operations.monitoring.site_faults.of_archiver", no_archiver)
+    monkeypatch.setattr("threefold.operations.monitoring.site_faults.ask_archiver", no_archiver)
     Node(world, leads=True).monitor.sites = SiteFaults(("office", "cloud"), str, "cloud", 20)
     assert await messages(20, ready=False) + await messages(60, ready=True) == [], "a restart is no fault"
     assert await messages(120, ready=False) == ["standby/cloud began"]

@@ -1,7 +1,7 @@
 """Measures the protection for the CRM's pages, as `threefold status` does, with the stores of the deferred writes.
 
 The number of requests does not depend on the open pages. Each measurement reads the beacons of the leader and the
-agents. The other answers are kept until the leader's state changes, or for [alerts] refresh.
+agents. The other answers are kept until the leader's state changes or a probe finds a change, for five minutes at most.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM
 from threefold.operations.monitoring.faults import Finding
-from threefold.operations.status.recent import RecentAnswers
+from threefold.operations.status.change_probe import ChangeProbe
+from threefold.operations.status.recent import MAX_AGE_S, RecentAnswers
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.operations.status.watcher import watcher_of
 
@@ -84,8 +85,8 @@ class CrmProtection:
             while True:
                 began = self._clock.monotonic()
                 if parts := self._stores and self._stores.parts:
-                    recent = RecentAnswers(self._clock, parts.settings.alerts.refresh.total_seconds())
-                    memory = memory or StatusMemory(recent, links=links, polls_journal=False)
+                    recent = RecentAnswers(self._clock, MAX_AGE_S)
+                    memory = memory or StatusMemory(recent, links=links, probe=ChangeProbe())
                     try:
                         self.record(await read_again(parts, memory), began)
                     except ThreefoldError as error:

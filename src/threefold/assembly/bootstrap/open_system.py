@@ -23,6 +23,7 @@ from threefold.kernel.errors import BadInput, Damaged, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.wrapped_keys import Opener, WrongOpener
 from threefold.operations.cost.traffic_recorder import TrafficRecorder
+from threefold.operations.status.change_probe import ChangeProbe
 from threefold.operations.status.prompt_answers import SilentStores, prompt_answers
 from threefold.operations.status.recent import RecentAnswers
 from threefold.storage.quorum.object_keys import WRAPPED
@@ -137,7 +138,7 @@ class OpenSystem:
             silent = SilentStores(
                 {each.name: f"{each.endpoint} {each.url}" for each in settings.store}, shared.late_reads
             )
-            memory = StatusMemory(RecentAnswers(shared.clock, shared.max_age_s), silent, links)
+            memory = StatusMemory(RecentAnswers(shared.clock, shared.max_age_s), silent, links, ChangeProbe())
             self._open = _Stores((settings, configs), stores, health, memory, closing)
         return self._open
 

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
-from operator import methodcaller, not_
+from operator import methodcaller
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -45,7 +45,7 @@ from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.cost.traffic_recorder import TrafficRecorder
 from threefold.operations.monitoring.condition import with_reasons
 from threefold.operations.monitoring.faults import Finding
-from threefold.operations.monitoring.site_faults import of_archiver, of_standbys
+from threefold.operations.monitoring.site_faults import ask_archiver, of_standbys
 from threefold.operations.monitoring.stored_facts import StoreAccess, read_drills
 from threefold.operations.monitoring.writable_servers import ask_hosts, conflict_reasons
 from threefold.operations.status.drills import DrillStatus, drill_status
@@ -174,16 +174,17 @@ class _Queries:
         query, source, hosts = self._ask_site(expected_dsn)
         answers, beacons, leader, voters = await self._read_leader()
         has_quorum = len(voters) - len(self._silent) >= QUORUM
+        await self._drop_outdated_answers(leader, has_quorum)
         if note is not None and has_quorum:
             self._points_task = asyncio.create_task(self._read_points(note))
             self._watcher_task = asyncio.create_task(self._read_watcher())
         snapshots = asyncio.create_task(
             self._before_deadline(recent.get("snapshots", self._count_snapshots, bool), None)
         )
-        upgrade = asyncio.create_task(recent.get("upgrade", self._read_upgrade, not_))
+        upgrade = asyncio.create_task(recent.get("upgrade", self._read_upgrade, _is_known))
         drills = asyncio.create_task(recent.get("drills", self._read_drills, bool)) if has_quorum else None
         damage = asyncio.create_task(
-            recent.get("damage", partial(read_damage, self._parts.stores, self._parts.keyring))
+            recent.get("damage", partial(read_damage, self._parts.stores, self._parts.keyring), _is_known)
         )
         losses = asyncio.create_task(recent.get("losses", partial(self._read_losses, leader), _are_decided))
         agents = asyncio.create_task(self._read_files_agents())
@@ -208,7 +209,7 @@ class _Queries:
             stores,
             snapshots=await snapshots,
             snapshot_pending=leader is not None and leader.snapshot_pending,
-            upgrade=await self._before_deadline(upgrade, ""),
+            upgrade=await self._before_deadline(upgrade, None) or "",
         )
         copy = await source
         leaderless = seen is not None and (not seen.lives or seen.state == "between-epochs")
@@ -277,11 +278,17 @@ class _Queries:
         membership = await read_membership or INITIAL_MEMBERSHIP
         beacons = decode_each(answers, self._parts.keyring, len(self._all_stores))
         leader = max(beacons.values(), key=lambda each: (each.epoch, each.beat), default=None)
-        recent.expect((leader.epoch, leader.state, leader.snapshot_pending, leader.voters) if leader else ())
         voters = named_stores(self._settings).voters(membership)
         self._parts = self._with_answering_stores(voters, answers, membership)
         self._silent = _silent_stores(voters, answers)
         return answers, beacons, leader, voters
+
+    async def _drop_outdated_answers(self, leader: LeaderStatus | None, has_quorum: bool) -> None:
+        probe, looked = self._memory.probe, None
+        if probe is not None and has_quorum:
+            looked = await self._before_deadline(probe.look(self._parts.stores), object())
+        led = (leader.epoch, leader.state, leader.snapshot_pending, leader.voters) if leader else ()
+        self._memory.recent.expect((led, looked))
 
     async def _read_membership(self) -> Membership | None:
         silent = self._memory.silent
@@ -348,9 +355,9 @@ class _Queries:
         except ThreefoldError:  # the query of the primary reports it
             return ()
 
-    async def _read_upgrade(self) -> str:
-        notice, _ = await find_notice(self._parts.stores, self._parts.keyring)
-        return notice.sentence if notice.in_progress else ""
+    async def _read_upgrade(self) -> str | None:
+        notice, certain = await find_notice(self._parts.stores, self._parts.keyring)
+        return notice.sentence if notice.in_progress else "" if certain else None
 
     async def _read_drills(self) -> DrillStatus | None:
         parts = self._parts
@@ -371,9 +378,13 @@ class _Queries:
         return Reason(Protection.UNPROTECTED, error.message, error.hint) if error else None
 
     async def _count_snapshots(self) -> int | None:
-        pages = await asyncio.gather(*(store.list(SNAPSHOTS, limit=1) for store in self._parts.stores.values()))
-        listed = [len(page.objects) for page in pages if isinstance(page, Page)]
-        return max(listed) if any(listed) or len(listed) >= QUORUM else None
+        stores = self._parts.stores
+        answers = await asyncio.gather(*(store.list(SNAPSHOTS, limit=1) for store in stores.values()))
+        pages = {name: page for name, page in zip(stores, answers, strict=True) if isinstance(page, Page)}
+        first = {name: page.objects[0].key for name, page in pages.items() if page.objects}
+        if self._memory.probe is not None:
+            self._memory.probe.manifests = first
+        return 1 if first else 0 if len(pages) >= QUORUM else None
 
     async def _query_primary(self, dsn: str) -> PrimaryAnswer | ThreefoldError:
         try:
@@ -394,10 +405,12 @@ class _Queries:
         return [Reason(Protection.DEGRADED, each.text, each.hint) for each in faults if each.present]
 
     async def _query_archiver(self, dsn: str, primary: PrimaryAnswer | ThreefoldError) -> list[Finding]:
-        if isinstance(primary, ThreefoldError):
+        if isinstance(primary, ThreefoldError) or primary.archiver == "off":
             return []
-        read = partial(of_archiver, self._primary(dsn)[0].dsn, _COPY_TIMEOUT_S)
-        return await self._memory.recent.get("archiver", read, lambda found: not any(each.present for each in found))
+        read = partial(ask_archiver, self._primary(dsn)[0].dsn, _COPY_TIMEOUT_S)
+        if primary.archiver == "failed":
+            return (await read()).findings
+        return (await self._memory.recent.get("archiver", read, lambda found: found.idle)).findings
 
     async def _query_source(self, dsn: str) -> CopyCondition | None:
         if self._settings.source is None:
@@ -425,6 +438,10 @@ class _Queries:
             return task.result()
         task.cancel()
         return default
+
+
+def _is_known(answer: object) -> bool:
+    return answer is not None
 
 
 def _are_decided(losses: tuple[Loss, ...] | None) -> bool:

@@ -11,6 +11,7 @@ from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.protect.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.operations.status.change_probe import ChangeProbe
 from threefold.operations.status.prompt_answers import SilentStores
 from threefold.operations.status.recent import RecentAnswers
 
@@ -51,12 +52,12 @@ class StatusMemory:
     """``dsn``: that of the active site at the last measurement.
 
     ``primaries``: by DSN, the address, and whether it has several hosts. Parsing is a quarter of a measurement's work.
-    ``polls_journal``: each measurement looks for a new switch. Otherwise it is found when the leader's state changes.
+    ``probe``: None if ``recent`` keeps nothing.
     """
 
     recent: RecentAnswers
     silent: SilentStores | None = None
     links: KeptLinks | None = None
-    polls_journal: bool = True
+    probe: ChangeProbe | None = None
     dsn: str = field(default="", repr=False)
     primaries: dict[str, tuple[PrimaryAddress, bool]] = field(default_factory=dict, repr=False)

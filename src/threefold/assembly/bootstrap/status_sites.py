@@ -10,7 +10,6 @@ from threefold.assembly.bootstrap.components import Components, journal_of
 from threefold.assembly.bootstrap.status_memory import StatusMemory
 from threefold.assembly.settings.sections import Site
 from threefold.engine.failover.agent_beacon import AgentStatus, read_agent
-from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.steps import Active, Switches
 from threefold.kernel.errors import ThreefoldError
 from threefold.operations.status.system_status import Sites
@@ -21,13 +20,15 @@ async def read_sites(parts: Components, memory: StatusMemory) -> Sites:
     sites: tuple[Site, ...] = ()
     try:
         sites = parts.settings.sites()
-        switches = await _read_switches(journal_of(parts), memory)
+        switches = await recent.get("switches", journal_of(parts).read, _is_concluded)
         active = switches.active(sites[0].name)
     except ThreefoldError as error:
         trouble = error.message
     names = [site.name for site in sites]
     names += [active.site] if active is not None and active.site not in names else []
     agents = await recent.get("agents", partial(_read_agents, parts, names), keep=lambda found: not found)
+    if memory.probe is not None:
+        memory.probe.switches, memory.probe.sites = len(switches.all), () if agents else names
     now = parts.clock.now()
     ages = {name: (now - datetime.fromisoformat(agent.at)).total_seconds() for name, agent in agents.items()}
     newest = switches.newest
@@ -35,20 +36,8 @@ async def read_sites(parts: Components, memory: StatusMemory) -> Sites:
     return Sites(active, switches, agents, ages, trouble, _find_former_primary(sites, active), since)
 
 
-async def _read_switches(journal: SwitchJournal, memory: StatusMemory) -> Switches:
-    recent = memory.recent
-    """A journal whose last switch is concluded is read again only if the stores have a further order."""
-    read: list[Switches] = []
-
-    async def read_whole() -> Switches:
-        read.append(await journal.read())
-        return read[-1]
-
-    switches = await recent.get("switches", read_whole, keep=lambda found: not found.newest or found.newest.concluded)
-    if read or not memory.polls_journal or await journal.seems_newest(len(switches.all)):
-        return switches
-    recent.clear()
-    return await journal.read()
+def _is_concluded(switches: Switches) -> bool:
+    return not switches.newest or switches.newest.concluded
 
 
 async def _read_agents(parts: Components, names: list[str]) -> dict[str, AgentStatus]:

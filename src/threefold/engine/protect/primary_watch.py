@@ -54,6 +54,9 @@ SELECT clock_timestamp() AS clock, pg_is_in_recovery() AS in_recovery, current_u
        extract(epoch FROM pg_conf_load_time())::float8 AS loaded,
        current_setting('synchronous_standby_names') AS standby_names,
        current_setting('synchronous_commit') AS setting,
+       CASE WHEN current_setting('archive_mode') = 'off' THEN 'off'
+            WHEN (SELECT last_failed_time > coalesce(last_archived_time, '-infinity') FROM pg_stat_archiver)
+            THEN 'failed' ELSE 'on' END AS archiver,
        (SELECT system_identifier FROM pg_control_system()) AS system_identifier,
        pg_has_role('pg_read_all_stats', 'USAGE') AS sees_standbys,
        coalesce((SELECT wal_status = 'lost' FROM pg_replication_slots WHERE slot_name = %(slot)s), false) AS slot_lost,
@@ -86,6 +89,7 @@ class PrimaryAnswer:
     slot_bytes: float | None = None
     wal_end: int | None = None
     loaded: float = 0.0  # changes with each reload and restart
+    archiver: str = "off"  # or "on", or "failed" after a failed attempt
 
 
 class PrimaryLink:
@@ -133,7 +137,7 @@ class PrimaryLink:
             self.close()
             raise
         state = _state(row, self._primary, self._manager)
-        return PrimaryAnswer(state, row["clock"], row["slot_bytes"], row["wal_end"], row["loaded"])
+        return PrimaryAnswer(state, row["clock"], row["slot_bytes"], row["wal_end"], row["loaded"], row["archiver"])
 
     def close(self) -> None:
         """Close the connection without a message to the server."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Final
 
@@ -47,9 +47,17 @@ def of_standbys(agents: Mapping[str, AgentStatus], now: datetime, *, active: str
             yield Finding(fault, True, text, str(agent.position.get("hint") or "see the log of its agent"))
 
 
-async def of_archiver(dsn: str, timeout_s: float) -> list[Finding]:
-    """Whether the primary's own archive_command or archive_library fails. No finding: unknown."""
-    why = ""
+@dataclass(frozen=True, slots=True)
+class Archiver:
+    """No finding: unknown. ``idle``: no file is known to wait."""
+
+    findings: list[Finding]
+    idle: bool = False
+
+
+async def ask_archiver(dsn: str, timeout_s: float) -> Archiver:
+    """Whether the primary's own archive_command or archive_library fails."""
+    why, files = "", 0
     try:
         async with read_only_session(dsn, application_name="threefold archiver check", timeout_s=timeout_s) as link:
             (row,) = await link.rows(_ARCHIVER)
@@ -57,14 +65,15 @@ async def of_archiver(dsn: str, timeout_s: float) -> list[Finding]:
                 why = f"the last attempt failed for {row['last_failed_wal']}"
             elif row["archives"] and row["sees_files"]:
                 (waiting,) = await link.rows(_WAITING)
-                if waiting["files"] and waiting["age_s"] > _MAX_ARCHIVE_WAIT_S:
+                if (files := waiting["files"]) and waiting["age_s"] > _MAX_ARCHIVE_WAIT_S:
                     why = f"no file was archived for {waiting['age_s']} s"
     except ThreefoldError:
-        return []
+        return Archiver([])
     if not why:
-        return [Finding("archiver", False, "the primary's archiver no longer fails")]
+        return Archiver([Finding("archiver", False, "the primary's archiver no longer fails")], idle=not files)
     text = f"the primary cannot archive its WAL, so pg_wal grows: {why}"
-    return [Finding("archiver", True, text, "PostgreSQL's log has the error; correct archive_command or its folder")]
+    hint = "PostgreSQL's log has the error; correct archive_command or its folder"
+    return Archiver([Finding("archiver", True, text, hint)])
 
 
 class SiteFaults:
@@ -97,4 +106,4 @@ class SiteFaults:
         read = {name: await read_agent(access.stores, name, access.keyring) for name in self._sites}
         agents = {name: agent for name, agent in read.items() if agent is not None}
         standbys = list(of_standbys(agents, access.clock.now(), active=site or self._sites[0], warm=self._warm))
-        return standbys + await of_archiver(self._conninfo(site), timeout_s=5)
+        return standbys + (await ask_archiver(self._conninfo(site), timeout_s=5)).findings

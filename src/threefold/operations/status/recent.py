@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from threefold.kernel.clock import Clock
+
+MAX_AGE_S: Final = 300.0  # an idle archiver cannot count as hanging any sooner (monitoring/site_faults.py)
 
 T = TypeVar("T")
 
@@ -17,7 +19,7 @@ class RecentAnswers:
     """
 
     def __init__(self, clock: Clock, max_age_s: float = 0.0) -> None:
-        self._max_age_s = max_age_s
+        self._max_age_s = min(max_age_s, MAX_AGE_S)
         self._clock = clock
         self._situation: Hashable = None
         self._answers: dict[str, tuple[float, Any]] = {}  # with the time at which each expires
@@ -32,7 +34,7 @@ class RecentAnswers:
         self._answers = {}
 
     async def get(self, name: str, read: Callable[[], Awaitable[T]], keep: Callable[[T], object] = lambda _: True) -> T:
-        """The kept answer, or else a new one. ``keep`` is false for an answer that is to be read again next time."""
+        """The kept answer, or else a new one. ``keep`` is false for an answer that must be read again next time."""
         answers, now = self._answers, self._clock.monotonic()
         if name in answers and now < answers[name][0]:
             kept: T = answers[name][1]
