@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 from starlette.applications import Starlette
@@ -14,7 +13,7 @@ from starlette.routing import Mount
 from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp
 
-from threefold.console.access import deny
+from threefold.console.access import ASSETS, deny
 from threefold.console.pages import (
     actions,
     copies,
@@ -56,7 +55,7 @@ def create_app(console: Console, exposure: Exposure) -> ASGIApp:
     routes = [
         *(route for page in _PAGES for route in page.ROUTES),
         Mount("/static", StaticFiles(directory=assets.STATIC)),
-        Mount("/assets", StaticFiles(directory=Path(__file__).parent / "static")),
+        Mount("/assets", StaticFiles(directory=ASSETS)),
     ]
     app = Starlette(routes=routes, exception_handlers=dict.fromkeys((ThreefoldError, HTTPException, 500), _problem))
     app.router.redirect_slashes = False

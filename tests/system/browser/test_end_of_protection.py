@@ -282,6 +282,15 @@ async def test_the_first_screen_answers_and_a_frozen_console_claims_nothing(worl
         await operator.check_accessibility()
 
 
+async def test_the_address_without_a_link_opens_the_link_that_the_browser_has_used(world: World) -> None:
+    address, stranger = urljoin(world.console.link, "/"), await world.employee.page.context.new_page()
+    await stranger.goto(address)
+    await expect(stranger.get_by_role("heading")).to_have_text("The console opens only with its link")
+    await stranger.close()
+    await world.operator.page.goto(address, wait_until="commit")
+    await expect(world.operator.page).to_have_url(world.console.url())
+
+
 @pytest.mark.nightly
 async def test_no_page_claims_protection_while_commits_go_to_the_spool(browser: Browser) -> None:
     async with _world(browser, '[failover]\nwithout_quorum = "spool"\nspool_dir = "spool"') as world:

@@ -48,7 +48,7 @@ async def test_plan_from_empty_to_printed(crm: CrmServer, browser: Browser) -> N
         await look(ada, "steps", "Call the board.")
 
         async with ada.page.expect_response(lambda each: each.request.headers.get("hx-target") == "findings"):
-            await follow(ada, "Overview")  # the findings are loaded again with each state of the site
+            await follow(ada, "Overview")  # the findings are loaded again with the first state of the site
         await expect(ada.page.locator("#findings")).to_contain_text("Protection unknown.")
         await fill(ada, note="Written in one evening")
         await ada.press("Approve as version 1")

@@ -130,11 +130,16 @@ async def test_two_stores_stop_and_return(world: World) -> None:
 
 
 async def test_an_open_page_turns_grey_while_the_crm_is_silent(world: World) -> None:
-    await world.ada.open_live("/queue")
+    await world.ada.open_live("/plan")
     await world.shows("protected", "green")
+    all_clear = world.ada.page.get_by_text("the data is protected")
+    without_findings = '<section id="findings"><p class="all-clear">the data is protected</p></section>'
+    await world.ada.page.locator("main").evaluate("(main, html) => { main.innerHTML = html }", without_findings)
+    await expect(all_clear).to_be_visible()
     world.server.signal(signal.SIGSTOP)
     try:
         await world.shows("unknown", "grey")
+        await expect(all_clear).to_be_hidden()
         await expect(world.ada.page.locator(".site-chip")).to_have_text("Protection unknown")
     finally:
         world.server.signal(signal.SIGCONT)

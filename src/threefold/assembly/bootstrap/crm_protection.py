@@ -100,7 +100,8 @@ class CrmProtection:
                 with suppress(ThreefoldError):
                     alerts = watcher_of(await read_state(parts.stores, parts.keyring), self._clock.now()).alerts
                     self._mass_changes = tuple(
-                        MassChange(each.id, datetime.fromisoformat(each.at), each.summary) for each in alerts
+                        MassChange(each.id, datetime.fromisoformat(each.at), "; ".join([each.summary, *each.marks]))
+                        for each in alerts
                     )
             await self._clock.sleep(_ALERTS_INTERVAL_S)
 
@@ -117,7 +118,7 @@ def _state_of(status: ProtectionStatus) -> ProtectionState:
 
 
 def _faults(found: Iterable[Reason | Finding]) -> tuple[Fault, ...]:
-    return tuple(Fault(each.text, each.hint) for each in found)
+    return tuple(dict.fromkeys(Fault(each.text, each.hint) for each in found))
 
 
 def _commits_wait(status: ProtectionStatus) -> bool:

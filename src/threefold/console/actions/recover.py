@@ -15,6 +15,7 @@ from threefold.engine.recover.destination import Destination
 from threefold.engine.recover.first_checks import check_access
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.words import duration, size
+from threefold.operations.status.wording import headline
 from threefold.postgres.binaries import account
 from threefold.storage.vault.chunk_store import Vault
 
@@ -72,7 +73,7 @@ async def _prepare_snapshot(visit: Visit, _: Fields) -> Preview:
         last = catalogue.summaries[-1]
         seconds = max((last.stopped - last.started).total_seconds(), 1)
         takes = f"About {duration(round(seconds))}, like the last snapshot ({size(last.size)})."
-    stopped = Unavailable("the DRaaS server does not receive the log", hint="the overview shows the cause")
+    cause = None if report and report.streaming else headline(await visit.system.status())
     return Preview(
         "Take a snapshot",
         "Take the snapshot",
@@ -83,7 +84,7 @@ async def _prepare_snapshot(visit: Visit, _: Fields) -> Preview:
         ],
         takes=takes,
         loses="Nothing. The reading adds load to the database's server.",
-        refusal=None if report and report.streaming else stopped,
+        refusal=cause and Unavailable(f"a snapshot needs the log: {cause.text}", hint=cause.hint),
     )
 
 

@@ -112,7 +112,14 @@
     root.querySelectorAll("[data-once]").forEach(loadOnce);
   };
 
+  // A preview reads the stores, which takes long while they are silent.
+  document.addEventListener("click", (event) => {
+    if (!event.ctrlKey && !event.metaKey) event.target.closest('a.button[href*="/actions/"]')?.classList.add("opening");
+  });
+  addEventListener("pageshow", () => document.querySelectorAll(".opening").forEach((each) => each.classList.remove("opening")));
+
   start(document);
+  localStorage.setItem("link", document.querySelector(".brand").pathname); // for enter.js; no other port can read it
   setInterval(mark, 250);
   document.addEventListener("visibilitychange", () => {
     if (!document.hidden && !unreachable) answered = Math.max(answered, Date.now() - OFFLINE_MS);

@@ -14,7 +14,7 @@ from threefold.operations.offsite_plan.overview import Measured
 _PAGE_WAIT_S: Final = 2.5
 _SHARED_S: Final = 2.0
 _MAX_AGE_S: Final = 30.0
-_MAX_ALL_CLEAR_AGE_S: Final = 4.0
+_MAX_ALL_CLEAR_AGE_S: Final = 5.0  # from the start of the measurement
 
 
 class Measuring:
@@ -28,7 +28,7 @@ class Measuring:
         self._clock = clock
         self._report = report
         self._task: asyncio.Task[None] | None = None
-        self._began = self._ended = float("-inf")
+        self._began = self._last_began = float("-inf")
         self._last: Measured | None = None
 
     async def get(self, wait_s: float | None = _PAGE_WAIT_S) -> Measured:
@@ -37,7 +37,7 @@ class Measuring:
             self._task, self._began = asyncio.create_task(self._run()), self._clock.monotonic()
         await asyncio.wait({self._task}, timeout=wait_s)
         max_age_s = _MAX_AGE_S if self._last and self._last.findings else _MAX_ALL_CLEAR_AGE_S
-        if self._last is not None and self._clock.monotonic() - self._ended < max_age_s:
+        if self._last is not None and self._clock.monotonic() - self._last_began < max_age_s:
             return self._last
         return Measured(self._unknown, self._clock.now())
 
@@ -48,7 +48,7 @@ class Measuring:
 
     async def _run(self) -> None:
         try:
-            self._last, self._ended = await self._measure(), self._clock.monotonic()
+            self._last, self._last_began = await self._measure(), self._began
         except Exception as error:  # noqa: BLE001 - the plan must be readable in any disaster
             self._last = None
             self._report("cannot measure the protection", level="warning", reason=first_line(error))

@@ -26,7 +26,8 @@ def last_scrub(record: ScrubRecord) -> str:
         return "No scrub yet. To verify everything: threefold store scrub"
     started = f"Last scrub started {moment(datetime.fromisoformat(record.started))}"
     if not record.finished:
-        return f"{started}, not finished: it has reached {record.prefix or record.after.partition('/')[0]}/."
+        reached = record.prefix or record.after.partition("/")[0]
+        return f"{started}, not finished{f': it has reached {reached}/' if reached else ''}."
     return f"{started}, finished without {' and '.join(record.away)}." if record.away else f"{started}, finished."
 
 

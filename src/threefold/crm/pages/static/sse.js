@@ -65,6 +65,7 @@
 
   let writeMode = "";
   let alerts = "";
+  let measured = "";
   const showSiteStatus = (site) => {
     const mode = site.waiting ? "waiting" : site.writes;
     if (writeMode && writeMode !== mode) document.dispatchEvent(new Event("threefold:site"));
@@ -72,6 +73,8 @@
     showIndicator(site);
     expectHeartbeat();
     if (alerts !== String(site.alerts ?? "")) findRegions("notifications").forEach(refresh);
+    if (measured !== `${site.protection} ${site.alerts}`) document.dispatchEvent(new Event("threefold:protection"));
+    measured = `${site.protection} ${site.alerts}`;
     alerts = String(site.alerts ?? "");
     for (const banner of document.querySelectorAll("[data-waiting]")) {
       banner.hidden = !site.waiting;
@@ -108,6 +111,7 @@
     expectHeartbeat();
     stream.onopen = () => {
       retryDelayMs = 2000;
+      measured = "";
       if (missedChanges) document.querySelectorAll("[data-live]").forEach(refresh);
       missedChanges = false;
       document.dispatchEvent(new Event("threefold:connected"));
