@@ -9,6 +9,7 @@ from typing import Final
 
 from psycopg.conninfo import conninfo_to_dict
 
+from threefold.assembly.bootstrap.web import copies_folder
 from threefold.assembly.local.ports import port_problem
 from threefold.assembly.settings.sections import Settings
 from threefold.console.jobs.record import ID
@@ -106,4 +107,4 @@ def login_of(settings: Settings) -> dict[str, str]:
 
 
 def _folder(visit: Visit) -> Path:
-    return visit.console.folder.absolute() / "copies" / visit.system.settings.system.name
+    return copies_folder(visit.console.folder, visit.system.settings.system.name)

@@ -12,6 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from tests.support.service.command import threefold
 from tests.support.waiting import HANG_S
 from threefold.assembly.local.shutdown import servers, stop
 from threefold.assembly.local.up_lock import hold_up_lock, is_free, read_holder
@@ -24,6 +25,16 @@ def end(*_):
     open(sys.argv[1] + "/ended", "a").write(sys.argv[2] + " ")
     sys.exit()
 signal.signal(signal.SIGTERM, end)
+print("ready", flush=True)
+while True:
+    signal.pause()
+"""
+# Like a postmaster, it works in its data folder, and ends with SIGINT.
+_POSTMASTER = """
+import os, signal, sys
+os.chdir(sys.argv[1])
+open("postmaster.pid", "w").write(f"{os.getpid()}\\n")
+signal.signal(signal.SIGINT, lambda *_: sys.exit())
 print("ready", flush=True)
 while True:
     signal.pause()
@@ -85,6 +96,21 @@ def test_servers_are_stopped_in_order_even_if_one_is_suspended(
     assert (folder / "ended").read_text() == "crm protect S1 "
     assert servers(folder) == []
     assert stop(folder) == []
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("is_valid", [True, False])
+def test_down_stops_the_copies_of_the_console(
+    folder: Path, started: list[subprocess.Popen[str]], is_valid: bool
+) -> None:
+    text = '[system]\nname = "crm"\ndsn = "host=127.0.0.1"\ndata_dir = "primary"\n[keys]\nmaster = "file:key"\n'
+    text += "".join(f'[[store]]\nname = "S{n}"\nurl = "s3://bucket{n}"\n' for n in range(3))
+    (folder / "threefold.toml").write_text(f'{text}[console]\nfolder = "own"\n' if is_valid else "invalid")
+    for name in (f"{'own' if is_valid else 'console'}/copies/crm/a1/data", "own/copies/shop/b2/data"):
+        (folder / name).mkdir(parents=True)
+        _start(started, _POSTMASTER, str(folder / name))
+    assert threefold("down", folder, "--json").result["stopped"] == ["copy a1"]
+    assert [each.poll() for each in started] == [0, None]
 
 
 def test_a_second_up_is_refused_until_the_first_ends(folder: Path) -> None:

@@ -43,5 +43,9 @@ def console_folder_of(section: Console, settings_folder: Path, config: Path | No
     return (STATE_DIR if settings_folder.is_relative_to("/etc") else settings_folder) / name
 
 
+def copies_folder(console_folder: Path, system: str) -> Path:
+    return console_folder.absolute() / "copies" / system
+
+
 def _name(section: WebServer) -> str:
     return f"[{type(section).__name__.lower()}]"

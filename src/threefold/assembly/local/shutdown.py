@@ -52,11 +52,8 @@ def servers(folder: Path, standby: Path | None = None) -> list[RunningServer]:
         places = []  # an existing database is not ours to stop, even if it was recovered into this folder
     places += [("standby's PostgreSQL", standby)] if standby is not None else []
     for name, data_dir in places:
-        process = _process(data_dir / "postmaster.pid")
-        with suppress(psutil.Error, OSError):
-            # Check that the process id was not reused: the working directory of a postmaster is its data folder.
-            if process is not None and Path(process.cwd()) == data_dir.resolve():
-                found[process.pid] = RunningServer(name, process, _RANKS[name], database=True)
+        if process := _postmaster(data_dir):
+            found[process.pid] = RunningServer(name, process, _RANKS[name], database=True)
     return sorted(found.values(), key=lambda each: each.rank)
 
 
@@ -67,7 +64,21 @@ def switched_agents(*data_dirs: Path) -> list[Path]:
 
 def stop(folder: Path, standby: Path | None = None, note: Callable[[str], None] = lambda _: None) -> list[str]:
     """Stop all servers, and return their names."""
-    found = servers(folder, standby)
+    stopped = _stop_in_order(servers(folder, standby), note)
+    for file in (folder / "run").glob("*.pid"):
+        if _process(file) is None:  # includes a storage server that ended earlier and was waiting for its restart
+            file.unlink(missing_ok=True)
+    return stopped
+
+
+def stop_copies(folder: Path, note: Callable[[str], None]) -> list[str]:
+    """Stop the copies that a console has recovered below ``folder``, and return their names. Their data stays."""
+    found = {each.parent.name: _postmaster(each) for each in sorted(folder.glob("*/data"))}
+    running = [RunningServer(f"copy {name}", each, 0, database=True) for name, each in found.items() if each]
+    return _stop_in_order(running, note)
+
+
+def _stop_in_order(found: Sequence[RunningServer], note: Callable[[str], None]) -> list[str]:
     for _, group in groupby(found, key=lambda each: each.rank):
         together = list(group)
         note(f"stopping {', '.join(map(str, together))}")
@@ -79,22 +90,18 @@ def stop(folder: Path, standby: Path | None = None, note: Callable[[str], None] 
                 with suppress(psutil.Error):
                     process.kill()
         _still_running(together)
-    for file in (folder / "run").glob("*.pid"):
-        if _process(file) is None:  # includes a storage server that ended earlier and was waiting for its restart
-            file.unlink(missing_ok=True)
     return [each.name for each in found]
 
 
 def kill_databases(folder: Path) -> None:
     """Kill every PostgreSQL whose data is below the folder, before the folder is deleted."""
     for file in folder.rglob("postmaster.pid"):
-        with suppress(psutil.Error, OSError):
-            if (process := _process(file)) is not None and Path(process.cwd()) == file.parent.resolve():
-                server = RunningServer(file.parent.name, process, 0, database=True)
-                for each in _with_children(server):
-                    with suppress(psutil.Error):
-                        each.kill()
-                _still_running([server])
+        if process := _postmaster(file.parent):
+            server = RunningServer(file.parent.name, process, 0, database=True)
+            for each in _with_children(server):
+                with suppress(psutil.Error):
+                    each.kill()
+            _still_running([server])
 
 
 def names_folder(pid: int, folder: Path) -> bool:
@@ -102,6 +109,14 @@ def names_folder(pid: int, folder: Path) -> bool:
     with suppress(OSError):
         return os.fsencode(folder) in Path(f"/proc/{pid}/cmdline").read_bytes()
     return True
+
+
+def _postmaster(data_dir: Path) -> psutil.Process | None:
+    """Checks that the process id was not reused: the working directory of a postmaster is its data folder."""
+    with suppress(psutil.Error, OSError):
+        if (process := _process(data_dir / "postmaster.pid")) and Path(process.cwd()) == data_dir.resolve():
+            return process
+    return None
 
 
 def _process(pid_file: Path) -> psutil.Process | None:

@@ -15,7 +15,7 @@ class DownOptions(Options, work="run:down"):
     """Stop all servers that `threefold up` runs for DIR, from another terminal.
 
     They stop in order, as with Ctrl-C, and no confirmed change is lost. Servers that are left from a killed `up` are
-    stopped as well. The exit code is 0 even if nothing runs.
+    stopped as well, and so are the console's copies. The exit code is 0 even if nothing runs.
 
     An existing database keeps running, and its commits wait for Threefold. --release takes the wait back, also while
     nothing of Threefold runs; other synchronous standbys stay.

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.assembly.local.shutdown import servers, stop
+from threefold.assembly.local.shutdown import servers, stop, stop_copies
 from threefold.assembly.local.up_lock import is_free, read_holder
 from threefold.cli.down.options import DownOptions
 from threefold.cli.shared.common import execute
@@ -34,6 +34,7 @@ def down(given: DownOptions) -> None:
         execute(_stop_up(home, holder.pid, output), output)
         stopped = stopped or ["up"]  # it had not started a server yet
     stop(home, holder.standby, output.note)
+    stopped += [name for folder in _copy_folders(home) for name in stop_copies(folder, output.note)]
     facts, lines = _commits(home, output)
     output.result(
         {"folder": home, "stopped": stopped, **released, **facts},
@@ -56,6 +57,18 @@ def _release(given: DownOptions) -> dict[str, Any]:
     administrator = database.administrator(given.admin or "postgres", home, given.output)
     before, after = execute(administrator.release(primary), given.output)
     return {"released": before != after, "synchronous_standby_names": after}
+
+
+def _copy_folders(home: Path) -> list[Path]:
+    """The folders with the console's copies. If the settings are invalid, those in the console's default folder."""
+    from threefold.assembly.bootstrap.web import console_folder_of, copies_folder  # noqa: PLC0415 - slow imports
+    from threefold.assembly.settings.sections import load  # noqa: PLC0415
+
+    try:
+        settings = load(config := home / "threefold.toml")
+    except ThreefoldError:
+        return sorted(home.glob("console/copies/*"))
+    return [copies_folder(console_folder_of(settings.console, settings.folder, config), settings.system.name)]
 
 
 def _commits(folder: Path, output: Output) -> tuple[dict[str, Any], list[str]]:
