@@ -113,6 +113,31 @@ def test_the_jobs_of_the_console_can_write_and_its_databases_outlive_it(systems:
     assert f"-{systems.folder}" not in systems.values("console@crm", "ReadWritePaths")
 
 
+@pytest.mark.parametrize(
+    ("more", "created"),
+    [
+        ('[recovery]\ndata_dir = "site/data"\n' + FILES + 'recovery_path = "copies/uploads"\n', {"site", "copies"}),
+        ('[recovery]\ndata_dir = "data"\n' + FILES, {"data", "data.files"}),
+        (FILES, set()),
+    ],
+)
+def test_the_folders_for_a_recovery_in_the_console_are_created(systems: Systems, more: str, created: set[str]) -> None:
+    """systemd ignores a missing path in ReadWritePaths=, so the console could not create it later."""
+    systems.add(more=more)
+    new = {Path(each) for each in systems.install("crm", "--role", "console", "--json").result["new_folders"]}
+    assert {each.name for each in new if each.parent == systems.folder} - {"console-crm", "drills"} == created
+    writable = set(systems.values("console@crm", "ReadWritePaths"))
+    assert {f"-{systems.folder}/{name}" for name in created} <= writable
+    assert f"-{systems.folder}" not in writable
+
+
+@pytest.mark.parametrize(("host", "is_created"), [("127.0.0.1", True), ("db", False)])
+def test_the_primarys_folder_is_prepared_only_on_its_host(systems: Systems, host: str, is_created: bool) -> None:
+    systems.add(variables=f"PASSWORD=x\nTHREEFOLD_SYSTEM__LISTEN={host}:5432\nTHREEFOLD_SYSTEM__DATA_DIR=pg/main\n")
+    new = systems.install("--all", "--role", "console", "--json").result["new_folders"]
+    assert [each for each in new if "/pg" in each] == [f"{systems.folder}/pg"] * is_created
+
+
 def test_the_files_agent_is_installed_where_the_files_are_and_can_only_read(systems: Systems) -> None:
     systems.add(more=WARM + FILES.replace('"."', '"uploads"') + 'recovery_path = "copies/uploads"\n')
     assert "threefold-files@crm.service" not in systems.changes("crm")

@@ -14,7 +14,7 @@ from typing import Final
 from threefold.assembly.bootstrap.calls import spool_folders
 from threefold.assembly.bootstrap.components import site_of
 from threefold.assembly.bootstrap.failover import data_dir_of
-from threefold.assembly.bootstrap.file_paths import folders_written_at
+from threefold.assembly.bootstrap.file_paths import files_folder, folders_written_at
 from threefold.assembly.bootstrap.web import STATE_DIR, console_folder_of
 from threefold.assembly.local.file_agents import agent_names, local_agents
 from threefold.assembly.local.home import Home
@@ -23,6 +23,7 @@ from threefold.assembly.local.up_lock import LOCK
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.assembly.settings.web import Console
 from threefold.kernel.errors import BadInput, Fenced
+from threefold.kernel.loopback import is_loopback
 from threefold.postgres.conninfo import database_name
 from threefold.service.roles import SHARED_ROLES, Role, service_name
 from threefold.service.system_settings import SystemSettings, check_shared_environment
@@ -263,25 +264,48 @@ def _drill(service: Service, system: SystemSettings, settings: Settings) -> Serv
 
 
 def _console(service: Service, system: SystemSettings, settings: Settings) -> Service:
-    """Its jobs drill, undo and recover. The folder of the settings stays read-only, also if it has a site's data."""
+    """Its jobs drill, undo and recover."""
     own, records, drill = settings.console, settings.records, _drill(service, system, settings)
     audit = system.path(records.audit)
     work_dirs = (*drill.folders, *([system.path(records.work_dir)] if records.work_dir else []))
-    sites = [site.data_dir.resolve() for site in settings.sites() if site.data_dir]
-    configured = (system.file.parent.resolve(), settings.folder.resolve())
-    places = [each if any(path.is_relative_to(each.parent) for path in configured) else each.parent for each in sites]
+    places = _recovery_places(system, settings)
     service = replace(
         drill,
         reads=(*service.reads, *(system.path(path) for path in (own.tls_certificate, own.tls_key) if path)),
         folders=work_dirs,
         files=() if os.path.lexists(audit) else (audit,),
-        may_write=(audit, *work_dirs, *places, *folders_written_at(settings, settings.sites()[1])),
+        may_write=(audit, *work_dirs, *places),
+        may_create=tuple(path for path, is_created in places.items() if is_created),
         socket_dirs=_SOCKET_DIRS,
         starts_postgres=True,
         watchdog_s=_SLOW_WATCHDOG_S,
         port=int(own.listen.rpartition(":")[2]),
     )
     return _with_console_folder(service, system.path(console_folder_of(own, settings.folder, system.file)))
+
+
+def _recovery_places(system: SystemSettings, settings: Settings) -> dict[Path, bool]:
+    """Where a switch or a recovery writes, and whether the installation creates that folder if it is missing.
+
+    As for the standby, that is the parent of a data folder or of a new copy, unless it has the settings. The primary's
+    own folder is never created, and its parent only if a recovery on this host would use it.
+    """
+    primary, recovery = settings.sites()
+    configured = (system.file.parent.resolve(), settings.folder.resolve())
+
+    def place(path: Path) -> Path:
+        path = path.resolve()
+        return path if any(each.is_relative_to(path.parent) for each in configured) else path.parent
+
+    places = {}
+    if folder := primary.data_dir:
+        places[place(folder)] = is_loopback(primary.listen) and place(folder) != folder.resolve()
+    if folder := recovery.data_dir:
+        for copy in folders_written_at(settings, recovery):  # a copy may be a single file
+            found = copy if copy.is_dir() else place(copy)
+            places[found] = found != copy.resolve() or copy == files_folder(recovery)
+        places[place(folder)] = True
+    return places
 
 
 def _with_console_folder(service: Service, folder: Path) -> Service:
@@ -300,6 +324,7 @@ def _merge_consoles(services: Sequence[Service], systems_dir: Path) -> Service:
         folders=tuple(path for path in merged.folders if path in may_write),
         files=tuple(path for each in services for path in each.files),
         may_write=may_write,
+        may_create=tuple(path for each in services for path in each.may_create),
         in_state_dir={},
         mounts=any(each.mounts for each in services),
         reloads=False,

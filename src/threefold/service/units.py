@@ -92,7 +92,8 @@ class Service:
     files: tuple[Path, ...] = ()
     data_dirs: tuple[Path, ...] = ()  # of PostgreSQL: never created by the installation
     disks: tuple[Path, ...] = ()  # of stores: never created, and not required, because two of three are enough
-    may_write: tuple[Path, ...] = ()  # only some of its work needs them: neither created nor checked
+    may_write: tuple[Path, ...] = ()  # only some of its work needs them: not checked
+    may_create: tuple[Path, ...] = ()  # folders among those: created, because systemd ignores a missing one
     in_state_dir: Mapping[str, str] = field(default_factory=dict)  # variables that name a folder in the state folder
     socket_dirs: tuple[Path, ...] = ()  # where its PostgreSQL may create a socket, if they exist
     schedule: Schedule | None = None
