@@ -20,6 +20,7 @@ from threefold.console.actions.switch import works
 from threefold.console.jobs.record import OUTPUT, Job
 from threefold.console.pages.sites import context_of
 from threefold.console.visit import TEMPLATES
+from threefold.engine.failover.deficiency import Deficiency
 from threefold.engine.failover.switching.steps import Switches
 from threefold.engine.failover.switching.switch_request import SwitchRequest
 from threefold.engine.health.protection import Assessment, Protection
@@ -68,6 +69,17 @@ def test_the_report_of_a_silent_agent_is_not_shown_as_current(settings: Settings
     assert "streams" not in silent
 
 
+def test_a_missing_standby_does_not_contradict_the_protection(settings: Settings) -> None:
+    def shown(**missing: str) -> str:
+        agent = agent_status(role="active", deficiency=Deficiency().observe(0, missing).record())
+        return _html(settings, agents={"cloud": agent}, ages={"cloud": 1})
+
+    assert 'tone-amber"><span><strong>Deficient for a fail-over:' in shown(standby="")
+    assert "does not affect the protection" in shown(standby="")
+    assert 'tone-red"><span><strong>Deficient:' in shown(standby="", unprotected="")
+    assert "does not affect the protection" not in shown(standby="", unprotected="")
+
+
 def test_only_the_possible_ways_on_are_offered(settings: Settings, tmp_path: Path) -> None:
     def offered(step: str, **more: Any) -> list[str]:
         html = _html(settings, **_during(step), **more)
@@ -100,6 +112,13 @@ def test_the_draas_server_decides_if_the_agent_has_no_verdict(verdict: str, stre
     leader = leader_status(state="streaming" if streams else "waiting-for-primary")
     active = Switches().active("office")
     assert works(SwitchRequest("cloud", active, True, agent_status(verdict=verdict), None, leader, False)) == expected
+
+
+def test_this_machine_cannot_take_over_next_to_a_read_only_folder(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("os.access", lambda path, _: path != tmp_path)  # root may write despite any mode
+    assert f"`{tmp_path}` cannot be written" in why_not_here(Site("cloud", "", "127.0.0.1:5433", tmp_path / "a/data"))
 
 
 def test_this_machine_takes_over_only_into_an_empty_folder_or_a_standby(tmp_path: Path) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 from contextlib import suppress
 from pathlib import Path
@@ -9,7 +10,7 @@ from pathlib import Path
 from threefold.assembly.bootstrap.components import agent_lock
 from threefold.assembly.settings.sections import Site
 from threefold.engine.protect.agent_process import is_locked
-from threefold.engine.recover.destination import read_marker
+from threefold.engine.recover.destination import existing_parent, read_marker
 
 
 def why_not_here(site: Site, *, promoting: bool = False) -> str:
@@ -20,6 +21,8 @@ def why_not_here(site: Site, *, promoting: bool = False) -> str:
     if not _is_own_address(site.listen.rpartition(":")[0].strip("[]")):
         return f"the address of {site.name}, `{site.listen}`, does not belong to this machine"
     try:
+        if not os.access(parent := existing_parent(folder.parent), os.W_OK | os.X_OK):
+            return f"`{parent}` cannot be written, and a switch keeps its lock and its log next to the data folder"
         if promoting:
             return "" if (folder / "PG_VERSION").exists() else f"the standby of {site.name} is on another machine"
         return "" if _is_empty_or_standby(folder) else f"the folder `{folder}` is neither empty nor a standby"

@@ -77,6 +77,9 @@ def deficiency_lines(sites: Sites) -> list[Line]:
     lacks = [f"{lack['text']} ({duration(float(lack['since_s']))})" for lack in deficiency.get("lacks", ())]
     count, total = int(deficiency.get("count", 0)), float(deficiency.get("total_s", 0.0))
     history = f"; {plural(count, 'time')} so far, {duration(total)} in total" if count else ""
+    if [lack["what"] for lack in deficiency.get("lacks", ())] == ["standby"]:  # the protection does not depend on it
+        text = f"{lacks[0]}{history}. This delays a fail-over, and does not affect the protection of the data."
+        return [Line(Tone.WARNING, text, "Deficient for a fail-over:")]
     return [Line(Tone.BAD, "; ".join(lacks) + history, "Deficient:")] if lacks else []
 
 
