@@ -63,7 +63,7 @@ class RecoverOptions(KeyOptions, work="run:recover"):
         bool,
         typer.Option(
             "--only-if-lost",
-            help="Refuse if a switch is under way, or if the old server works when the restore is complete.",
+            help="Refuse if a switch is under way, or if the old server works when the replay is complete.",
         ),
     ] = False
     isolated: Annotated[

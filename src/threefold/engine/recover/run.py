@@ -11,6 +11,7 @@ import math
 import os
 import shlex
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -22,9 +23,9 @@ from threefold.engine.recover.connections import Connections
 from threefold.engine.recover.destination import Destination, disk_errors
 from threefold.engine.recover.files_moment import moment_json, moment_of
 from threefold.engine.recover.first_checks import check_access, check_first, inaccessible_parent
-from threefold.engine.recover.isolation import WORKERS_OFF
 from threefold.engine.recover.log import LogOpener, OpenLog, open_quorum_log
 from threefold.engine.recover.point_search import PointSearch
+from threefold.engine.recover.private_replay import NO_OUTBOUND, check_while_stopped, privately
 from threefold.engine.recover.protected_server import ProtectedServer
 from threefold.engine.recover.recorded_settings import record_at
 from threefold.engine.recover.recording_progress import RecordingProgress
@@ -52,8 +53,6 @@ from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Manifest
 from threefold.storage.vault.server_record import LogicalSlot, ServerRecord
 
-# Until Patroni starts the server, it takes no rows from publishers, and keeps the WAL that it has to archive.
-_BEFORE_PATRONI: Final = {**WORKERS_OFF, "archive_command": "", "archive_library": ""}
 _REPLAY_LOG: Final = "threefold-replay.log"
 
 
@@ -103,7 +102,8 @@ class RecoveryRequest:
     production: bool = False
     isolated: bool = False
     drill: bool = False
-    last_check: Callable[[], Awaitable[None]] | None = None  # raises to leave the restored folder unfinished
+    # Raises to leave the folder unfinished. Called after the restore, and again before a client can reach the server.
+    last_check: Callable[[], Awaitable[None]] | None = None
     files: bool = False  # the caller restores the files next: the marker keeps their moment (file_sets.py)
     before_successor: Callable[[int], None] = lambda _: None  # gets the replayed timeline before a successor can start
 
@@ -253,21 +253,25 @@ async def _leave_to_user(
 
 
 async def _replay(work: _Work, plan: Plan, replay: Replay, files: ServerFiles, server: Server) -> Promoted:
-    stop = replay.stop
+    stop, last_check = replay.stop, work.connections.last_check
     await asyncio.to_thread(replay.destination.hand_over, server.account)
     await files.write_for(server, work.record)
     await asyncio.to_thread(unlock, replay.destination)
-    promoted = await start_and_promote(
-        server,
-        work.vault.clock,
-        work.progress_log,
-        segment_size=plan.snapshot.segment_size,
-        total=stop.end - plan.snapshot.start,
-        last_commit=shown(stop.last_commit),
-    )
-    if files.chosen_end:
-        mark_chosen_end(server, promoted)
-    await files.settle(server)
+    async with privately(server) if last_check else nullcontext():
+        promoted = await start_and_promote(
+            server,
+            work.vault.clock,
+            work.progress_log,
+            segment_size=plan.snapshot.segment_size,
+            total=stop.end - plan.snapshot.start,
+            last_commit=shown(stop.last_commit),
+        )
+        if files.chosen_end:
+            mark_chosen_end(server, promoted)
+        await files.settle(server)
+    if last_check:
+        await check_while_stopped(replay.destination, last_check)
+        await server.start()
     await work.connections.separate(server)
     return promoted
 
@@ -401,7 +405,7 @@ def _server(start: ServerOptions, binaries: Binaries, destination: Destination, 
         clock=clock,
         from_files=not start.for_patroni,
         socket_dir=start.socket_dir if start.for_patroni else None,
-        settings=_BEFORE_PATRONI if start.for_patroni else None,
+        settings=NO_OUTBOUND if start.for_patroni else None,
         log_file=destination.into / _REPLAY_LOG if start.for_patroni else None,  # the parent may be read-only
         before_exec=start.before_exec,
     )
