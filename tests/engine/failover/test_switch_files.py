@@ -14,6 +14,7 @@ import pytest
 from tests.support.sites.protect_process import SYNC, Process, until
 from tests.support.sites.two_sites import AWAY, HOME, TwoSites, two_sites
 from tests.support.sites.uploads import Uploads, save
+from tests.support.waiting import HANG_S
 from threefold.engine.protect.agent_process import is_locked
 
 BOTH = "FIRST 2 (threefold, threefold_files)"
@@ -189,6 +190,10 @@ async def test_a_switch_without_the_files_ends_the_agents_of_an_interrupted_one(
         switch = here.run("failover", "--yes", "--here")
         await switch.wait_for_output("--without-files")
         switch.kill()
+        assert not is_locked(lock), "another machine may still become the site's primary"
+        agent = here.run("standby", log="agent")
+        await until(lambda: is_locked(lock), "the files agent", HANG_S, sites.output)
+        agent.kill()
         await here.done("failover", "--abandon")
         assert is_locked(lock)
         await here.done("failover", "--yes", "--here", "--without-files")

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
+import signal
+from pathlib import Path
 
+import psutil
 import pytest
 
 from tests.support.sites.protect_process import SYNC, CommitClients, Process, until
-from tests.support.sites.two_sites import AWAY, DIES, HOME, steps_of, two_sites
+from tests.support.sites.two_sites import AWAY, DIES, HOME, THIRD, TwoSites, steps_of, two_sites
 from tests.support.waiting import HANG_S
 
 pytestmark = pytest.mark.long
@@ -133,4 +137,49 @@ async def test_a_switch_without_an_agent_is_continued_after_the_promotion() -> N
         assert await dying.ended() == -9
         result = await sites.here.done("failover", "--yes", "--here")
         assert (result["active"], result["switch"]) == (AWAY, 1)
+        await sites.writes()
+
+
+def _other_machine(sites: TwoSites) -> Path:
+    """Settings in which the site has the data folder and the port of `THIRD`."""
+    text = sites.here.config.read_text().replace(str(sites.folders[AWAY]), str(sites.folders[THIRD]))
+    path = sites.here.config.with_name("other.toml")
+    path.write_text(text.replace(f":{sites.ports[AWAY]}", f":{sites.ports[THIRD]}"))
+    return path
+
+
+@pytest.mark.nightly
+async def test_another_cluster_at_the_path_of_a_promoted_copy_is_not_started() -> None:
+    async with two_sites(strict=False) as sites:
+        here = sites.here
+        await here.primary.server.stop()
+        shutil.copytree(sites.folders[HOME], sites.folders[THIRD])
+        arguments = ["-c", DIES, "failover", "--yes", "--here", "--config", here.config]
+        dying = Process(arguments, here.home / "dying.log", {**here.environment(), "DIE_AT": "after:promoting"})
+        here.processes.append(dying)
+        assert await dying.ended() == -9
+        for command in (["failover", "--to", AWAY, "--here", "--until", "serving"], ["standby"]):
+            other = here.run(*command, config=_other_machine(sites))
+            assert await other.ended() == 3, other.output
+            assert "a data folder that is not on this machine" in " ".join(other.output.split())
+            assert sites.cluster(THIRD).server.pid is None
+        await here.done("failover", "--here", "--until", "serving")
+        await sites.writes()
+
+
+@pytest.mark.nightly
+async def test_only_one_of_two_machines_that_complete_a_copy_promotes_it() -> None:
+    async with two_sites(strict=False) as sites:
+        here, command = sites.here, ["failover", "--yes", "--here", "--until", "serving"]
+        here.primary.server.kill()
+        pauses = DIES.replace("os.getpid(), 9", f"os.getpid(), {signal.SIGSTOP.value}")
+        arguments = ["-c", pauses, *command, "--config", _other_machine(sites)]
+        slower = Process(arguments, here.home / "slower.log", {**here.environment(), "DIE_AT": "before:promoting"})
+        here.processes.append(slower)
+        process = psutil.Process(slower.pid)
+        await until(lambda: process.status() == psutil.STATUS_STOPPED, "a complete copy", HANG_S, sites.output)
+        await here.done(*command)
+        process.resume()
+        assert await slower.ended() == 3, slower.output
+        assert not sites.cluster(THIRD).server.in_production()
         await sites.writes()

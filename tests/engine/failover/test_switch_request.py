@@ -73,13 +73,20 @@ def test_the_loss_includes_commits_that_were_confirmed_without_the_stores() -> N
 
 def test_a_switch_that_was_interrupted_after_the_promotion_is_continued() -> None:
     switches = Switches((switch_until("promoting"),))
-    request = replace(TO_CLOUD, active=switches.active("office"), here=True)
+    request = replace(TO_CLOUD, active=switches.active("office"), here=True, has_copy=True)
     check_site(request)
     plan = describe(request, NOW, forced=False)
     assert (plan["from"], plan["refused"]) == ("office", None)
     assert plan["steps"] == ["continue switch 1 to cloud after its step promoting"]
     with pytest.raises(Refused, match="cloud is the active site already"):
         check_site(replace(request, active=Switches((switch_until("protected"),)).active("office")))
+
+
+@pytest.mark.parametrize("last", ["promoting", "serving"])
+def test_a_promoted_switch_is_not_continued_without_its_data_folder(last: str) -> None:
+    request = replace(TO_CLOUD, active=Switches((switch_until(last),)).active("office"), here=True)
+    assert "cloud is the active site already" in describe(request, NOW, forced=True)["refused"]["error"]
+    assert describe(replace(request, here=False), NOW, forced=False)["refused"] is None
 
 
 def test_the_expected_time_is_that_of_the_newest_switch_that_began_in_the_same_way() -> None:

@@ -136,6 +136,7 @@ def switch_operations(
         journal=journal,
         site=site.name,
         dsn=site.dsn,
+        data_dir=data_dir_of(parts.settings, site),
         strict=parts.settings.failover.strict,
         ready=standby_manager.ready,
         surplus=standby_manager.surplus,

@@ -11,6 +11,7 @@ from threefold.assembly.bootstrap.components import Components, conninfo_of, sit
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.check.nodes import managed_nodes
 from threefold.engine.failover.agent_beacon import wait_for_agent
+from threefold.engine.failover.switching.copy_id import is_promoted_copy
 from threefold.engine.failover.switching.expected_time import Expected, expected_time
 from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.steps import Active
@@ -37,14 +38,17 @@ async def read_request(
 ) -> SwitchRequest:
     """Raises BadInput for an unknown site, Refused during an upgrade, Unavailable."""
     active = await journal.active()
-    site = site_of(parts.settings, to or _default_target(parts.settings, active, here=here)).name
+    site = site_of(parts.settings, to or _default_target(parts.settings, active, here=here))
     stores, keyring, clock = parts.stores, parts.keyring, parts.clock
     target, source, (leader, silent) = await asyncio.gather(
-        wait_for_agent(stores, site, keyring, clock),
+        wait_for_agent(stores, site.name, keyring, clock),
         wait_for_agent(stores, active.site, keyring, clock) if planned else _no_agent(),
         _read_leader(parts),
     )
-    request = SwitchRequest(site, active, planned, target, source, leader, here, without_files, leader_silent=silent)
+    has_copy = bool(active.switch and site.data_dir and is_promoted_copy(site.data_dir, active.switch))
+    request = SwitchRequest(
+        site.name, active, planned, target, source, leader, here, without_files, leader_silent=silent, has_copy=has_copy
+    )
     if request.running is None and (notice := await read_notice(stores, keyring)).in_progress:
         raise Refused(
             f"cannot switch while {notice.sentence}",

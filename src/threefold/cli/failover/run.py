@@ -80,7 +80,7 @@ async def _execute_switch(
             operations = switch_operations(
                 parts, site, standby_manager, journal, progress, log_event, on_step=print_steps
             )
-            operations = replace(operations, held_up=WaitNotes(parts, output).note)
+            operations = replace(operations, by_agent=False, held_up=WaitNotes(parts, output).note)
             print_steps(switch)
             switch = await procedure.to_serving(operations, switch)
             return switch if until is StepKind.SERVING else await procedure.to_protected(operations, switch)

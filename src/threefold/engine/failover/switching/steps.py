@@ -44,7 +44,7 @@ class StepKind(StrEnum):
     ORDERED = "ordered"  # to, source, reason, evidence, planned, without_files, warm
     STOPPED = "stopped"  # lsn: the checkpoint of the source's clean shutdown
     FENCED = "fenced"  # epoch, end, timeline: no lower epoch can extend the log
-    PROMOTING = "promoting"  # dsn: of the PostgreSQL that is about to serve; files, agents, waits: site_files.py
+    PROMOTING = "promoting"  # dsn, copy_id: of the copy that will serve; files, agents, waits: site_files.py
     SERVING = "serving"  # timeline, at, dsn, differences: how the new primary differs from the old one
     PROTECTED = "protected"  # epoch, snapshot, absent: the files agents that commits should wait for, but do not
     ABANDONED = "abandoned"  # why
@@ -137,6 +137,12 @@ class Switch:
         """The DSN of the target's PostgreSQL, without the password; None before a step contains it."""
         dsns = [str(step.facts["dsn"]) for step in self.steps if step.facts.get("dsn")]
         return dsns[-1] if dsns else None
+
+    @property
+    def copy_id(self) -> str:
+        """Of the data folder that it promotes (copy_id.py). Empty before ``promoting``, and from an earlier build."""
+        step = self.step(StepKind.PROMOTING)
+        return str(step.facts.get("copy_id", "")) if step else ""
 
 
 @dataclass(frozen=True, slots=True)

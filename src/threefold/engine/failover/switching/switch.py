@@ -11,7 +11,8 @@ Why two sites never acknowledge commits at the same time:
 2. The fence claims an epoch, seals all lower ones, and creates slot 0. The log then ends at L, permanently: no old
    leader can settle another byte.
 3. The standby is replayed to the last whole record before L, and only then promoted. Its copies of the
-   application's files are completed for L first (site_files.py).
+   application's files are completed for L first (site_files.py). Of several standbys at that path, only the one
+   that ``promoting`` names is promoted (copy_id.py).
 4. Only an epoch that continues the new timeline acknowledges commits (protect/continuity.py).
 """
 
@@ -22,12 +23,15 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from pathlib import Path
 from typing import Any, Final, Protocol
 
+from threefold.engine.failover.switching.copy_id import is_promoted_copy, mark_copy
 from threefold.engine.failover.switching.files_wait import confirming_agents
 from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.site_files import FilesIncomplete, FilesLacking, SiteFiles
 from threefold.engine.failover.switching.steps import StepKind, Switch
+from threefold.engine.failover.switching.switch_request import copy_elsewhere
 from threefold.engine.health.beacon import read_leader
 from threefold.engine.health.commit_rules import wanted_standby_names
 from threefold.engine.recover.start import Promoted
@@ -84,6 +88,7 @@ class SwitchDeps:
     journal: SwitchJournal
     site: str  # the target of the switch, this agent's site
     dsn: str  # by which other sites reach this site's PostgreSQL, without the password
+    data_dir: Path
     strict: bool
     ready: Callable[[], Awaitable[StandbyCopy]]  # returns a running standby, restored from the stores if there is none
     # Returns the standby's WAL beyond the log's end, if it has that timeline and system identifier.
@@ -92,6 +97,7 @@ class SwitchDeps:
     snapshot: Callable[[], Awaitable[str]]  # takes a snapshot of this site's PostgreSQL and returns its id
     cache: EntryCache  # the entries of the log that were read before the switch
     files: SiteFiles | None = None  # None: the settings have no [[files]]
+    by_agent: bool = True  # False: by a command, which may run on several machines at once
     on_step: Callable[[Switch], None] = field(default=lambda _: None)  # after each step
     held_up: Callable[[str, str], None] = field(default=lambda *_: None)  # why it waits, and a hint; "": it goes on
 
@@ -107,12 +113,14 @@ class AbandonedError(Exception):
 async def to_serving(deps: SwitchDeps, switch: Switch) -> Switch:
     """From the order to a PostgreSQL that takes writes. Waits and retries while the stores or PostgreSQL do not answer.
 
-    Raises AbandonedError, and Refused if a later switch has taken over.
+    Raises AbandonedError, and Refused if a later switch has taken over, or if this one promotes another data folder.
     """
+    if switch.copy_id and not is_promoted_copy(deps.data_dir, switch):
+        raise copy_elsewhere(switch)
     if deps.files is not None and switch.order.facts.get("without_files"):
         await deps.files.stop_agents()  # that of an abandoned switch would record what the copy lacks as deleted
-    elif deps.files is not None:
-        deps.files.start_agents()
+    elif deps.by_agent or switch.took_over:
+        _start_files_agents(deps, switch)
     if not switch.took_over:
         preparing = asyncio.create_task(_prepare(deps))
         try:
@@ -122,7 +130,7 @@ async def to_serving(deps: SwitchDeps, switch: Switch) -> Switch:
         finally:
             await cancel_and_wait(preparing)
         files = await _completed(deps, switch, copy, log)
-        switch = await _step(deps, switch, StepKind.PROMOTING, dsn=deps.dsn, **files)
+        switch = await _promoting(deps, switch, files)
     if switch.step(StepKind.SERVING) is None:
         switch = await _serving(deps, switch)
     return switch
@@ -146,6 +154,12 @@ async def to_protected(deps: SwitchDeps, switch: Switch) -> Switch:
 
 
 # --- one step each ---
+
+
+def _start_files_agents(deps: SwitchDeps, switch: Switch) -> None:
+    """They work as soon as the site is active, also if another machine's copy has made it so."""
+    if deps.files is not None and not switch.order.facts.get("without_files"):
+        deps.files.start_agents()
 
 
 async def _prepare(deps: SwitchDeps) -> StandbyCopy:
@@ -320,6 +334,18 @@ async def _completed_files(deps: SwitchDeps, switch: Switch, copy: StandbyCopy) 
     if stopped := switch.step(StepKind.STOPPED):
         await deps.files.until_source_stored(stopped.lsn("lsn"))
     return await deps.files.complete(await copy.moment(), planned=switch.planned)
+
+
+async def _promoting(deps: SwitchDeps, switch: Switch, files: Mapping[str, Any]) -> Switch:
+    """Raises Refused if the step of another machine was decided."""
+    copy_id = mark_copy(deps.data_dir, switch, deps.clock.new_id())
+    switch = await _step(deps, switch, StepKind.PROMOTING, dsn=deps.dsn, copy_id=copy_id, **files)
+    if switch.copy_id != copy_id:
+        if deps.files is not None:
+            await deps.files.stop_agents()
+        raise copy_elsewhere(switch)
+    _start_files_agents(deps, switch)
+    return switch
 
 
 async def _serving(deps: SwitchDeps, switch: Switch) -> Switch:

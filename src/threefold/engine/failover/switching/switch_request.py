@@ -5,6 +5,7 @@ A switch is refused
 - if the active site looks healthy, and the switch is neither planned nor forced with --yes;
 - if a switch to another site is in progress, or one with the files although the request is without them;
 - if the target has no agent, and its data directory is not on this machine;
+- if it would be continued after ``promoting`` without the data folder that this step names;
 - if it is planned, and the standby is not ready, is far behind, or lacks files.
 """
 
@@ -43,6 +44,7 @@ class SwitchRequest:
     here: bool  # the target's data folder is on this machine
     without_files: bool = False
     leader_silent: bool = False  # ``leader`` is the last beacon of a DRaaS server that has ended
+    has_copy: bool = False  # this machine has the data folder that the newest switch promotes
 
     @property
     def running(self) -> Switch | None:
@@ -96,6 +98,8 @@ def check_request(request: SwitchRequest, *, forced: bool) -> None:
             f"switch {active.switch_number} is under way with the files, which --without-files cannot change",
             hint="omit the option, or run `threefold failover --abandon` and then this command again",
         )
+    if running and running.took_over and request.here and request.target is None and not request.has_copy:
+        raise copy_elsewhere(running)
     if running:
         return  # the command continues this switch
     if not request.planned and not forced and request.seems_healthy:
@@ -116,6 +120,20 @@ def check_request(request: SwitchRequest, *, forced: bool) -> None:
             f"no agent maintains a standby at {request.to}, and its data directory is not on this machine",
             hint=f"at {request.to} run: threefold standby --site {request.to}; or run this command there with --here",
         )
+
+
+def copy_elsewhere(switch: Switch) -> Refused:
+    """The error for a process that cannot prove that its data folder is the one that ``switch`` promotes."""
+    if not switch.copy_id:
+        return Refused(
+            f"{switch.target} is the active site already, and switch {switch.number} does not name its data folder",
+            hint=f"only on the machine that began the promotion, run: threefold standby --site {switch.target}",
+        )
+    return Refused(
+        f"{switch.target} is the active site already, with a data folder that is not on this machine",
+        hint=f"continue switch {switch.number} on the machine that began the promotion, as the same user; if that "
+        "machine is lost: threefold failover --to OTHER_SITE",
+    )
 
 
 def _check_standby(request: SwitchRequest, target: AgentStatus) -> None:
