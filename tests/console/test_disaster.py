@@ -149,6 +149,8 @@ async def test_an_interrupted_recovery_continues_and_keeps_a_database_in_use() -
             command = psutil.Process(int((config.parent / "console/jobs/crm" / Path(job).name / "pid").read_text()))
             command.send_signal(signal.SIGSTOP)
             await until(lambda: server.ready() and server.in_production(), "the promotion", HANG_S)
+            await server.stop()  # it listens only on a private socket
+            await server.start()
             recovered = Cluster(server, config.parent)
             await recovered.sql("INSERT INTO orders VALUES (0)")
             await _kill_when(running, job, config, lambda: True)

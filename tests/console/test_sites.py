@@ -121,6 +121,11 @@ def test_this_machine_cannot_take_over_next_to_a_read_only_folder(
     assert f"`{tmp_path}` cannot be written" in why_not_here(Site("cloud", "", "127.0.0.1:5433", tmp_path / "a/data"))
 
 
+def test_no_primary_starts_in_the_container(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("THREEFOLD_IMAGE", "1")
+    assert "would end with it" in why_not_here(Site("cloud", "", "127.0.0.1:5433", tmp_path))
+
+
 def test_this_machine_takes_over_only_into_an_empty_folder_or_a_standby(tmp_path: Path) -> None:
     site = Site("cloud", "", "127.0.0.1:5433", tmp_path)
     assert why_not_here(site) == ""

@@ -134,7 +134,7 @@ def test_the_folders_for_a_recovery_in_the_console_are_created(systems: Systems,
 @pytest.mark.parametrize(("host", "is_created"), [("127.0.0.1", True), ("db", False)])
 def test_the_primarys_folder_is_prepared_only_on_its_host(systems: Systems, host: str, is_created: bool) -> None:
     systems.add(variables=f"PASSWORD=x\nTHREEFOLD_SYSTEM__LISTEN={host}:5432\nTHREEFOLD_SYSTEM__DATA_DIR=pg/main\n")
-    new = systems.install("--all", "--role", "console", "--json").result["new_folders"]
+    new = systems.install("crm", "--role", "console", "--json").result["new_folders"]
     assert [each for each in new if "/pg" in each] == [f"{systems.folder}/pg"] * is_created
 
 

@@ -290,7 +290,10 @@ def _recovery_places(system: SystemSettings, settings: Settings) -> dict[Path, b
     As for the standby, that is the parent of a data folder or of a new copy, unless it has the settings. The primary's
     own folder is never created, and its parent only if a recovery on this host would use it.
     """
-    primary, recovery = settings.sites()
+    try:
+        primary, recovery = settings.sites()
+    except BadInput:  # the console shows the error
+        return {}
     configured = (system.file.parent.resolve(), settings.folder.resolve())
 
     def place(path: Path) -> Path:

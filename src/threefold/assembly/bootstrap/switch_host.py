@@ -13,9 +13,16 @@ from threefold.engine.protect.agent_process import is_locked
 from threefold.engine.recover.destination import existing_parent, read_marker
 
 
+def why_no_primary_here() -> str:
+    """Empty unless this process has a container of its own (the Containerfile sets the variable)."""
+    return "a database in this container would end with it" if "THREEFOLD_IMAGE" in os.environ else ""
+
+
 def why_not_here(site: Site, *, promoting: bool = False) -> str:
     """Empty if it can. ``promoting``: the switch has completed its copy, which has to be here. May wait for DNS."""
     folder = site.data_dir
+    if obstacle := why_no_primary_here():
+        return obstacle
     if folder is None:
         return f"the data folder of site {site.name} is not configured"
     if not _is_own_address(site.listen.rpartition(":")[0].strip("[]")):

@@ -20,6 +20,7 @@ class Preview:
     ``arguments``: of `threefold`, without --json and --config. If they differ when the button is pressed, the preview
     is shown again. ``fields``: what the button sends, such as a relative time as an absolute one. ``facts``: JSON for
     templates/previews/ACTION.html, which is optional, and for the job. ``refusal``: why it cannot start now.
+    ``agreed``: what else must be unchanged when the button is pressed.
     """
 
     title: str
@@ -34,6 +35,7 @@ class Preview:
     fields: Fields = field(default_factory=dict)
     facts: Mapping[str, Any] = field(default_factory=dict)
     costs: str = ""
+    agreed: object = None
 
 
 @dataclass(frozen=True, slots=True)

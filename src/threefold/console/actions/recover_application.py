@@ -10,6 +10,7 @@ from pathlib import Path
 
 from threefold.assembly.bootstrap.components import Components, journal_of
 from threefold.assembly.bootstrap.recovery import protected_server
+from threefold.assembly.bootstrap.switch_host import why_no_primary_here
 from threefold.assembly.bootstrap.takeover_checks import refuse_during_switch
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.console.actions.action import Action, Fields, Preview
@@ -35,6 +36,8 @@ _INSTEAD = "for an earlier state, recover a copy or undo the change; to replace 
 async def _prepare(visit: Visit, fields: Fields) -> Preview:
     settings = visit.system.settings
     try:
+        if obstacle := why_no_primary_here():
+            raise Refused(obstacle, hint="use `docker compose run --rm recover`, or a console outside a container")
         target = read_target(fields.get("to", ""), fields.get("zone", ""), visit.console.clock.now())
         async with visit.system.parts() as parts:
             planned, active = await asyncio.gather(plan_recovery(parts, target), _active_site(parts))

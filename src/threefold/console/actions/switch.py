@@ -8,6 +8,7 @@ writes: the snapshot may take hours. From ``promoting`` on, a job blocks no othe
 from __future__ import annotations
 
 import asyncio
+import re
 import socket
 from collections.abc import Iterator
 from dataclasses import replace
@@ -84,6 +85,7 @@ async def _preview(
         warnings=[] if refused else list(filter(None, warnings)),
         needs_name=True,
         refusal=refused,
+        agreed=(request.active.switch_number, re.sub(r"\d[\d.,]* \w+", "", plan["lost"])),  # an amount may grow
         facts={
             "to": request.to,
             "lists": {f"Evidence at {request.to}:": evidence, differences_text(request.to): plan["differences"]},
@@ -111,6 +113,8 @@ def _warnings(parts: Components, request: SwitchRequest, *, forced: bool) -> Ite
     if forced or (request.planned and not request.stops_source):
         cause = "" if forced else ", because no agent runs there"
         yield f"PostgreSQL at {source} is not shut down{cause}. Its commits will never return: stop it after the switch"
+    elif not request.planned:
+        yield f"if PostgreSQL still runs at {source}, its commits will never return: stop it after the switch"
     if request.leader is None or request.leader_silent:
         effect = "wait" if parts.settings.failover.strict else "do not reach the stores"
         yield f"no DRaaS server reports. Commits at {target} {effect} until `threefold protect` runs"
@@ -146,7 +150,9 @@ async def _abandon(visit: Visit, _: Fields) -> Preview:
         f"switch {switch.number} to {switch.target} ends, and {switch.source} stays the active site",
         f"commits continue when PostgreSQL runs at {switch.source}, and a DRaaS server has begun a new epoch",
     ]
-    return Preview(title, title, ["failover", "--abandon"], happens, "About a second.", needs_name=True)
+    return Preview(
+        title, title, ["failover", "--abandon"], happens, "About a second.", needs_name=True, agreed=switch.number
+    )
 
 
 def _during_a_switch(title: str, request: SwitchRequest) -> Preview:

@@ -31,7 +31,8 @@ class _Prepared:
     @property
     def digest(self) -> str:
         """Of what the operator agrees to."""
-        return hashlib.sha256(ascii((self.command, self.preview.needs_name)).encode()).hexdigest()[:16]
+        agreed = self.command, self.preview.needs_name, self.preview.agreed
+        return hashlib.sha256(ascii(agreed).encode()).hexdigest()[:16]
 
     @property
     def hidden(self) -> Fields:

@@ -57,6 +57,7 @@
     note.className = `alert tone-${tone}`;
     note.setAttribute("role", "alert");
     note.hidden = !text;
+    delete note.dataset.queued;
     const paragraph = Object.assign(document.createElement("p"), { textContent: text });
     note.replaceChildren(paragraph);
     if (href) {
@@ -152,7 +153,10 @@
     const reason = outcome === "signed-out" ? "You are signed out." : self.threefold.waiting.reason() || detail || (outcome === "away" ? "There is no connection." : "The server could not save it now.");
     const content = filesOf(entry).length ? "What you entered, with its files," : "Your text";
     showNote(form, `${reason} ${content} is saved on this device and will be sent automatically.`, "amber", "/outbox", "Open the outbox");
-    form.querySelector("[data-form-note]").scrollIntoView({ block: "nearest" });
+    const note = form.querySelector("[data-form-note]");
+    note.dataset.queued = entry.key;
+    note.scrollIntoView({ block: "nearest" });
+    renderOutbox();
   };
 
   document.addEventListener("submit", (event) => {
@@ -241,7 +245,10 @@
 
   let renderedState = "";
   const renderOutbox = async () => {
+    const notes = [...document.querySelectorAll("[data-queued]")].map((note) => [note, note.dataset.queued]);
     const entries = await outbox.all().catch(() => []);
+    // A form promises to send its entry only while that waits.
+    for (const [note, queued] of notes) if (note.dataset.queued === queued) note.hidden = !entries.some(({ key, state }) => key === queued && state === "pending");
     for (const count of document.querySelectorAll("[data-outbox-count]")) count.textContent = entries.length;
     const badge = document.getElementById("outbox-badge");
     if (badge) {

@@ -48,8 +48,8 @@ _MESSAGE_PART: Final = re.compile(r"`(?P<code>[^`]+)`|(?P<time>\d{4}-\d\d-\d\dT[
 
 
 def message_parts(message: str) -> list[tuple[str, str]]:
-    """A message as a sentence, in parts of the kinds text, code and time. A leading table name keeps its case."""
-    text = f"{message}." if re.match(r"\w+\.\S", message) else sentence(message)
+    """A message as a sentence, in parts of the kinds text, code and time. A leading identifier keeps its case."""
+    text = f"{message}." if re.match(r"\w+[._]\S", message) else sentence(message)
     return [(part.lastgroup, part[part.lastgroup]) for part in _MESSAGE_PART.finditer(text) if part.lastgroup]
 
 
