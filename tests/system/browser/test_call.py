@@ -119,6 +119,7 @@ async def test_a_call_without_a_connection_waits_in_the_outbox(crm: CrmServer, e
     await crm.start()
     await page.evaluate("dispatchEvent(new Event('online'))")
     await expect(page.get_by_text("Sent: Taken offline")).to_be_visible()
+    await expect(page.locator("[data-form-note]")).to_be_hidden()
     ((caller, due),) = await crm.cluster.sql(
         "SELECT q.contact_id, t.due_at FROM crm.queries q JOIN crm.tasks t ON t.record_id = q.id"
         " WHERE q.subject = 'Taken offline'"
