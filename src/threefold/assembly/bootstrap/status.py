@@ -203,13 +203,14 @@ class _Queries:
         seen = leader_seen(leader, primary, self._clock.now())
         stores = stores_seen(voters, answers, beacons, leader, seen.age_s if seen else None)
         commits = commits_seen(primary, leader, seen, sync=self._settings.system.durability == "sync")
+        upgrading = await self._before_deadline(upgrade, None)
         assessment = assess(
             commits,
             seen,
             stores,
             snapshots=await snapshots,
             snapshot_pending=leader is not None and leader.snapshot_pending,
-            upgrade=await self._before_deadline(upgrade, None) or "",
+            upgrade=upgrading or "",
         )
         copy = await source
         leaderless = seen is not None and (not seen.lives or seen.state == "between-epochs")

@@ -84,7 +84,7 @@ async def _prepare_snapshot(visit: Visit, _: Fields) -> Preview:
         ],
         takes=takes,
         loses="Nothing. The reading adds load to the database's server.",
-        refusal=cause and Unavailable(f"a snapshot needs the log: {cause.text}", hint=cause.hint),
+        refusal=Unavailable(f"a snapshot needs the log: {cause.text}", hint=cause.hint) if cause else None,
     )
 
 
