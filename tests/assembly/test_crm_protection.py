@@ -60,6 +60,12 @@ def test_the_level_and_why_commits_wait(status: ProtectionStatus, level: Level, 
     assert (shown.level, shown.waiting, bool(shown.alerts)) == (level, waiting, level is not Level.PROTECTED)
 
 
+def test_the_bell_names_a_fault_once() -> None:
+    status = _status("waiting-for-stores", 1)
+    assert len([each for each in status.assessment.reasons if each.text.startswith("commits wait:")]) == 2
+    assert len([each for each in _shown(status).faults if each.text.startswith("commits wait:")]) == 1
+
+
 def test_protected_expires_without_a_new_measurement() -> None:
     assert [_shown(_status(), age_s).level for age_s in (3.9, 4.1)] == [Level.PROTECTED, Level.UNKNOWN]
     assert CrmProtection(None, _CLOCK).state(_SYSTEM).level is Level.UNKNOWN

@@ -118,7 +118,11 @@ def _state_of(status: ProtectionStatus) -> ProtectionState:
 
 
 def _faults(found: Iterable[Reason | Finding]) -> tuple[Fault, ...]:
-    return tuple(dict.fromkeys(Fault(each.text, each.hint) for each in found))
+    """Of those with the same effect and hint, such as "commits wait: ...", only the first."""
+    faults: dict[tuple[str, str], Fault] = {}
+    for each in found:
+        faults.setdefault((each.text.partition(":")[0], each.hint), Fault(each.text, each.hint))
+    return tuple(faults.values())
 
 
 def _commits_wait(status: ProtectionStatus) -> bool:

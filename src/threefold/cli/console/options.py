@@ -35,7 +35,7 @@ class ConsoleOptions(KeyOptions, work="run:console"):
     link: Annotated[bool, typer.Option("--link", help="Only print the links, also of a running console.")] = False
     replace_link: Annotated[
         Replaced | None,
-        typer.Option(help="Create a new link, and print the links. The old one stops working at once."),
+        typer.Option(help="Create a new link, and print the links. The old one stops working immediately."),
     ] = None
     with_records_api: Annotated[
         str | None,
