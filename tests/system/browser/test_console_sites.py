@@ -265,6 +265,7 @@ async def test_a_switch_without_an_agent_outlives_the_console() -> None:
             assert "No agent maintains a standby at karachi" in (await running.get("/actions/failover")).text
 
 
+@pytest.mark.nightly
 async def test_a_failed_drill_has_a_report_and_a_killed_one_leaves_no_copy(browser: Browser) -> None:
     async with site() as here:
         waiting = drill_site.command("touch waiting; sleep 600")

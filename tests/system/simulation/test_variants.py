@@ -14,9 +14,12 @@ from tests.system.simulation.variants import VARIANTS
 pytestmark = pytest.mark.long
 
 CORRECT_SEEDS = 40
+_SLOWEST = "ends the log at an absent slot without reading the segments again"
 
 
-@pytest.mark.parametrize("name", VARIANTS)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=[pytest.mark.nightly] * (name == _SLOWEST)) for name in VARIANTS]
+)
 def test_fault_is_detected(name: str) -> None:
     variant = VARIANTS[name]
     for seed in (variant.known_seed, *range(variant.seeds)):
