@@ -56,7 +56,7 @@ async def test_a_failed_site_opens_one_incident_and_moves_the_calls(policy: str)
             ]
             assert [each["to"] for each in hook.accepted] == ["second", "main"]
             assert [each["kind"] for each in incident["entries"]].count("detected") == 1
-            assert incident["began_at"] < incident["entries"][0]["at"]
+            assert incident["began_at"] <= incident["entries"][0]["at"]  # equal if the agent reported within 50 ms
 
             async def is_filed() -> bool:
                 query = "SELECT count(*) FROM crm.incident_entries WHERE kind = 'calls' AND data ->> 'ok' = 'true'"
