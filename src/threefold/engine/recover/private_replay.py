@@ -1,7 +1,7 @@
 """Lets a recovery be refused after its replay, which can take hours, and before the server accepts a write.
 
 PostgreSQL promotes itself at the end of the WAL. So it replays where no client reaches it, and is stopped for the
-check. It then cannot answer in place of the old server either, whose address it may have.
+check. Without a TCP port, the check cannot mistake it for the old server at the same address.
 """
 
 from __future__ import annotations

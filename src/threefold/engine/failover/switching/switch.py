@@ -97,7 +97,7 @@ class SwitchDeps:
     snapshot: Callable[[], Awaitable[str]]  # takes a snapshot of this site's PostgreSQL and returns its id
     cache: EntryCache  # the entries of the log that were read before the switch
     files: SiteFiles | None = None  # None: the settings have no [[files]]
-    by_agent: bool = True  # False: by a command, which may run on several machines at once
+    by_agent: bool = True  # False: by a command, which may run on several machines concurrently
     on_step: Callable[[Switch], None] = field(default=lambda _: None)  # after each step
     held_up: Callable[[str, str], None] = field(default=lambda *_: None)  # why it waits, and a hint; "": it goes on
 
