@@ -201,7 +201,7 @@ async def test_unreachable_primary_makes_the_protection_unknown(capsys: pytest.C
 
             async def leader_reports_no_problem() -> bool:  # status uses its last report when the primary is silent
                 commits = (await env.leader()).commits
-                return commits is not None and commits.problems is not None and not commits.problems
+                return commits is not None and commits.answered_s is not None and not commits.problems
 
             await until(leader_reports_no_problem, "report of the leader")
             link.do(Fault.BLACK_HOLE)
