@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import struct
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
+
 from tests.support.failover.samples import switch_until
-from threefold.engine.failover.switching.copy_id import is_promoted_copy, mark_copy
+from threefold.engine.failover.switching.copy_id import is_promoted_copy, mark_copy, require_current
 from threefold.engine.standby.folder import update_marker
+from threefold.kernel.errors import Refused
 
 
 def test_a_folder_keeps_its_id_for_one_switch(tmp_path: Path) -> None:
@@ -27,3 +32,26 @@ def test_only_the_folder_that_the_switch_names_is_its_copy(tmp_path: Path) -> No
     assert not is_promoted_copy(other, switch)
     mark_copy(other, switch, "b")
     assert not is_promoted_copy(other, switch)
+
+
+@pytest.mark.parametrize(
+    ("system", "file", "running", "why"),
+    [
+        (7, "pg_wal/00000002.history", False, ""),
+        (7, "pg_wal/0000000A0000000000000003", False, ""),
+        (7, "pg_wal/000000010000000000000003", False, "on timeline 1, and the log on 2"),
+        (7, "pg_wal/000000010000000000000003", True, "on timeline 1, and the log on 2"),
+        (7, "standby.signal", True, "it is a standby"),
+        (8, "pg_wal/00000002.history", False, "another database system"),
+        (8, "pg_wal/000000010000000000000003", True, ""),
+    ],
+)
+def test_a_folder_without_the_id_is_compared_with_the_log(
+    tmp_path: Path, system: int, file: str, running: bool, why: str
+) -> None:
+    for folder in ("global", "pg_wal"):
+        (tmp_path / folder).mkdir()
+    (tmp_path / "global" / "pg_control").write_bytes(struct.pack("=Q", system))
+    (tmp_path / file).touch()
+    with pytest.raises(Refused, match=why) if why else nullcontext():
+        require_current(tmp_path, "cloud", system=7, timeline=2, running=running)

@@ -163,7 +163,13 @@ async def test_another_cluster_at_the_path_of_a_promoted_copy_is_not_started() -
             assert await other.ended() == 3, other.output
             assert "a data folder that is not on this machine" in " ".join(other.output.split())
             assert sites.cluster(THIRD).server.pid is None
-        await here.done("failover", "--here", "--until", "serving")
+        for step in ("serving", "protected"):
+            await here.done("failover", "--here", "--until", step)
+            other = here.run("standby", config=_other_machine(sites))
+            await until(lambda o=other: o.code is not None or sites.cluster(THIRD).server.pid, "an answer", HANG_S)
+            assert sites.cluster(THIRD).server.pid is None
+            assert other.code == 3, other.output
+            assert "is not the database that serves" in " ".join(other.output.split())
         await sites.writes()
 
 

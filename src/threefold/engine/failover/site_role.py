@@ -11,8 +11,10 @@ from typing import Final
 from threefold.engine.failover.agent_deps import AgentDeps, OnceLog
 from threefold.engine.failover.journal_view import JournalView
 from threefold.engine.failover.switching import switch as procedure
+from threefold.engine.failover.switching.copy_id import is_promoted_copy, require_current
 from threefold.engine.failover.switching.steps import Active, StepKind, Switch
 from threefold.engine.failover.switching.switch import AbandonedError
+from threefold.engine.failover.switching.switch_request import copy_elsewhere
 from threefold.engine.failover.upgrade_hold import UpgradeHold
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError
 from threefold.kernel.lsn import Lsn
@@ -40,6 +42,7 @@ class SiteRole:
         self._log_once = OnceLog(deps.report)
         self._acted = goes_on
         self._stopped_at: float | None = None
+        self._checked: tuple[int, int | None] | None = None  # the switch and the server that `_check_folder` accepted
         self.name = "preparing"  # the role in the beacon
 
     async def run(self) -> None:
@@ -91,6 +94,8 @@ class SiteRole:
             if switch.step(StepKind.SERVING) is None:
                 switch = await procedure.to_serving(hands, switch)
                 await self._journal.read()
+            if not await self._check_folder(switch.number):
+                raise copy_elsewhere(switch)
             self.name = "active"
             self._keep_files_agents(switch.number)
             await self._deps.standby_manager.serve(start=True)
@@ -99,7 +104,34 @@ class SiteRole:
             self._deps.report("switch abandoned", level="warning", switch=switch.number, why=str(abandoned))
         await self._journal.read()
 
+    async def _check_folder(self, made_active: int) -> bool:
+        """Whether there is a data folder. Raises Refused if it is not the one that serves since that switch."""
+        deps, server, switch = self._deps, self._deps.standby_manager.server, self._switch_numbered(made_active)
+        if server is None or not (server.data_dir / "PG_VERSION").exists():
+            return False
+        pid = server.pid
+        if switch is None or (pid and self._checked == (made_active, pid)):
+            return True
+        if not is_promoted_copy(server.data_dir, switch):
+            log = await read_extent(deps.stores, deps.keyring, deps.clock)
+            require_current(
+                server.data_dir, switch.target, system=log.system_identifier, timeline=log.timeline, running=bool(pid)
+            )
+        self._checked = made_active, pid
+        return True
+
+    def _switch_numbered(self, number: int) -> Switch | None:
+        switches = self._journal.switches
+        return next((each for each in (switches.all if switches else ()) if each.number == number), None)
+
     async def _act_as_active(self, active: Active) -> None:
+        try:
+            may_serve = await self._check_folder(active.made_active)
+        except Refused:
+            if not await self._hold.reason():  # an upgrade replaces the folder before the log follows
+                self.name = "preparing"
+                raise
+            may_serve = False
         self.name = "active"
         away, site = active.switch, self._deps.place.site
         stops_here = away is not None and away.source == site and away.planned and bool(away.order.facts.get("agent"))
@@ -113,23 +145,21 @@ class SiteRole:
                 await self._journal.read()
             return
         self._stopped_at = None
-        self._keep_files_agents(active.made_active)
+        if may_serve:
+            self._keep_files_agents(active.made_active)
         # Start PostgreSQL only if a switch made this site active, or if this agent stopped it for an abandoned switch.
         # Any other primary is managed by its operator, and so is every primary during an upgrade.
         stopped = away is not None and stops_here and away.abandoned
         runs = await self._deps.standby_manager.serve(start=False)
-        if not runs and (active.made_active > 0 or stopped) and not await self._hold.reason():
+        if not runs and may_serve and (active.made_active > 0 or stopped) and not await self._hold.reason():
             runs = await self._deps.standby_manager.serve(start=True)
         if not runs:
             self._log_once("active", "this site is active, but its PostgreSQL is not running")
 
     def _keep_files_agents(self, made_active: int) -> None:
         """Keep the files agents running, if the switch that made this site active has started them."""
-        files, switches = self._deps.standby_manager.files, self._journal.switches
-        if files is None or switches is None:
-            return
-        steps = (each.step(StepKind.PROMOTING) for each in switches.all if each.number == made_active)
-        if any(step is not None and step.facts.get("agents") for step in steps):
+        files, switch = self._deps.standby_manager.files, self._switch_numbered(made_active)
+        if files is not None and switch is not None and switch.listed(StepKind.PROMOTING, "agents"):
             files.start_agents()
 
     def _target_timed_out(self, away: Switch) -> bool:
