@@ -11,8 +11,9 @@ import pytest
 
 from tests.support.failover.samples import switch_until
 from threefold.engine.failover.switching.copy_id import is_promoted_copy, mark_copy, require_current
+from threefold.engine.recover.destination import MARKER
 from threefold.engine.standby.folder import update_marker
-from threefold.kernel.errors import Refused
+from threefold.kernel.errors import Refused, Unavailable
 
 
 def test_a_folder_keeps_its_id_for_one_switch(tmp_path: Path) -> None:
@@ -35,23 +36,23 @@ def test_only_the_folder_that_the_switch_names_is_its_copy(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize(
-    ("system", "file", "running", "why"),
+    ("system", "files", "why"),
     [
-        (7, "pg_wal/00000002.history", False, ""),
-        (7, "pg_wal/0000000A0000000000000003", False, ""),
-        (7, "pg_wal/000000010000000000000003", False, "on timeline 1, and the log on 2"),
-        (7, "pg_wal/000000010000000000000003", True, "on timeline 1, and the log on 2"),
-        (7, "standby.signal", True, "it is a standby"),
-        (8, "pg_wal/00000002.history", False, "another database system"),
-        (8, "pg_wal/000000010000000000000003", True, ""),
+        (7, ["pg_wal/00000002.history"], ""),
+        (7, ["pg_wal/0000000A0000000000000003"], ""),
+        (7, ["pg_wal/000000010000000000000003"], "on timeline 1, and the site on 2"),
+        (7, ["pg_wal/00000002.history", "standby.signal"], "it is a standby"),
+        (8, ["pg_wal/00000002.history"], "another database system"),
+        (7, ["pg_wal/00000003.history", MARKER], "an isolated copy"),
+        (7, ["pg_wal/00000002.history", MARKER], ""),
+        (7, [], "cannot read the control file or pg_wal"),
     ],
 )
-def test_a_folder_without_the_id_is_compared_with_the_log(
-    tmp_path: Path, system: int, file: str, running: bool, why: str
-) -> None:
+def test_a_folder_is_compared_with_the_log(tmp_path: Path, system: int, files: list[str], why: str) -> None:
     for folder in ("global", "pg_wal"):
         (tmp_path / folder).mkdir()
     (tmp_path / "global" / "pg_control").write_bytes(struct.pack("=Q", system))
-    (tmp_path / file).touch()
-    with pytest.raises(Refused, match=why) if why else nullcontext():
-        require_current(tmp_path, "cloud", system=7, timeline=2, running=running)
+    for name in files:
+        (tmp_path / name).write_text('{"isolated": true}')
+    with pytest.raises(Refused if files else Unavailable, match=why) if why else nullcontext():
+        require_current(tmp_path, "cloud", system=7, timeline=2)

@@ -163,12 +163,14 @@ async def test_another_cluster_at_the_path_of_a_promoted_copy_is_not_started() -
             assert await other.ended() == 3, other.output
             assert "a data folder that is not on this machine" in " ".join(other.output.split())
             assert sites.cluster(THIRD).server.pid is None
+        here.processes[0].kill()  # the DRaaS server: the log stays on the old timeline
         for step in ("serving", "protected"):
+            if step == "protected":
+                here.begin_protecting()
             await here.done("failover", "--here", "--until", step)
             other = here.run("standby", config=_other_machine(sites))
-            await until(lambda o=other: o.code is not None or sites.cluster(THIRD).server.pid, "an answer", HANG_S)
-            assert sites.cluster(THIRD).server.pid is None
-            assert other.code == 3, other.output
+            assert await other.ended() == 3, other.output
+            assert here.primary.server.pid is sites.cluster(THIRD).server.pid is None
             assert "is not the database that serves" in " ".join(other.output.split())
         await sites.writes()
 

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 from typing import Final
 
 from threefold.engine.failover.agent_deps import AgentDeps, OnceLog
@@ -94,7 +95,7 @@ class SiteRole:
             if switch.step(StepKind.SERVING) is None:
                 switch = await procedure.to_serving(hands, switch)
                 await self._journal.read()
-            if not await self._check_folder(switch.number):
+            elif not await self._check_folder(switch):
                 raise copy_elsewhere(switch)
             self.name = "active"
             self._keep_files_agents(switch.number)
@@ -104,57 +105,80 @@ class SiteRole:
             self._deps.report("switch abandoned", level="warning", switch=switch.number, why=str(abandoned))
         await self._journal.read()
 
-    async def _check_folder(self, made_active: int) -> bool:
-        """Whether there is a data folder. Raises Refused if it is not the one that serves since that switch."""
-        deps, server, switch = self._deps, self._deps.standby_manager.server, self._switch_numbered(made_active)
-        if server is None or not (server.data_dir / "PG_VERSION").exists():
+    async def _check_folder(self, switch: Switch) -> bool:
+        """Whether there is a data folder. Raises Refused if it is not the one that serves since ``switch``."""
+        manager = self._deps.standby_manager
+        if (server := manager.server) is None or not (server.data_dir / "PG_VERSION").exists():
             return False
-        pid = server.pid
-        if switch is None or (pid and self._checked == (made_active, pid)):
-            return True
-        if not is_promoted_copy(server.data_dir, switch):
-            log = await read_extent(deps.stores, deps.keyring, deps.clock)
-            require_current(
-                server.data_dir, switch.target, system=log.system_identifier, timeline=log.timeline, running=bool(pid)
-            )
-        self._checked = made_active, pid
+        seen = switch.number, server.pid
+        if seen != self._checked or server.pid is None:
+            try:
+                await self._compare_with_log(server.data_dir, switch)
+            except Refused:
+                if await self._hold.reason():  # an upgrade replaces the folder before the log follows
+                    return False
+                self.name, self._checked = "preparing", None
+                if manager.files is not None:
+                    await manager.files.stop_agents()
+                raise
+            self._checked = seen
         return True
+
+    async def _compare_with_log(self, data_dir: Path, switch: Switch) -> None:
+        try:
+            log = await read_extent(self._deps.stores, self._deps.keyring, self._deps.clock)
+        except ThreefoldError:
+            if is_promoted_copy(data_dir, switch) or (self._checked and self._checked[0] == switch.number):
+                return  # a log that cannot be read must not keep a known primary from starting again
+            raise
+        # The log reaches the promoted timeline only when a DRaaS server streams it.
+        promoted = int(switch.last.facts["timeline"]) if switch.last.kind is StepKind.SERVING else 0
+        require_current(data_dir, switch.target, system=log.system_identifier, timeline=max(log.timeline, promoted))
 
     def _switch_numbered(self, number: int) -> Switch | None:
         switches = self._journal.switches
         return next((each for each in (switches.all if switches else ()) if each.number == number), None)
 
     async def _act_as_active(self, active: Active) -> None:
-        try:
-            may_serve = await self._check_folder(active.made_active)
-        except Refused:
-            if not await self._hold.reason():  # an upgrade replaces the folder before the log follows
-                self.name = "preparing"
-                raise
-            may_serve = False
-        self.name = "active"
         away, site = active.switch, self._deps.place.site
         stops_here = away is not None and away.source == site and away.planned and bool(away.order.facts.get("agent"))
-        if away is not None and stops_here and away.under_way:
-            if away.step(StepKind.STOPPED) is None:
-                await self._stop_for(away)
-            elif self._target_timed_out(away):
+        if away is not None and stops_here and away.under_way and away.step(StepKind.STOPPED) is not None:
+            self.name = "active"
+            if self._target_timed_out(away):
                 await self._deps.journal.abandon(
                     away.number, f"{away.target} has not continued the switch, and its agent is silent"
                 )
                 await self._journal.read()
             return
+        obstacle = await self._obstacle(active)
+        self.name = "active"
+        if obstacle:
+            self._log_once("active", f"this site is active, but {obstacle}")
+            return
+        if away is not None and stops_here and away.under_way:
+            await self._stop_for(away)
+            return
         self._stopped_at = None
-        if may_serve:
-            self._keep_files_agents(active.made_active)
+        self._keep_files_agents(active.made_active)
         # Start PostgreSQL only if a switch made this site active, or if this agent stopped it for an abandoned switch.
         # Any other primary is managed by its operator, and so is every primary during an upgrade.
         stopped = away is not None and stops_here and away.abandoned
         runs = await self._deps.standby_manager.serve(start=False)
-        if not runs and may_serve and (active.made_active > 0 or stopped) and not await self._hold.reason():
+        if not runs and (active.made_active > 0 or stopped) and not await self._hold.reason():
             runs = await self._deps.standby_manager.serve(start=True)
         if not runs:
             self._log_once("active", "this site is active, but its PostgreSQL is not running")
+
+    async def _obstacle(self, active: Active) -> str:
+        """Why the agent leaves the data folder alone for now; "" if it need not. Raises Refused."""
+        if (switch := self._switch_numbered(active.made_active)) is None:
+            return ""
+        server = self._deps.standby_manager.server
+        if server is not None and server.pid is None and (reason := await self._hold.reason()):
+            return f"its PostgreSQL is not running: {reason}"
+        if await self._check_folder(switch):
+            return ""
+        return await self._hold.reason() or "its PostgreSQL is not running: it has no data folder"
 
     def _keep_files_agents(self, made_active: int) -> None:
         """Keep the files agents running, if the switch that made this site active has started them."""

@@ -3,7 +3,7 @@
 A random id is written to the folder's marker before ``promoting`` is proposed with it. Only one such step is decided,
 and no restore copies a marker. Unlike the id of a machine, this one remains after a reboot, and in a new container.
 
-Later, an upgrade or a recovery may replace that folder. So a folder without the id is compared with the log.
+Later, an upgrade or a recovery may replace that folder. So the agent compares its folder with the log.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Final
 from threefold.engine.failover.switching.steps import Switch
 from threefold.engine.recover.destination import disk_errors, read_marker
 from threefold.engine.standby.folder import update_marker
-from threefold.kernel.errors import Refused
+from threefold.kernel.errors import Refused, Unavailable
 from threefold.postgres.server.control import system_identifier_of
 
 _KEY: Final = "copy_id"
@@ -35,24 +35,26 @@ def is_promoted_copy(data_dir: Path, switch: Switch) -> bool:
     return bool(switch.copy_id) and _read_id(data_dir) == switch.copy_id
 
 
-def require_current(data_dir: Path, site: str, *, system: int, timeline: int, running: bool) -> None:
-    """Raises Refused unless the folder can be the primary of a log that ends in this ``system`` and ``timeline``.
-
-    A running server of another system is left to its operator, who may not have accepted an upgrade yet.
-    """
+def require_current(data_dir: Path, site: str, *, system: int, timeline: int) -> None:
+    """Raises Refused unless the folder can be the primary of a log that ends in this ``system`` and ``timeline``."""
+    hint = f"run this on the machine that serves {site}; if it is lost: threefold failover --to OTHER_SITE"
+    found = system_identifier_of(data_dir)
+    names = (path.name for path in (data_dir / "pg_wal").glob(f"{'[0-9A-F]' * 8}*"))  # segments and histories
+    own = max((int(name[:8], 16) for name in names), default=0)
+    if found is None or not own:
+        raise Unavailable(f"cannot read the control file or pg_wal of {data_dir}", hint="check its disks and owner")
     if (data_dir / "standby.signal").exists():
         why = "it is a standby"
-    elif system_identifier_of(data_dir) != system:
-        why = "" if running else "it belongs to another database system than the log"
+    elif found != system:
+        why = "the log belongs to another database system"
+        hint = f"after pg_upgrade: threefold upgrade accept; otherwise {hint}"
+    elif own < timeline:
+        why = f"it is on timeline {own}, and the site on {timeline}"
+    elif own > timeline and (read_marker(data_dir) or {}).get("isolated"):
+        why = "it is an isolated copy"
     else:
-        names = (path.name for path in (data_dir / "pg_wal").glob(f"{'[0-9A-F]' * 8}*"))  # segments and histories
-        own = max((int(name[:8], 16) for name in names), default=1)
-        why = f"it is on timeline {own}, and the log on {timeline}" if own < timeline else ""
-    if why:
-        raise Refused(
-            f"{site} is the active site, but {data_dir} is not the database that serves it: {why}",
-            hint=f"run this on the machine that serves {site}; if it is lost: threefold failover --to OTHER_SITE",
-        )
+        return
+    raise Refused(f"{site} is the active site, but {data_dir} is not the database that serves it: {why}", hint=hint)
 
 
 def _read_id(data_dir: Path) -> str:
