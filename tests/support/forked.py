@@ -97,6 +97,7 @@ def _run(
 ) -> None:
     """Runs in the new process and does what ``python ARGUMENTS`` would do."""
     os.setsid()
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background job inherits SIG_IGN
     for descriptor, path in enumerate(files, start=1):
         file = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
         os.dup2(file, descriptor)

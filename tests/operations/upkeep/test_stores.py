@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import random
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -31,14 +32,16 @@ async def result(env: Site, *arguments: str, code: int = 0) -> dict[str, Any]:
 
 def damage(folder: Path) -> int:
     """Flip a byte in the middle of every large object on a disk."""
-    files = [path for path in (folder / "objects").rglob("*") if path.is_file() and path.stat().st_size > 2]
-    for path in files:
-        with path.open("r+b") as file:
-            file.seek(path.stat().st_size // 2)
-            byte = file.read(1)
-            file.seek(-1, 1)
-            file.write(bytes([byte[0] ^ 1]))
-    return len(files)
+    count = 0
+    for path in (folder / "objects").glob("*/*"):
+        with suppress(FileNotFoundError), path.open("r+b") as file:  # the running server deletes objects
+            if (size := file.seek(0, 2)) > 2:
+                file.seek(size // 2)
+                byte = file.read(1)
+                file.seek(-1, 1)
+                file.write(bytes([byte[0] ^ 1]))
+                count += 1
+    return count
 
 
 @pytest.mark.long

@@ -20,6 +20,7 @@ from urllib.parse import urljoin
 import pytest
 import pytest_asyncio
 from playwright.async_api import Browser, expect
+from playwright.async_api import Error as BrowserError
 
 from tests.engine.health.test_status import _commit, _run_sql
 from tests.support.browser.world import CrmServer, Person, browser_user
@@ -76,7 +77,11 @@ class World:
     async def crm_claims(self) -> bool:
         """A new page has the state without a delay by the event stream."""
         page = self.employee.page
-        await page.goto("/queue")
+        try:
+            await page.goto("/queue")
+        except BrowserError as error:  # the page for an unavailable database leaves by itself when that returns
+            if "interrupted by another navigation" not in error.message and "ERR_ABORTED" not in error.message:
+                raise
         await page.wait_for_selector(".frame, .away, .alone")  # the others: without the database
         return await page.locator('[data-protection="protected"]').count() > 0
 
