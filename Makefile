@@ -48,26 +48,26 @@ demo: $(STAMP)  ## protect a sample database, destroy it and recover it
 # Several workers that start at once would each compile all tests: the first run compiles them before.
 test: $(STAMP)  ## run the tests, in minutes; PYTEST="tests/kernel" selects some
 	@[ -d tests/__pycache__ ] || $(BIN)/python -m pytest --collect-only -qq >/dev/null || true
-	@$(BIN)/python -m pytest -n $(JOBS) $(BY_FILE) --durations 15 -m "not (long or nightly or scenarios)" $(PYTEST)
+	@$(BIN)/python -m pytest -n $(JOBS) $(BY_FILE) --durations 15 -m "not (long or extra or soak or scenarios)" $(PYTEST)
 
 test-long: patroni  ## test whole sites, pages in a browser, PostgreSQL 15, stores of other vendors and random kills
-	@$(BIN)/python -m pytest -n $(JOBS) $(BY_FILE) --durations 15 -m "long and not (nightly or scenarios)" $(PYTEST)
+	@$(BIN)/python -m pytest -n $(JOBS) $(BY_FILE) --durations 15 -m "long and not (extra or soak or scenarios)" $(PYTEST)
 
 nightly: patroni  ## run more variants of the tests above, and all random histories
-	@$(BIN)/python -m pytest -n $(JOBS) --dist worksteal --durations 15 -m nightly $(PYTEST)
+	@$(BIN)/python -m pytest -n $(JOBS) --dist worksteal --durations 15 -m extra $(PYTEST)
 
 coverage: $(STAMP)  ## measure which lines and branches the short and long tests run, at night; see build/coverage/html
 	@rm -rf build/coverage && mkdir -p build/coverage
-	-@$(BIN)/coverage run -m pytest -n $(JOBS) $(BY_FILE) --time-limit 1800 -m "not (nightly or scenarios)" $(PYTEST)
+	-@$(BIN)/coverage run -m pytest -n $(JOBS) $(BY_FILE) --time-limit 1800 -m "not (extra or soak or scenarios)" $(PYTEST)
 	@$(BIN)/coverage combine --quiet
 	@$(BIN)/coverage html --quiet --directory build/coverage/html
 	@$(BIN)/coverage report --skip-covered --sort=-miss
 
 containers: $(STAMP)  ## build the image, and run it, the systemd units and the chart with Podman, as root
-	@$(BIN)/python -m pytest -m nightly --durations 10 tests/system/containers $(PYTEST)
+	@$(BIN)/python -m pytest -m extra --durations 10 tests/system/containers $(PYTEST)
 
 scenarios: $(STAMP)  ## test failures of whole sites in network namespaces, as root; PYTEST="-k partition" selects some
-	@$(BIN)/python -m pytest -n $(JOBS) --dist loadgroup -m "scenarios and not nightly" --durations 15 \
+	@$(BIN)/python -m pytest -n $(JOBS) --dist loadgroup -m "scenarios and not (extra or soak)" --durations 15 \
 	  tests/system/scenarios $(PYTEST)
 
 lint: $(STAMP)  ## check format, style, types and import contracts

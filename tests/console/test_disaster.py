@@ -132,7 +132,7 @@ async def test_a_console_on_another_machine_recovers_the_application() -> None:
         assert (await asyncio.to_thread(ada.post, "/api/v1/accounts", {"name": "The next one"})).status == 201
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_an_interrupted_recovery_continues_and_keeps_a_database_in_use() -> None:
     async with _protected_crm() as (here, config):
         await here.primary.sql("CREATE TABLE orders AS SELECT generate_series(1, 500000) AS id")

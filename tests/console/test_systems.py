@@ -203,7 +203,7 @@ async def test_the_passphrase_is_derived_again_only_for_a_rotated_key(monkeypatc
                 await until(knows_the_key, "new key")
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_a_replaced_store_is_followed() -> None:
     async with site() as here, _system(here) as system:
         protecting = await here.protect()
@@ -219,7 +219,7 @@ async def test_a_replaced_store_is_followed() -> None:
             assert list(parts.stores) == ["S1", "S2", "S4"]
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_a_fail_over_is_followed() -> None:
     async with two_sites() as sites, _system(sites.here) as system:
         await sites.ready(process=await sites.agent())

@@ -39,13 +39,13 @@ def test_the_packages_have_all_files_and_one_version_also_without_a_compiler(tmp
     assert {"LICENSE", "SECURITY.md", "requirements.lock", "tests"} <= names
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 def test_make_release(tmp_path: Path) -> None:
     release(tmp_path)
     assert sorted(path.suffix for path in tmp_path.iterdir()) == [".gz", ".whl"]
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 def test_pip_upgrades_from_a_git_url(home: Path) -> None:
     """A new repository, because pip's partial clone of a shallow one can start thousands of git processes."""
     if subprocess.run([*GIT, "cat-file", "-e", RELEASED], cwd=ROOT, check=False).returncode:

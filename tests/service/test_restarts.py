@@ -152,7 +152,7 @@ class Faults:
             assert [place for place, text in places.items() if secret in text] == [], name
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_services_return_after_each_fault() -> None:
     async with service_host() as host:
         faults = Faults(host)
@@ -166,7 +166,7 @@ async def test_services_return_after_each_fault() -> None:
         faults.check_secrets()
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_jobs_and_the_shared_service_with_its_watchdog() -> None:
     async with service_host() as host:
         faults = Faults(host)

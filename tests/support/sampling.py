@@ -1,4 +1,4 @@
-"""Selects random histories and failure points: few in `make test`, more in `make test-long`, all in `make nightly`."""
+"""Divides the seeds of a random test among `make test`, `make test-long` and `make soak`."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ import pytest
 
 
 def sampled(values: Iterable[Any], *, quick: int, long: int = 0) -> list[Any]:
-    """Parameters for `parametrize`: ``quick`` always, ``long`` more in the long tests, and the rest at night."""
+    """Parameters for `parametrize`: the first ``quick`` values are quick, ``long`` more are long, and the rest soak."""
 
     def marks(number: int) -> list[pytest.MarkDecorator]:
         if number < quick:
             return []
-        return [pytest.mark.long if number < quick + long else pytest.mark.nightly]
+        return [pytest.mark.long if number < quick + long else pytest.mark.soak]
 
     return [pytest.param(value, marks=marks(number)) for number, value in enumerate(values)]

@@ -19,7 +19,7 @@ from contextlib import suppress
 
 import pytest
 
-_NIGHTLY_FACTOR = 6
+_SLOW_FACTOR = 6
 _CLEANUP_S = 30.0
 _FRAMES = 8
 
@@ -34,7 +34,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         type=float,
         default=600.0,
         metavar="SECONDS",
-        help=f"for each phase of a test (default: 600; 0: none); {_NIGHTLY_FACTOR} times as long for nightly tests",
+        help=f"for each phase of a test (default: 600; 0: none); {_SLOW_FACTOR} times that for extra and soak tests",
     )
 
 
@@ -63,7 +63,8 @@ def pytest_unconfigure(config: pytest.Config) -> None:
 
 def _limited(item: pytest.Item) -> Iterator[None]:
     """At the limit, a coroutine is cancelled, so that it cleans up. What still runs is interrupted again and again."""
-    limit_s = item.config.getoption("time_limit") * (_NIGHTLY_FACTOR if item.get_closest_marker("nightly") else 1)
+    slow = item.get_closest_marker("extra") or item.get_closest_marker("soak")
+    limit_s = item.config.getoption("time_limit") * (_SLOW_FACTOR if slow else 1)
     reports: list[str] = []
 
     def expire(*_: object) -> None:

@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from tests.support.postgres.cluster import BOTH_AT_NIGHT, PASSWORD, SUPERUSER, cluster
+from tests.support.postgres.cluster import BOTH_IN_TURN, PASSWORD, SUPERUSER, cluster
 from tests.support.waiting import until
 from threefold.assembly.local.administrator import Administrator
 from threefold.assembly.local.existing_primary import ExistingPrimary
@@ -20,7 +20,7 @@ def _administrator(login: str = SUPERUSER, password: str | None = PASSWORD) -> t
     return administrator, notes
 
 
-@pytest.mark.parametrize("major", BOTH_AT_NIGHT)
+@pytest.mark.parametrize("major", BOTH_IN_TURN)
 async def test_the_role_is_created_and_admitted_while_commits_wait(major: int) -> None:
     async with cluster(major) as server:
         rules = server.server.data_dir / "pg_hba.conf"

@@ -176,7 +176,7 @@ async def test_without_stores_requests_are_refused_for_a_later_retry() -> None:
         assert (await crm.ask("customer", "POST", "/api/v1/queries", QUERY, key=key())).status == 201
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_read_only_mode_reports_its_reason_and_survives_restarts(crm: CrmDeployment) -> None:
     sent = {"read_only": True, "reason": "counting the stock", "until": "2031-05-06T22:00:00Z"}
     assert (await crm.ask("employee", "PUT", "/api/v1/read-only", sent)).status == 403

@@ -61,7 +61,7 @@ async def import_and_undo(env: Api, rows: int, earlier_rows: int = 0) -> None:
     assert undone["undo"]["deleted"] == done["created"] + done["accounts_created"] - 2 * (opt_outs - old)
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_memory_does_not_grow_with_the_file() -> None:
     async with api() as env:
         await import_and_undo(env, csv_reading.MAX_ROWS // 10)

@@ -237,7 +237,7 @@ async def test_a_visible_message_counts_only_after_a_confirmed_commit(desk: Crm)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.nightly) for each in (2, 3))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.soak) for each in (2, 3))])
 async def test_two_servers_file_each_message_once_through_kills_and_a_crash_of_the_database(
     desk: Crm, imap: ImapServer, tmp_path: Path, seed: int
 ) -> None:

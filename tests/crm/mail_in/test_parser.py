@@ -350,7 +350,7 @@ PIECES = [b"\0", b"\n", b"\n\n", b"\r", b"\xff\xfe", b"=?utf-7?q?+2AA-?=", b"=?u
 PIECES += [b"*0*=", b"*=x''%ff", b"<", b">", b"--", b"&#xD800;", b"\xc2\x85", b"\xe2\x80\xa8", b"@", b"\x1b$B", b" "]
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.nightly) for each in range(2, 12))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.soak) for each in range(2, 12))])
 def test_any_mutation_gives_values_that_the_records_accept(seed: int) -> None:
     chance = random.Random(seed)
     originals = [

@@ -11,7 +11,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from tests.support.postgres.cluster import BOTH_AT_NIGHT, PASSWORD, SUPERUSER, folder
+from tests.support.postgres.cluster import BOTH_IN_TURN, PASSWORD, SUPERUSER, folder
 from tests.support.sites.protect_process import Site, commit_clients, site, until
 from tests.support.sites.recovery import COUNT, fill_table, new_tablespace
 from threefold.engine.eject.run import STATE
@@ -41,7 +41,7 @@ async def _promoted(port: int) -> bool:
     return await _query(port, "SELECT pg_is_in_recovery()") == [(False,)]
 
 
-@pytest.mark.parametrize("major", BOTH_AT_NIGHT)
+@pytest.mark.parametrize("major", BOTH_IN_TURN)
 @pytest.mark.long
 async def test_stock_postgresql_recovers_from_ejected_files(major: int) -> None:
     home = folder("tf-eject-")

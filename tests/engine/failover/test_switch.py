@@ -81,7 +81,7 @@ async def test_planned_failover_and_failback() -> None:
         assert [switch.target for switch in switches] == [AWAY, HOME]
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_third_site_recovers_from_the_stores_when_the_second_fails() -> None:
     """The second site fails before it has a standby. The third site's settings name only the first site and itself."""
     async with two_sites() as sites:

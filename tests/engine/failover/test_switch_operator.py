@@ -148,7 +148,7 @@ def _other_machine(sites: TwoSites) -> Path:
     return path
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_another_cluster_at_the_path_of_a_promoted_copy_is_not_started() -> None:
     async with two_sites(strict=False) as sites:
         here = sites.here
@@ -175,7 +175,7 @@ async def test_another_cluster_at_the_path_of_a_promoted_copy_is_not_started() -
         await sites.writes()
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_only_one_of_two_machines_that_complete_a_copy_promotes_it() -> None:
     async with two_sites(strict=False) as sites:
         here, command = sites.here, ["failover", "--yes", "--here", "--until", "serving"]

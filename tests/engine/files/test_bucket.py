@@ -1,4 +1,4 @@
-"""A bucket as the source of a set, on Threefold's storage server, and at night on those of other vendors."""
+"""A bucket as the source of a set, on Threefold's storage server, and on those of other vendors."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def scan(source: Bucket) -> dict[str, bytes | str | None]:
     "server",
     [
         store_servers.own,
-        *(pytest.param(each, marks=pytest.mark.nightly) for each in (store_servers.azurite, seaweedfs)),
+        *(pytest.param(each, marks=pytest.mark.extra) for each in (store_servers.azurite, seaweedfs)),
     ],
     indirect=True,
 )

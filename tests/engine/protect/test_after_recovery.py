@@ -21,7 +21,7 @@ from threefold.storage.quorum.recovery_reader import read_extent
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("megabytes", "times"), [(1, 2), pytest.param(64, 1, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize(("megabytes", "times"), [(1, 2), pytest.param(64, 1, marks=pytest.mark.extra)])
 async def test_recovered_primary_continues_the_log_and_the_old_one_does_not(megabytes: int, times: int) -> None:
     async with site(wal_segment_size=megabytes * 2**20) as env:
         await env.protect()

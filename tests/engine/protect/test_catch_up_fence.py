@@ -88,7 +88,7 @@ async def _until_beacon_says(here: Site, words: str) -> None:
     await until(says, f"beacon with {words!r}", output=lambda: here.processes[-1].output)
 
 
-@pytest.mark.parametrize("surplus", [pytest.param(False, marks=pytest.mark.nightly), True])
+@pytest.mark.parametrize("surplus", [pytest.param(False, marks=pytest.mark.extra), True])
 async def test_only_the_promoted_replica_confirms_after_the_fence(surplus: bool) -> None:
     async with _cluster() as (here, replica, deps):
         (protecting,), old = here.processes, here.primary
@@ -121,7 +121,7 @@ async def test_only_the_promoted_replica_confirms_after_the_fence(surplus: bool)
         await cancel_and_wait(waiting)
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_the_way_back_from_a_replica_that_was_promoted_by_hand() -> None:
     async with _cluster() as (here, replica, deps):
         await _replay(deps, await fence_for(deps, await _seen(replica)), replica)
@@ -169,7 +169,7 @@ async def _declare(deps: FenceDeps, declaration: degraded.Declaration) -> None:
     await deps.stores["S1"].create(declaration.key, body)
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_the_old_primary_continues_after_an_abandoned_promotion() -> None:
     async with _cluster() as (here, replica, deps):
         old = here.primary

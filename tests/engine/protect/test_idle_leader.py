@@ -228,7 +228,7 @@ async def test_watcher_of_an_idle_leader_asks_only_the_primary_until_there_is_ne
         assert not await needs_no_request()
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_snapshot_second_server_and_emptied_store_with_an_idle_leader() -> None:
     async with site(settings={"autovacuum": "off"}) as env, env.parts() as parts:
         leader = _protect(env)

@@ -42,7 +42,7 @@ async def _rows(server: Cluster) -> list[str]:
     return [text for (text,) in await server.sql("SELECT text FROM notes ORDER BY text")]
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_new_part_after_the_primary_removed_unprotected_wal() -> None:
     async with site(wal_segment_size=2**20, settings=NO_KEEPING) as env:
         protecting = await env.protect()

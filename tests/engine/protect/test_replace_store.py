@@ -68,7 +68,7 @@ async def _recover_and_check(env: Site, clients: CommitClients) -> None:
     await clients.check_commits()
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 @pytest.mark.parametrize("old_store_down", [False, True])
 async def test_store_is_replaced_while_clients_commit(old_store_down: bool) -> None:
     async with site() as env:
@@ -131,7 +131,7 @@ async def test_old_settings_are_refused_when_only_old_members_answer() -> None:
                 await _is_refused(env, old, *verb)
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_replacement_can_be_abandoned_halfway() -> None:
     async with site() as env:
         protecting = await env.protect()

@@ -41,7 +41,7 @@ def _name_hosts(here: Site, *servers: Cluster, more: str = "") -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("fault", ["hangs", pytest.param("runs on", marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("fault", ["hangs", pytest.param("runs on", marks=pytest.mark.extra)])
 async def test_commits_and_their_files_continue_on_the_promoted_host(fault: str) -> None:
     async with site(settings={"synchronous_standby_names": BOTH}) as here, _with_replica(here) as two:
         write_files(here.home / "uploads", {"old": b"1"})
@@ -67,7 +67,7 @@ async def test_commits_and_their_files_continue_on_the_promoted_host(fault: str)
         assert not await two.primary.sql(streams)
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_one_host_that_is_a_replica_is_not_streamed_from() -> None:
     async with site() as here, _with_replica(here) as two:
         _name_hosts(here, two.standby)

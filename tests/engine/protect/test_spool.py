@@ -161,7 +161,7 @@ async def test_spool_of_a_killed_server_is_drained_by_the_next() -> None:
             await clients.check_commits()
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_spool_is_set_aside_after_a_recovery_without_it() -> None:
     async with site() as env:
         _enable_spool(env)

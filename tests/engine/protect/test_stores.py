@@ -25,7 +25,7 @@ async def _write_without_waiting(env: Site, megabytes: int) -> None:
             await connection.execute("SELECT pg_switch_wal()")
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_commits_wait_in_bounded_memory_without_two_stores_and_continue_when_one_returns() -> None:
     async with site(settings={"max_wal_size": "1GB"}) as env:
         protecting = await env.protect()

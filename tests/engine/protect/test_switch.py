@@ -70,7 +70,7 @@ async def _says_times(process: Process, text: str, times: int) -> None:
     await until(lambda: process.output.count(text) >= times, f"{text!r} {times} times", output=lambda: process.output)
 
 
-@pytest.mark.parametrize("old", [pytest.param("runs", marks=pytest.mark.nightly), "is down"])
+@pytest.mark.parametrize("old", [pytest.param("runs", marks=pytest.mark.extra), "is down"])
 async def test_server_waits_during_a_switch_and_leads_for_the_new_site(old: str) -> None:
     async with site() as env:
         port = configure_two_sites(env)
@@ -113,7 +113,7 @@ async def test_server_waits_during_a_switch_and_leads_for_the_new_site(old: str)
         assert protecting.code is None
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_site_stays_protected_after_an_abandoned_switch() -> None:
     async with site() as env:
         configure_two_sites(env)

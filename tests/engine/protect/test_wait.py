@@ -53,7 +53,7 @@ async def test_waiting_server_replaces_a_killed_leader() -> None:
             await env.same_as_primary()
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_suspended_leader_waits_when_it_resumes_and_can_take_over_again() -> None:
     async with site() as env:
         first = await env.protect("--wait")

@@ -62,7 +62,7 @@ async def test_stalled_store_is_replaced_and_reported() -> None:
                 proxy.__exit__(None, None, None)
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_recovery_on_a_full_disk_reports_it_and_can_be_continued() -> None:
     with small_disk(600) as disk:
         async with site() as env:

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.postgres.cluster import BOTH, BOTH_AT_NIGHT, SUPERUSER, Cluster, cluster
+from tests.support.postgres.cluster import BOTH, BOTH_IN_TURN, SUPERUSER, Cluster, cluster
 from tests.support.processes import until
 from tests.support.sites.recovery import (
     CLOCK,
@@ -109,7 +109,7 @@ async def test_a_recovery_has_the_settings_of_its_moment(major: int) -> None:
             assert "(disabled)" not in (recovery.into / "postgresql.conf").read_text()
 
 
-@pytest.mark.parametrize("major", BOTH_AT_NIGHT)
+@pytest.mark.parametrize("major", BOTH_IN_TURN)
 async def test_linked_files_are_recovered_from_the_record(major: int) -> None:
     stores = three_stores()
     async with cluster(major, start=False) as primary:

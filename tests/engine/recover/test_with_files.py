@@ -113,7 +113,7 @@ async def test_files_come_back_for_each_target_and_after_a_disaster() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_a_return_to_an_earlier_time_abandons_the_later_files() -> None:
     async with site() as here:
         docs = here.home / "docs"

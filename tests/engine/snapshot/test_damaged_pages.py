@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.postgres.cluster import BOTH_AT_NIGHT, Cluster, cluster
+from tests.support.postgres.cluster import BOTH_IN_TURN, Cluster, cluster
 from tests.support.sites.protect_process import site
 from tests.support.sites.recovery import CLOCK, KEYRING, snapshot, three_stores
 from threefold.engine.snapshot.damaged_pages import read_damage
@@ -26,7 +26,7 @@ async def damage(primary: Cluster, relation: str, *blocks: int, dbname: str = "p
     return path
 
 
-@pytest.mark.parametrize("major", BOTH_AT_NIGHT)
+@pytest.mark.parametrize("major", BOTH_IN_TURN)
 async def test_damaged_pages_are_named_with_their_tables(major: int) -> None:
     stores = three_stores()
     async with cluster(major, settings=QUIET) as primary:

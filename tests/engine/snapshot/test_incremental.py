@@ -233,7 +233,7 @@ def random_change(rng: random.Random) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    "seed", [pytest.param(seed, marks=pytest.mark.nightly if seed else pytest.mark.long) for seed in range(8)]
+    "seed", [pytest.param(seed, marks=pytest.mark.soak if seed else pytest.mark.long) for seed in range(8)]
 )
 async def test_random_workload(seed: int) -> None:
     rng = random.Random(seed)
@@ -251,7 +251,7 @@ async def test_random_workload(seed: int) -> None:
             assert (await series.after(*(each for _ in range(6) for each in random_change(rng)))).parent
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_snapshots_during_a_random_workload() -> None:
     rng = random.Random(1)
 
@@ -278,7 +278,7 @@ async def test_snapshots_during_a_random_workload() -> None:
         await series.after()
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_table_of_two_segments() -> None:
     async with cluster(MAJOR, settings=SETTINGS | {"wal_keep_size": "0"}) as primary:
         series = Series(primary)

@@ -110,7 +110,7 @@ class _Store(MemoryStore):
 
 
 @virtual
-@pytest.mark.parametrize(("capacity", "packs"), [(12e6, 12), pytest.param(120e6, 80, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize(("capacity", "packs"), [(12e6, 12), pytest.param(120e6, 80, marks=pytest.mark.extra)])
 async def test_commits_do_not_queue_behind_a_snapshot(capacity: float, packs: int) -> None:
     filled, shared = _Link(capacity), _Link(capacity)
     assert await filled.snapshot(packs, enabled=False) / await shared.snapshot(packs) > 0.8

@@ -13,7 +13,7 @@ from tests.support.processes import until
 from threefold.postgres.server.process import Server
 
 pytestmark = pytest.mark.long
-_NIGHTLY = pytest.mark.nightly
+_EXTRA = pytest.mark.extra
 _SLOTS = "SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary"
 
 
@@ -22,7 +22,7 @@ async def _orders(managed: ManagedSite, item: str, number: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("major", "new_orders"), [(18, 3000), pytest.param(18, 1, marks=_NIGHTLY), pytest.param(15, 3000, marks=_NIGHTLY)]
+    ("major", "new_orders"), [(18, 3000), pytest.param(18, 1, marks=_EXTRA), pytest.param(15, 3000, marks=_EXTRA)]
 )
 async def test_a_source_that_went_back_in_time_gets_a_new_copy(major: int, new_orders: int) -> None:
     """With many new orders, the source has written past the copy's position, on the same timeline."""
@@ -53,11 +53,11 @@ async def test_a_source_that_went_back_in_time_gets_a_new_copy(major: int, new_o
     ("statement", "running"),
     [
         ("SELECT pg_replication_slot_advance('{}', pg_current_wal_lsn())", True),
-        pytest.param("SELECT pg_replication_slot_advance('{}', pg_current_wal_lsn())", False, marks=_NIGHTLY),
+        pytest.param("SELECT pg_replication_slot_advance('{}', pg_current_wal_lsn())", False, marks=_EXTRA),
         pytest.param(
             "SELECT pg_drop_replication_slot('{0}'), pg_create_logical_replication_slot('{0}', 'pgoutput')",
             True,
-            marks=_NIGHTLY,
+            marks=_EXTRA,
         ),
     ],
 )
@@ -93,7 +93,7 @@ async def test_another_database_with_the_publication_does_not_replace_the_copy()
         assert "another database" in str(await managed.result("source", "check", code=3))
 
 
-@_NIGHTLY
+@_EXTRA
 async def test_a_copy_of_an_earlier_release_is_followed_without_a_comparison() -> None:
     async with managed_site() as managed:
         await managed.result("source", "init")
@@ -106,7 +106,7 @@ async def test_a_copy_of_an_earlier_release_is_followed_without_a_comparison() -
         assert "comparing all tables" not in managed.follower.output
 
 
-@_NIGHTLY
+@_EXTRA
 @pytest.mark.parametrize("major", [17, 18])
 async def test_the_copy_continues_from_a_fail_over_slot(major: int) -> None:
     async with managed_site(major, major) as managed:

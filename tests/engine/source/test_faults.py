@@ -90,7 +90,7 @@ async def test_a_dropped_slot_leaves_the_old_copy_until_the_new_one_is_complete(
         assert await managed.site.primary.sql("SELECT datname FROM pg_database WHERE datname ~ 'shop'") == [("shop",)]
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_a_slot_that_exceeds_its_limit_is_replaced() -> None:
     async with managed_site() as managed:
         await managed.follow()
@@ -247,7 +247,7 @@ async def test_a_planned_move_to_the_copy() -> None:
         assert await managed.migrate(f"SELECT pubname FROM pg_publication UNION {_SLOTS}") == []
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_a_placeholder_row_does_not_exhaust_its_sequence() -> None:
     async with managed_site() as managed:
         await managed.migrate(f"INSERT INTO orders VALUES ({2**63 - 1}, 'none'), (DEFAULT, 'tea')")
@@ -257,7 +257,7 @@ async def test_a_placeholder_row_does_not_exhaust_its_sequence() -> None:
         assert await as_application(managed.site.primary, insert) == [(1002,)]
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_the_slot_of_a_lost_copy_is_removed() -> None:
     async with managed_site() as managed:
         await managed.result("source", "init")

@@ -24,7 +24,7 @@ async def _release(managed: ManagedSite, release: str) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("major", "synchronous"),
-    [(18, True), *(pytest.param(*each, marks=pytest.mark.nightly) for each in [(18, False), (15, True)])],
+    [(18, True), *(pytest.param(*each, marks=pytest.mark.extra) for each in [(18, False), (15, True)])],
 )
 async def test_each_release_is_followed(major: int, synchronous: bool) -> None:
     """With a synchronous copy, a migration is invisible on the source until the copy has applied its rows."""
@@ -59,7 +59,7 @@ async def test_all_releases_are_followed_at_once_from_an_older_version() -> None
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.nightly) for each in range(2, 6))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.soak) for each in range(2, 6))])
 async def test_kill_at_any_statement(seed: int) -> None:
     """The process is killed after a random number of its statements, in the first copy and in migrations."""
     chance = random.Random(seed)
@@ -127,7 +127,7 @@ async def test_rows_around_a_migration_apply_exactly_once_without_a_reload() -> 
         assert "table loaded" not in managed.follower.output
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 @pytest.mark.parametrize("case", _UNUSUAL, ids=lambda case: case.splitlines()[0][3:])
 async def test_unusual_schemas(case: str) -> None:
     async with managed_site() as managed:
@@ -163,7 +163,7 @@ def _random_change(chance: random.Random) -> str:
     )
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 @pytest.mark.parametrize("seed", range(6))
 async def test_random_migrations(seed: int) -> None:
     chance = random.Random(seed)
@@ -180,7 +180,7 @@ async def test_random_migrations(seed: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("major", [18, pytest.param(15, marks=[pytest.mark.postgres15, pytest.mark.nightly])])
+@pytest.mark.parametrize("major", [18, pytest.param(15, marks=[pytest.mark.postgres15, pytest.mark.extra])])
 async def test_properties_that_the_dump_has_no_object_for(major: int) -> None:
     async with managed_site(major, major) as managed:
         await managed.migrate(

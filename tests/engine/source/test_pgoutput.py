@@ -70,7 +70,7 @@ def test_a_shorter_or_longer_message_is_never_accepted(message: bytes) -> None:
             _decoder().decode(data)
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(each, marks=pytest.mark.nightly) for each in range(1, 50))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(each, marks=pytest.mark.soak) for each in range(1, 50))])
 def test_a_damaged_stream_gives_statements_or_a_named_error(seed: int) -> None:
     chance, target, decoded = random.Random(seed), ChangeTarget("orders", {"id": "="}), 0
     for _ in range(1500):

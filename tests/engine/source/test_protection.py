@@ -64,7 +64,7 @@ async def test_a_direct_worker_confirms_nothing_beyond_the_stores() -> None:
         await managed.check_equal()
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_a_follower_without_a_relay_ends_a_worker_that_waits() -> None:
     """A worker that still waited would confirm when its postmaster is killed."""
     async with managed_site(protected=True) as managed:
@@ -82,7 +82,7 @@ async def test_a_follower_without_a_relay_ends_a_worker_that_waits() -> None:
         await managed.stays_unconfirmed(position)
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_the_draas_server_reports_a_dead_follower() -> None:
     with webhook() as hook:
         async with managed_site(protected=True, sections=f'[alerts]\nwebhook = "{hook.url}"\ndelay = "1s"') as managed:
@@ -128,7 +128,7 @@ async def test_a_recovered_copy_leaves_the_slot_alone() -> None:
         await managed.check_equal()
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 @pytest.mark.postgres15
 async def test_the_copy_is_made_again_after_pg_upgrade() -> None:
     async with managed_site(15, 15, protected=True) as managed:

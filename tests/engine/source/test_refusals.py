@@ -33,7 +33,7 @@ async def test_a_change_applies_only_to_the_row_that_its_key_identifies() -> Non
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("major", [18, *(pytest.param(each, marks=pytest.mark.nightly) for each in (15, 17))])
+@pytest.mark.parametrize("major", [18, *(pytest.param(each, marks=pytest.mark.extra) for each in (15, 17))])
 async def test_keys_with_generated_columns_and_other_publications(major: int) -> None:
     async with managed_site(major, major) as managed:
         managed.configure('replica_identity = "all"\nexclude_schemas = ["private"]')

@@ -8,7 +8,7 @@ from signal import SIGSTOP
 
 import pytest
 
-from tests.support.postgres.cluster import BOTH_AT_NIGHT, Cluster
+from tests.support.postgres.cluster import BOTH_IN_TURN, Cluster
 from tests.support.sites.protect_process import SYNC, Site, site
 from tests.support.sites.warm_standby import (
     fence_log,
@@ -36,7 +36,7 @@ def _configure(env: Site, port: int) -> None:
         file.write(f'\n[recovery]\nsite = "recovery"\nstandby = "warm"\nlisten = "127.0.0.1:{port}"\n')
 
 
-@pytest.mark.parametrize("major", BOTH_AT_NIGHT)
+@pytest.mark.parametrize("major", BOTH_IN_TURN)
 async def test_old_primary_is_rebuilt_without_its_unconfirmed_changes(major: int) -> None:
     async with site(major) as env, running_standby(env) as standby:
         await env.protect()
@@ -147,7 +147,7 @@ async def _crash_during(env: Site, standby, snapshot):
     return await running
 
 
-@pytest.mark.parametrize("major", BOTH_AT_NIGHT)
+@pytest.mark.parametrize("major", BOTH_IN_TURN)
 async def test_snapshot_of_the_standby_can_be_restored_and_the_primary_replaces_a_lost_standby(major: int) -> None:
     async with site(major) as env, running_standby(env) as standby:
         _configure(env, standby.runner.place.port)

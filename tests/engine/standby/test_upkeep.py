@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.support.postgres.cluster import BOTH_AT_NIGHT
+from tests.support.postgres.cluster import BOTH_IN_TURN
 from tests.support.sites import warm_standby
 from tests.support.sites.protect_process import Site, site, until
 from tests.support.sites.two_sites import AWAY, two_sites
@@ -68,7 +68,7 @@ async def _create_tablespace(env: Site, name: str) -> Path:
     return folder
 
 
-@pytest.mark.parametrize("major", BOTH_AT_NIGHT)
+@pytest.mark.parametrize("major", BOTH_IN_TURN)
 async def test_new_tablespaces_stay_in_the_folders_of_the_standby(major: int) -> None:
     async with site(major) as env, running_standby(env) as standby:
         await env.protect()

@@ -8,7 +8,7 @@ import psycopg
 import pytest
 import pytest_asyncio
 
-from tests.support.postgres.cluster import BOTH_AT_NIGHT
+from tests.support.postgres.cluster import BOTH_IN_TURN
 from tests.support.undo.site import SILENT, records_site
 from threefold.engine.undo.catalog import read_catalog
 from threefold.engine.undo.live_view import LiveView, read_login
@@ -44,7 +44,7 @@ async def prepare(site):
         template.execute(table("inherited"))
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH_AT_NIGHT)
+@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH_IN_TURN)
 async def running(request):
     settings = {"full_page_writes": "off", "allow_in_place_tablespaces": "on"}
     settings |= {"summarize_wal": "on"} if request.param >= 17 else {}
@@ -91,7 +91,7 @@ async def test_an_undo_restores_its_tables_once_and_the_kept_copy_grows(here, re
     [
         ("rewritten", "DELETE FROM rewritten", "VACUUM FULL rewritten, pg_class, pg_index"),
         ("emptied", "TRUNCATE emptied", "SELECT"),
-        pytest.param("moved", "DELETE FROM moved", "ALTER TABLE moved SET TABLESPACE space", marks=pytest.mark.nightly),
+        pytest.param("moved", "DELETE FROM moved", "ALTER TABLE moved SET TABLESPACE space", marks=pytest.mark.extra),
     ],
 )
 async def test_rows_return_from_files_that_the_live_table_has_replaced(here, name, wrong, later):
@@ -112,14 +112,14 @@ async def test_each_question_fetches_what_it_did_not_expect(here, monkeypatch):
     assert [each.action for each in versions] == ["existed", "deleted"]
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_a_question_that_keeps_missing_tables_gets_them_all(here, monkeypatch, restores):
     monkeypatch.setattr(LiveView, "files_of_tables", AsyncMock(return_value=frozenset()))
     assert (await here.records.find(SILENT, "in small", await here.now())).rows
     assert restores.call_count == 4
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_a_catalog_that_was_taken_for_a_table_is_fetched(here, monkeypatch):
     ((file,),) = await here.sql("SELECT pg_relation_filenode('pg_trigger')")
     monkeypatch.setattr(selection, "_user_files", AsyncMock(return_value={file}))
@@ -127,7 +127,7 @@ async def test_a_catalog_that_was_taken_for_a_table_is_fetched(here, monkeypatch
     assert await is_restored(here, "pg_trigger")
 
 
-@pytest.mark.parametrize("strategy", ["file_copy", pytest.param("wal_log", marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("strategy", ["file_copy", pytest.param("wal_log", marks=pytest.mark.extra)])
 async def test_a_new_database_has_the_rows_of_its_template(here, strategy):
     await here.sql(f"CREATE DATABASE {strategy} STRATEGY {strategy}")
     await here.sql(f"ALTER DATABASE {strategy} SET TABLESPACE space")

@@ -14,7 +14,7 @@ import psycopg
 import pytest
 import pytest_asyncio
 
-from tests.support.postgres.cluster import BOTH, BOTH_AT_NIGHT, SUPERUSER
+from tests.support.postgres.cluster import BOTH, BOTH_IN_TURN, SUPERUSER
 from tests.support.undo.site import SILENT, records_site, transaction_id
 from tests.support.waiting import until
 from threefold.engine.undo.past.copy import Login, PastCopy
@@ -82,7 +82,7 @@ async def test_a_tablespace_that_is_newer_than_the_snapshot_stays_untouched(here
     assert await here.sql("TABLE moved") == [(1,)]
 
 
-@pytest.mark.parametrize(("major", "megabytes"), [(18, 64), pytest.param(15, 1024, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize(("major", "megabytes"), [(18, 64), pytest.param(15, 1024, marks=pytest.mark.extra)])
 async def test_the_copy_opens_on_an_unusual_server(major, megabytes):
     """Large segments, and more replication origins than PostgreSQL allows by default."""
     origins = "max_active_replication_origins" if major >= 18 else "max_replication_slots"
@@ -295,7 +295,7 @@ async def test_find_scans_a_large_table_in_parallel_and_folds_only_texts(here):
     assert (match.key, "Parallel Seq Scan" in plan, plan.count("lower(")) == ("1199", True, 1)
 
 
-@pytest.mark.parametrize("major", BOTH_AT_NIGHT)
+@pytest.mark.parametrize("major", BOTH_IN_TURN)
 async def test_a_snapshot_during_many_subtransactions_is_replaced_by_an_older_one_or_reported(major):
     writers = []
 
@@ -317,7 +317,7 @@ async def test_a_snapshot_during_many_subtransactions_is_replaced_by_an_older_on
         assert (await here.undo(wrong)).rows_written == 70
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_a_slow_replay_is_awaited(here):
     await here.records.release()
     start = PastCopy._start
@@ -335,7 +335,7 @@ async def test_a_slow_replay_is_awaited(here):
         assert (await here.records.find(SILENT, "absent", await here.now())).rows == ()
 
 
-@pytest.mark.parametrize("major", BOTH_AT_NIGHT)
+@pytest.mark.parametrize("major", BOTH_IN_TURN)
 async def test_undo_across_a_snapshot_higher_limits_and_a_recovery_with_one_store_lost(major):
     async with records_site(major) as here:
         site = here.site

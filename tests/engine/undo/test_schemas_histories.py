@@ -15,7 +15,7 @@ pytestmark = pytest.mark.long
 
 @pytest.mark.parametrize(
     ("major", "seeds"),
-    [pytest.param(15, range(20), marks=[pytest.mark.postgres15, pytest.mark.nightly]), (18, range(20, 40))],
+    [pytest.param(15, range(20), marks=[pytest.mark.postgres15, pytest.mark.extra]), (18, range(20, 40))],
 )
 async def test_no_newer_value_is_lost(major, seeds) -> None:
     async with protected_site(major) as command:

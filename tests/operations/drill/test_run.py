@@ -258,7 +258,7 @@ async def test_a_drill_ends_before_the_disk_is_full(here):
     assert (result["failure"]["step"], "full disk would harm" in result["failure"]["reason"]) == ("application", True)
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_without_a_sandbox_the_drill_says_so_and_leaves_productions_tablespaces_alone(here):
     account = here.primary.server.account
     for name in ("in_snapshot", "in_log"):

@@ -25,7 +25,7 @@ async def _until_stored(here: Site, *pending: tuple[str, ...]) -> None:
         await until(stored, f"entries {pending}", WAIT_S, lambda: str(set(entries)))
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_one_message_for_each_beginning_and_end(tmp_path) -> None:
     with mail_server(tmp_path) as mailbox, webhook() as hook:
         async with site() as here:

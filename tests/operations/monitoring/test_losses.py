@@ -78,7 +78,7 @@ async def test_a_loss_is_reported_and_recoverable_until_it_is_accepted() -> None
             await answers(protecting, "/metrics", 200, 'threefold_losses_undecided{system="crm"} 0.0')
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 @pytest.mark.skipif(not shutil.which("promtool"), reason="needs Prometheus")
 async def test_the_alert_and_the_snapshot_outlast_a_restart_and_prune() -> None:
     async with site() as here:
@@ -110,7 +110,7 @@ async def test_the_alert_and_the_snapshot_outlast_a_restart_and_prune() -> None:
             assert (await here.done("store", "scrub"))["findings"] == []
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 @pytest.mark.parametrize("major", [pytest.param(15, marks=pytest.mark.postgres15), 18])
 async def test_each_kind_of_transaction_is_counted(major: int) -> None:
     async with site(major, settings={"max_prepared_transactions": "5"}) as here:
@@ -159,7 +159,7 @@ async def test_each_kind_of_transaction_is_counted(major: int) -> None:
         }
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_rolled_back_work_and_maintenance_are_no_loss() -> None:
     async with site() as here:
         protecting, sql = await here.protect(), here.primary.sql
@@ -175,7 +175,7 @@ async def test_rolled_back_work_and_maintenance_are_no_loss() -> None:
         assert status["protection"] == "protected"
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_an_older_copy_on_the_same_timeline_is_a_loss() -> None:
     async with site() as here:
         protecting = await here.protect()
@@ -188,7 +188,7 @@ async def test_an_older_copy_on_the_same_timeline_is_a_loss() -> None:
         assert (loss["transactions"], loss["exact"], _tables(loss)) == (1, True, {("postgres", "public.notes"): 1})
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_a_recovery_to_a_chosen_moment_is_decided_and_an_unreadable_count_is_unknown() -> None:
     async with site() as here:
         protecting = await here.protect()

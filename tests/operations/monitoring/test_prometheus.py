@@ -40,7 +40,7 @@ def _reference() -> str:
 
 
 @pytest.mark.long
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_each_alert_fires_and_resolves_and_each_panel_has_data() -> None:
     with webhook() as hook, small_disk(200) as disk:
         async with two_sites(policy="manual", protected=False) as sites, managed_site() as managed:

@@ -17,7 +17,7 @@ _ORDERS = list(permutations(("stores", "sentinel", "protect")))
 
 
 def _order(order: tuple[str, ...]) -> Any:
-    mark = pytest.mark.long if order == _ORDERS[-1] else pytest.mark.nightly
+    mark = pytest.mark.long if order == _ORDERS[-1] else pytest.mark.extra
     return pytest.param(order, marks=mark, id="-".join(order))
 
 
@@ -114,7 +114,7 @@ async def test_a_new_part_waits_until_an_old_process_is_forgotten() -> None:
         await protect.wait_for_output("a new part of the log began")
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_a_released_agent_cannot_be_paused_and_fails_over_among_new_processes() -> None:
     async with two_sites(policy="automatic") as sites:
         here = sites.here

@@ -107,7 +107,7 @@ async def test_needed_files_stay_locked_and_replaced_ones_are_deleted_when_their
     await here.check()
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(1, 40))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 40))])
 async def test_every_kept_moment_survives_random_upkeep(seed: int) -> None:
     here = await FileHistory(seed).days(3)
     chance = here.chance

@@ -145,7 +145,7 @@ async def test_rotated_key_and_recovery_from_stores_with_shares_or_passphrase() 
         assert await env.primary.sql("SELECT count(*) FROM before_it") == [(1,)]
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_new_passphrase_and_new_shares_for_the_same_key() -> None:
     async with site_with_wrapped_key() as env:
         await stop(await env.protect())

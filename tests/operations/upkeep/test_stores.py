@@ -93,7 +93,7 @@ async def test_missing_objects_of_one_store_are_repaired_with_a_rate_limit() -> 
         assert await env.objects("S3") == whole
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_mostly_unused_packs_are_repacked_while_prunes_are_killed() -> None:
     chance = random.Random(11)
     async with site() as env:

@@ -15,7 +15,7 @@ from tests.support.sites.protect_process import Site
 STREAMING = '"streaming"'
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_protect_an_existing_postgresql_with_two_buckets_and_a_folder() -> None:
     """The README and the tutorial run the same commands with three buckets and with three folders."""
     page = "docs/howto/protect-an-existing-postgresql.md"
@@ -64,7 +64,7 @@ async def test_protect_an_existing_postgresql() -> None:
         assert await protect.interrupt() == 0
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_a_second_server_and_other_stores() -> None:
     async with own() as (here, shell):
         lost = here.stores["S2"]
@@ -125,7 +125,7 @@ async def test_a_store_on_a_disk_of_ones_own() -> None:
         assert await server.interrupt() == 0
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_many_systems() -> None:
     async with own() as (here, shell):
         (shell.home / "crm.toml").symlink_to(here.config)

@@ -42,7 +42,7 @@ class System:
         shutil.rmtree(place)
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_pages_about_a_running_system() -> None:
     async with terminal() as shell:
         guide = Guide("docs/howto/run-the-crm.md", shell, {"init crm": f"init crm --port {free_port(10)}"})

@@ -31,7 +31,7 @@ async def _metrics_become(address: str, state: str) -> None:
     await until(reported, f"{state} in the metrics", 60)
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_minor_and_major_upgrade() -> None:
     async with site(15) as here, terminal(THREEFOLD_CONFIG=str(here.config), **here.environment()) as shell:
         old, build = here.primary.server, Build(here)

@@ -31,13 +31,13 @@ async def test_protect_an_application() -> None:
         await primary.sql("CREATE TABLE commits_return_again ()")
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_the_demo_prints_what_the_page_shows() -> None:
     async with terminal() as shell:
         await Guide(f"{PAGE}#2-watch-the-demo", shell, {"make demo": "threefold demo"}).run(within=900)
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_a_first_evening() -> None:
     """The guide compares each command's output with the page."""
     async with terminal() as shell:

@@ -23,8 +23,8 @@ from tests.support.storage.engines import crash, open_engine, put
 from tests.support.storage.torn_journals import ALONE, TOGETHER, Contents, TornJournal, after_each, put_operation, read
 from threefold.kernel.errors import Damaged
 
-# Long tests try every image, the others a sample of each kind.
-EVERY = pytest.mark.parametrize("every", [29, pytest.param(1, marks=pytest.mark.nightly)])
+# The extra cases try every image, the others a sample of each kind.
+EVERY = pytest.mark.parametrize("every", [29, pytest.param(1, marks=pytest.mark.extra)])
 ALL = [*ALONE, "together", "closed", "first of two files", "second of two files", "moved", "done with"]
 
 
@@ -84,7 +84,7 @@ async def test_torn_batch_keeps_a_prefix_of_its_records(
 
 
 @pytest.mark.parametrize("name", ALL)
-@pytest.mark.parametrize("every", [290, pytest.param(1, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("every", [290, pytest.param(1, marks=pytest.mark.extra)])
 async def test_truncated_records_do_not_return_after_the_next_write(
     name: str, every: int, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

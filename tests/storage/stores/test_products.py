@@ -53,7 +53,7 @@ async def three_products() -> AsyncIterator[Site]:
 
 
 @pytest.mark.parametrize("killed", ["S1", "S2"])
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_killed_store_and_lost_primary_lose_no_changes(killed: str) -> None:
     async with three_products() as env:
         found = await env.done("check")

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.long
 
 @pytest.mark.parametrize(
     ("seed", "rounds", "major"),
-    [(1, 5, 18), pytest.param(2, 2, 15, marks=[pytest.mark.postgres15, pytest.mark.nightly])],
+    [(1, 5, 18), pytest.param(2, 2, 15, marks=[pytest.mark.postgres15, pytest.mark.extra])],
 )
 async def test_no_confirmed_change_is_lost_after_random_kills(seed: int, rounds: int, major: int) -> None:
     said: list[str] = []

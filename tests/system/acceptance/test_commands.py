@@ -242,7 +242,7 @@ def test_up_ends_with_its_terminal_and_refuses_a_used_port(place: Path) -> None:
     assert list((home.folder / "run").iterdir()) == []
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 def test_up_reports_a_killed_process_and_stops_the_others(place: Path) -> None:
     threefold("init", "crm", cwd=place)
     home = Home.at(place / "crm")
@@ -257,7 +257,7 @@ def test_up_reports_a_killed_process_and_stops_the_others(place: Path) -> None:
         assert _processes_of(home.folder) == []
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 def test_up_restores_a_lost_primary_and_a_lost_store_on_request(place: Path) -> None:
     threefold("init", "crm", cwd=place)
     home = Home.at(place / "crm")

@@ -52,7 +52,7 @@ def entered(url: str, link: str) -> Client:
     return client
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 def test_erased_customer_stays_erased_after_a_recovery(place: Path) -> None:
     threefold("init", "crm", cwd=place)
     home = Home.at(place / "crm")

@@ -54,7 +54,7 @@ async def _init(place: Path, primary: Cluster, *options: str | Path) -> Home:
     return Home.at(place / "crm")
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_from_an_unprepared_primary_through_a_disaster_to_protected_again(place: Path, monkeypatch) -> None:
     for name in [name for name, value in os.environ.items() if PASSWORD in value]:  # from the site of an earlier test
         monkeypatch.delenv(name)
@@ -98,7 +98,7 @@ async def test_from_an_unprepared_primary_through_a_disaster_to_protected_again(
             recovered.server.kill()
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_a_new_machine_with_what_init_says_to_keep_and_a_reinstalled_application(place: Path) -> None:
     async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary:
         (uploads := place / "uploads").mkdir()
@@ -135,7 +135,7 @@ async def test_a_new_machine_with_what_init_says_to_keep_and_a_reinstalled_appli
             recovered.server.kill()
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_the_printed_steps_work_and_due_jobs_run(place: Path) -> None:
     async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary:
         home = await _init(place, primary)
@@ -163,7 +163,7 @@ async def test_the_printed_steps_work_and_due_jobs_run(place: Path) -> None:
             await primary.sql("CREATE TABLE with_a_new_store ()")
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_up_starts_when_waiting_commits_have_taken_every_connection(place: Path) -> None:
     async with cluster(18, settings={"fsync": "on", "max_connections": "15"}, all_databases=True) as primary:
         (uploads := place / "uploads").mkdir()

@@ -13,7 +13,7 @@ __all__ = ["place"]  # a fixture
 pytestmark = pytest.mark.long
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 def test_customers_get_no_error_while_the_site_is_lost(place: Path) -> None:
     done = threefold("demo", "--failover", "--json", "--dir", str(place / "demo"))
     assert done.returncode == 0, done.stdout[-3000:] + done.stderr

@@ -11,7 +11,7 @@ from tests.system.acceptance.http_faults import run
     ("seed", "plan"),
     [
         pytest.param(1, ["take-over"], marks=pytest.mark.long),
-        pytest.param(2, ["snapshot", "disaster", "scrub", "prune", "take-over"], marks=pytest.mark.nightly),
+        pytest.param(2, ["snapshot", "disaster", "scrub", "prune", "take-over"], marks=pytest.mark.extra),
     ],
 )
 async def test_http_faults_lose_nothing_and_block_nothing(seed: int, plan: list[str]) -> None:

@@ -125,7 +125,7 @@ def test_the_console_and_the_plan_outlive_the_database(place: Path) -> None:
             break
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 def test_up_continues_after_a_recovery_and_starts_the_active_site(place: Path) -> None:
     created = create_home(place / "crm", ports=random_ports())
     home, ports = Home.at(created.folder), created.ports
@@ -155,7 +155,7 @@ def test_up_continues_after_a_recovery_and_starts_the_active_site(place: Path) -
         assert _sql(home, ports.recovery, "INSERT INTO notes VALUES ('new') RETURNING *") == ["new"]
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 def test_the_demo_keeps_running_for_the_console_and_leaves_nothing(place: Path) -> None:
     with _run(place, "demo", "--keep-running") as demo:
         assert demo.result()["exact"]

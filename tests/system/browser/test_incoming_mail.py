@@ -41,7 +41,7 @@ async def check(person: Person, name: str) -> None:
     await person.check_accessibility()
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 async def test_an_employee_works_through_incoming_mail(browser: Browser, crm: CrmServer) -> None:
     customer = await crm.invite_customer()
     async with crm.person(browser, await crm.invite_administrator()) as ada, crm.person(browser, customer) as carla:

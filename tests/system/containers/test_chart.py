@@ -14,7 +14,7 @@ from threefold.assembly.local.schedule import JOBS
 from threefold.assembly.settings.sections import load
 from threefold.kernel.version import RELEASE
 
-pytestmark = pytest.mark.nightly
+pytestmark = pytest.mark.extra
 
 
 def pod_of(controller: Object) -> Object:

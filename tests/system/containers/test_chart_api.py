@@ -11,7 +11,7 @@ from tests.support.service.command import threefold
 from tests.support.waiting import Polls
 from threefold.assembly.local.schedule import JOBS
 
-pytestmark = pytest.mark.nightly
+pytestmark = pytest.mark.extra
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,4 @@
-"""A few histories in CI, and hundreds at night. `make histories SEED=7` repeats one."""
+"""A few histories in CI, and hundreds in `make soak`. `make histories SEED=7` repeats one."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.system.differential.run import run
 from threefold.postgres.binaries import MAJORS
 
 IN_CI = {90: 18, 537: 15, 27: 18}  # the seed, and the version of PostgreSQL
-AT_NIGHT = range(1000, 1200)
+IN_SOAK = range(1000, 1200)
 
 
 def features(history: History) -> Iterator[object]:
@@ -55,7 +55,7 @@ def test_the_seeds_of_ci_have_every_kind_of_step_and_of_recovery() -> None:
 
 
 def test_a_seed_gives_one_history() -> None:
-    assert [generate(seed) for seed in AT_NIGHT] == [generate(seed) for seed in AT_NIGHT]
+    assert [generate(seed) for seed in IN_SOAK] == [generate(seed) for seed in IN_SOAK]
 
 
 @pytest.mark.long
@@ -63,7 +63,7 @@ def test_a_seed_gives_one_history() -> None:
     ("seed", "major"),
     [
         *(pytest.param(seed, major, marks=[pytest.mark.postgres15] * (major == 15)) for seed, major in IN_CI.items()),
-        *(pytest.param(seed, MAJORS[seed % len(MAJORS)], marks=pytest.mark.nightly) for seed in AT_NIGHT),
+        *(pytest.param(seed, MAJORS[seed % len(MAJORS)], marks=pytest.mark.soak) for seed in IN_SOAK),
     ],
 )
 async def test_every_recovery_has_the_state_of_its_moment(seed: int, major: int) -> None:

@@ -14,7 +14,7 @@ from tests.support.waiting import Polls, TimedOut, until
 from threefold.engine.health.chosen_end import chosen_ends
 from threefold.engine.recover.settings_files import of_file
 
-pytestmark = pytest.mark.nightly
+pytestmark = pytest.mark.extra
 
 FROM_STORES = "replica has been created using threefold"
 FROM_PRIMARY = "replica has been created using basebackup"

@@ -37,7 +37,7 @@ class Scenario:
     clocks_at: tuple[str, ...] = ()
     options: tuple[str, ...] = ()  # special preparations, see test_scenarios.py
     sections: dict[str, str] = field(default_factory=dict)
-    at_night: bool = False  # a variant of another scenario
+    extra: bool = False  # a variant of another scenario
 
     def __str__(self) -> str:
         return self.name
@@ -69,7 +69,7 @@ WITHOUT_SWITCH: Final = (
         CONTINUE,
         hold=15,
         never=("site-failure",),
-        at_night=True,
+        extra=True,
     ),
     Scenario(
         "30 % loss",
@@ -86,7 +86,7 @@ WITHOUT_SWITCH: Final = (
         CONTINUE,
         hold=15,
         never=("site-failure",),
-        at_night=True,
+        extra=True,
     ),
     Scenario(
         "primary stalls for 6 s",
@@ -94,7 +94,7 @@ WITHOUT_SWITCH: Final = (
         (actions.stall_postgres(6),),
         CONTINUE,
         never=("site-failure",),
-        at_night=True,
+        extra=True,
     ),
     Scenario(
         "primary stalls for 25 s",
@@ -128,7 +128,7 @@ WITHOUT_SWITCH: Final = (
         hold=12,
         after=(actions.set_clock_offset("recovery", 0),),
         clocks_at=("recovery",),
-        at_night=True,
+        extra=True,
     ),
     Scenario(
         "wrong clock at the recovery site, with a second DRaaS server",
@@ -139,7 +139,7 @@ WITHOUT_SWITCH: Final = (
         hold=20,
         after=(actions.set_clock_offset("recovery", 0),),
         clocks_at=("recovery",),
-        at_night=True,
+        extra=True,
     ),
     Scenario(
         "wrong clock at a store",
@@ -149,7 +149,7 @@ WITHOUT_SWITCH: Final = (
         never=("site-failure",),
         after=(actions.set_clock_offset("s1", 0),),
         clocks_at=("s1",),
-        at_night=True,
+        extra=True,
     ),
     Scenario(
         "wrong clock at the third site",
@@ -159,7 +159,7 @@ WITHOUT_SWITCH: Final = (
         never=("site-failure",),
         after=(actions.set_clock_offset("third", 0),),
         clocks_at=("third",),
-        at_night=True,
+        extra=True,
     ),
 )
 
@@ -183,7 +183,7 @@ PARTITIONS: Final = (
         hold=30,
         verdicts=("network-failure",),
         never=("site-failure",),
-        at_night=True,
+        extra=True,
     ),
     Scenario(
         "asymmetric loss between the two sites",
@@ -193,7 +193,7 @@ PARTITIONS: Final = (
         hold=20,
         verdicts=("network-failure",),
         never=("site-failure",),
-        at_night=True,
+        extra=True,
     ),
 )
 
@@ -227,7 +227,7 @@ WITH_SWITCH: Final = (
         (actions.cut("primary", "recovery", "s1", "s2", "s3", "third", one_way=True),),
         FAIL_OVER,
         verdicts=("site-failure",),
-        at_night=True,
+        extra=True,
     ),
     Scenario(
         "one store lost, then the primary",

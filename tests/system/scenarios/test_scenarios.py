@@ -78,7 +78,7 @@ def _verdicts(testbed: TwoSiteTestbed, scenario: Scenario, since: float) -> dict
 
 
 def _cases(*scenarios: Scenario) -> list[object]:
-    return [pytest.param(each, marks=[pytest.mark.nightly] * each.at_night) for each in scenarios]
+    return [pytest.param(each, marks=[pytest.mark.extra] * each.extra) for each in scenarios]
 
 
 @pytest.mark.parametrize("scenario", _cases(*WITHOUT_SWITCH, *PARTITIONS), ids=str)
@@ -121,7 +121,7 @@ async def prepared_testbed(scenario: Scenario) -> AsyncIterator[TwoSiteTestbed]:
         )
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 @_ONE_SWITCH_AT_A_TIME
 async def test_third_site_takes_over_after_two_sites_were_lost() -> None:
     """The new active site fails before it has a standby, as Salesforce's NA14 did in 2016.
@@ -167,7 +167,7 @@ async def test_old_site_is_rebuilt_and_made_active_again() -> None:
         await testbed.check_ledger("primary")
 
 
-@pytest.mark.parametrize("seed", [1003, pytest.param(1052, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("seed", [1003, pytest.param(1052, marks=pytest.mark.soak)])
 @_ONE_SWITCH_AT_A_TIME
 async def test_chaos_round(seed: int) -> None:
     """Two of the rounds of `make chaos`."""

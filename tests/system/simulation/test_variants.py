@@ -18,7 +18,7 @@ _SLOWEST = "ends the log at an absent slot without reading the segments again"
 
 
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=[pytest.mark.nightly] * (name == _SLOWEST)) for name in VARIANTS]
+    "name", [pytest.param(name, marks=[pytest.mark.extra] * (name == _SLOWEST)) for name in VARIANTS]
 )
 def test_fault_is_detected(name: str) -> None:
     variant = VARIANTS[name]
@@ -32,7 +32,7 @@ def test_fault_is_detected(name: str) -> None:
 
 
 @pytest.mark.parametrize("world", [world for world in WORLDS if world not in {"any", "switching", "replacing"}])
-@pytest.mark.nightly
+@pytest.mark.extra
 def test_unchanged_protocol_passes_the_same_worlds(world: str) -> None:
     for seed in range(CORRECT_SEEDS):
         *_, failure = check_seed((world, seed))

@@ -43,7 +43,7 @@ async def test_confirmed_writes_survive_kills_and_power_failures(disk_folder: Pa
     assert figures.sectors > 3  # a busy machine gives fewer; 7 were measured
 
 
-@pytest.mark.nightly
+@pytest.mark.extra
 @pytest.mark.parametrize("variant", sorted(VARIANTS))
 async def test_fault_is_detected(disk_folder: Path, variant: str) -> None:
     """Tries several seeds, because the timing decides which of them detects a fault."""
