@@ -17,7 +17,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.sampling import sampled
 from tests.support.storage import torn_journals as journals
 from tests.support.storage.engines import crash, open_engine, put
 from tests.support.storage.torn_journals import ALONE, TOGETHER, Contents, TornJournal, after_each, put_operation, read
@@ -106,7 +105,13 @@ async def test_truncated_records_do_not_return_after_the_next_write(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", sampled(["second of two files", "first of two files", "together"], quick=1))
+@pytest.mark.parametrize(
+    "name",
+    [
+        "second of two files",
+        *(pytest.param(each, marks=pytest.mark.extra) for each in ("first of two files", "together")),
+    ],
+)
 async def test_crash_during_the_repair_of_a_torn_batch_changes_nothing(
     name: str, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
