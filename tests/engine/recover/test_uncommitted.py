@@ -8,10 +8,13 @@ import re
 import signal
 from functools import partial
 
+import psycopg
 import pytest
 
+from tests.support.invariant import check_invariant
 from tests.support.postgres.cluster import BOTH, cluster
 from tests.support.processes import until
+from tests.support.sites.protect_process import site
 from tests.support.sites.recovery import (
     fill_table,
     new_tablespace,
@@ -22,8 +25,11 @@ from tests.support.sites.recovery import (
 )
 from threefold.engine.recover.targets import Latest, Position, Time
 from threefold.kernel.lsn import Lsn
+from threefold.storage.quorum.recovery_reader import read_extent
 
 INSERT = "INSERT INTO customer (name, note) VALUES ('one', 'x')"
+FLUSHED = "SELECT pg_current_wal_flush_lsn()::text"
+LONG_RECORD = "SELECT pg_logical_emit_message(true, 'test', repeat('x', 30000)), pg_sleep(3600)"
 CUSTOMERS, ORDERS = "SELECT count(*) FROM customer", "SELECT count(*) FROM orders"
 SETTINGS = {"wal_keep_size": "128MB", "wal_compression": "pglz", "max_prepared_transactions": "2", "autovacuum": "off"}
 
@@ -77,6 +83,45 @@ async def test_a_database_survives_until_the_commit_of_its_drop(major: int) -> N
             (way,) = re.findall(r"DROP DATABASE shop had begun.*cannot be used.*--to (\S+)", "\n".join(done.notes))
         async with recovered(interrupted, Position(Lsn.parse(way))) as (_, sql):
             assert await sql(ORDERS, "shop") == [(100,)]
+
+
+@pytest.mark.long
+async def test_a_server_that_skipped_a_drop_does_not_continue_the_log() -> None:
+    """The leader compares only the last WAL before the fork, so more than that follows the drop's first record."""
+    async with site(settings={"autovacuum": "off", "wal_writer_delay": "10ms"}) as here:
+        primary, protect = here.primary, await here.protect()
+        await primary.sql("CREATE DATABASE shop STRATEGY file_copy")
+        await here.done("snapshot")
+        # The background writer would complete the log's last record, by writing another one.
+        for (pid,) in await primary.sql(
+            "SELECT pid FROM pg_stat_activity WHERE backend_type IN ('checkpointer', 'background writer')"
+        ):
+            os.kill(pid, signal.SIGSTOP)
+        drop = asyncio.create_task(primary.sql("DROP DATABASE shop"))
+        await primary.until_waiting("CheckpointStart")
+        await fill_table(primary, 2000)
+        ((before_last_commit,),) = await primary.sql(FLUSHED)
+        await primary.sql(INSERT)
+        ((last_commit,),) = await primary.sql(FLUSHED)
+        # The WAL writer flushes whole pages, so the log ends within this record.
+        unfinished = asyncio.create_task(primary.sql(LONG_RECORD))
+        await until(lambda: primary.sql("SELECT WHERE pg_current_wal_flush_lsn() > %s", [last_commit]), "flushed page")
+        await here.caught_up()
+        here.destroy_primary()
+        for statement in (drop, unfinished):
+            with pytest.raises(psycopg.OperationalError):
+                await statement
+
+        for target, skips in ((last_commit, False), (before_last_commit, True)):
+            protect.kill()
+            await here.recover("--to", target)
+            skipped = await here.primary.sql("SELECT datconnlimit FROM pg_database WHERE datname = 'shop'") == [(-1,)]
+            protect = await here.protect("--take-over")
+            async with here.parts() as parts:
+                continues = (await read_extent(parts.stores, parts.keyring, parts.clock)).part == 0
+            check_invariant(not (skipped and continues), "a server that skipped a record continues the log")
+            assert (skipped, continues) == (skips, not skips)
+            here.destroy_primary()
 
 
 @pytest.mark.long

@@ -9,12 +9,13 @@ import asyncio
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from threefold.engine.recover import wal_scan
 from threefold.engine.recover.destination import Destination, shown_path, write_durably
-from threefold.engine.recover.log import LogExtent
+from threefold.engine.recover.log import OpenLog, has_record_after
 from threefold.engine.recover.replay_control import for_replay, limits_of
 from threefold.engine.recover.replay_plan import Plan
 from threefold.engine.recover.stop_point import StopPoint, cut, find_stop_point
@@ -41,11 +42,16 @@ class Replay:
 
 
 async def prepare_replay(
-    destination: Destination, plan: Plan, extent: LogExtent, found: Sequence[WholeRecord], progress: Progress
+    destination: Destination, plan: Plan, log: OpenLog, found: Sequence[WholeRecord], progress: Progress
 ) -> Replay:
     """End the WAL at the target, and create the folders that the replay needs. No server can start until `unlock`."""
-    pg_wal, history = destination.into / "pg_wal", parse_history(plan.timeline, extent.history_files.get(plan.timeline))
-    stop = await asyncio.to_thread(find_stop_point, pg_wal, plan, history, found, log_end=extent.end)
+    pg_wal, extent = destination.into / "pg_wal", log.extent
+    history = parse_history(plan.timeline, extent.history_files.get(plan.timeline))
+    find = partial(find_stop_point, pg_wal, plan, history, found, log_end=extent.end)
+    stop = await asyncio.to_thread(find)
+    # A server that has every complete record continues the log, so it must not skip one (invariant 16).
+    if stop.skipped and not await has_record_after(log, stop.end):
+        stop = await asyncio.to_thread(find, may_skip=False)
     await asyncio.to_thread(cut, pg_wal, plan, stop)
     replayed = wal_scan.between(found, plan.snapshot.start, stop.end)
     created = wal_scan.created_tablespaces(replayed)

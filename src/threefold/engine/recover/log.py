@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from typing import Protocol
 
 from threefold.engine.recover.partial_log import read_partial_log
 from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Damaged, NotFound
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
+from threefold.postgres.wal.layout import PAGE_BYTES, first_boundary, records
 from threefold.storage.quorum.entry_cache import EntryCache
 from threefold.storage.quorum.history import EarlierPart
 from threefold.storage.quorum.recovery_reader import Extent, read_extent, read_histories, read_wal
@@ -94,6 +97,23 @@ class _QuorumLog:
     def __init__(self, extent: LogExtent, read: Callable[..., AsyncGenerator[tuple[int, Lsn, bytes]]]) -> None:
         self.extent = extent
         self.read = read
+
+
+async def has_record_after(log: OpenLog, position: Lsn) -> bool:
+    """Whether a complete record begins at or after ``position``. False if the log is damaged there.
+
+    The log can end within a record. Raises Unavailable.
+    """
+    start, data, size = Lsn(position - position % PAGE_BYTES), b"", log.extent.segment_size
+    with suppress(Damaged, NotFound):
+        async with aclosing(log.read(start, log.extent.end, may_stop=True)) as pieces:
+            async for _, _, piece in pieces:
+                data += piece
+                first = first_boundary(data, start=start)
+                found = records(data, start=start, at=first, segment_size=size) if first else ()
+                if any(each.start >= position for each in found):
+                    return True
+    return False
 
 
 async def open_quorum_log(

@@ -395,7 +395,7 @@ class _Work:
         with self.progress_log.phase("wal"), disk_errors(self.into):
             if self.selected:
                 await asyncio.to_thread(self.selected.part.create_placeholders, destination)
-            replay = await prepare_replay(destination, plan, self.log.extent, found, self.progress_log)
+            replay = await prepare_replay(destination, plan, self.log, found, self.progress_log)
             self.record = await self._settings_at(replay.stop, plan, self.manifest, self.log)
             await self.connections.decided()
         return fetched, replay, moment_of(plan, replay.stop, self.log.extent, self.search.point_at)

@@ -58,7 +58,7 @@ class StopPoint:
 
 
 def find_stop_point(
-    pg_wal: Path, plan: Plan, history: History, found: Sequence[WholeRecord], *, log_end: Lsn
+    pg_wal: Path, plan: Plan, history: History, found: Sequence[WholeRecord], *, log_end: Lsn, may_skip: bool = True
 ) -> StopPoint:
     """Find the stop point. ``history``: of the plan's timeline; the target may be on one of its ancestors.
 
@@ -74,7 +74,7 @@ def find_stop_point(
     if isinstance(plan.target, Time) and end < log_end:  # a server that has all WAL can continue the log
         cleanups = (each.record.end for each in between(found, quiet_from, end) if each.type == DROP_DATABASE)
         end = max(quiet_from, snapshot.stop, *cleanups)  # a move deletes the old files after its commit
-    skip_from = snapshot.stop if earlier and end < log_end else None
+    skip_from = snapshot.stop if may_skip and earlier and end < log_end else None
     reviewed = review(between(found, snapshot.start, end), _RestoredWal(pg_wal, plan, end), skip_from=skip_from)
     notes += move_warnings(between(found, snapshot.start, end), snapshot.stop)
     timeline = plan.timeline if end == log_end else timeline_at(history, end - 1)

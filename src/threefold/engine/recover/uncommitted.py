@@ -5,7 +5,7 @@ roll their records back, so a replay up to their commit would leave a database t
 
 - If no transaction has ended since such a record, the replay ends before it (`earlier_end`).
 - Otherwise the records of a drop are replaced by ones without effect (`review`). The recovered server then differs from
-  a replay of the log, and must never continue it. So this requires that the log goes on after the end of the replay.
+  a replay of the log, and must never continue it. So the log has to have a complete record after the replay.
 - What remains is reported, with the target that avoids it.
 """
 

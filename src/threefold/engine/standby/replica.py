@@ -81,7 +81,7 @@ async def _place_log(deps: CopyDeps, log: OpenLog, plan: Plan, destination: Dest
         found = await wal.finish(deps.progress)
     created = created_tablespaces(between(found, plan.snapshot.start, plan.end))
     extended = await asyncio.to_thread(destination.extended, created, _same_paths(created))
-    await prepare_replay(extended, plan, log.extent, found, deps.progress)
+    await prepare_replay(extended, plan, log, found, deps.progress)
 
 
 async def _write_settings(deps: CopyDeps, vault: Vault, manifest: Manifest, log: OpenLog, into: Path) -> None:
