@@ -17,7 +17,7 @@ import httpx
 import pytest
 import yaml
 
-from tests.support import ROOT
+from tests.support import ROOT, conda
 from tests.support.ports import free_port
 from tests.support.waiting import HANG_S, Polls, TimedOut
 
@@ -29,6 +29,9 @@ _CONTROLLERS = ("statefulset", "job", "disruption", "serviceaccount", "endpoints
 
 
 def require(*programs: str) -> None:
+    """Puts the Kubernetes programs on PATH if they are missing. Skips the test without one of the others."""
+    if not all(map(shutil.which, programs)):
+        os.environ["PATH"] += f"{os.pathsep}{conda.installed(conda.KUBERNETES)}"
     if missing := [name for name in programs if not shutil.which(name)]:
         pytest.skip(f"needs {', '.join(missing)}")
 

@@ -129,7 +129,7 @@ async def test_a_recovered_copy_leaves_the_slot_alone() -> None:
 
 
 @pytest.mark.extra
-@pytest.mark.postgres15
+@pytest.mark.usefixtures("earlier_postgresql_15")
 async def test_the_copy_is_made_again_after_pg_upgrade() -> None:
     async with managed_site(15, 15, protected=True) as managed:
         here, build = managed.site, Build(managed.site)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import subprocess
 from pathlib import Path
@@ -27,7 +26,7 @@ from threefold.postgres.server.control import system_identifier_of
 from threefold.postgres.server.process import Server
 from threefold.storage.stores.store import list_keys
 
-pytestmark = pytest.mark.postgres15
+pytestmark = pytest.mark.usefixtures("earlier_postgresql_15")
 
 
 async def _note(here: Site, text: str) -> str:
@@ -182,9 +181,9 @@ async def test_an_upgraded_copy_that_lacks_one_commit_is_refused() -> None:
 
 
 @pytest.mark.extra
-@pytest.mark.skipif("THREEFOLD_TEST_OTHER_MINOR" not in os.environ, reason="needs a second release of PostgreSQL 15")
+@pytest.mark.postgres15
 async def test_another_minor_release_continues_the_log() -> None:
-    other = find_binaries(15, Path(os.environ["THREEFOLD_TEST_OTHER_MINOR"]))
+    other = find_binaries(15, Path("/usr/lib/postgresql/15/bin"))
     async with two_sites(15, policy="automatic") as sites:
         here, build = sites.here, Build(sites.here)
         old = here.primary.server

@@ -18,7 +18,7 @@ from tests.support.sites.protect_process import commit_clients, site, until
 from tests.support.sites.upgrading import Build, write_settings
 from threefold.postgres.server.process import Server
 
-pytestmark = [pytest.mark.long, pytest.mark.postgres15]
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("earlier_postgresql_15")]
 
 
 async def _metrics_become(address: str, state: str) -> None:

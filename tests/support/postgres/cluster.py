@@ -31,6 +31,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
+from tests.support import conda
 from tests.support.key_derivation import RUN_FOLDER
 from tests.support.ports import free_port
 from tests.support.waiting import Polls, TimedOut, until
@@ -63,13 +64,29 @@ def folder(prefix: str = "tf-test-") -> Path:
     return made
 
 
-@cache
 def binaries(major: int) -> Binaries:
-    """Skips the test if this version is not installed."""
+    """Returns the programs that the product finds for a version. Installs 16 or 17, and skips the test without 15."""
     try:
-        return find_binaries(major)
+        return _found(major, os.environ.get("PATH"))
     except NotFound as error:
-        pytest.skip(str(error))
+        if major not in conda.POSTGRESQL:
+            pytest.skip(str(error))
+    # Without a version, the product takes the first PostgreSQL on PATH. That must stay the same for later tests.
+    folders = (find_binaries().bin_dir, conda.installed(conda.POSTGRESQL[major]))
+    os.environ["PATH"] = os.pathsep.join([*os.get_exec_path(), *map(path_entry, folders)])
+    return find_binaries(major)
+
+
+@cache
+def _found(major: int, _path: str | None) -> Binaries:
+    return find_binaries(major)
+
+
+def path_entry(bin_dir: Path) -> str:
+    """Returns a folder for PATH through which the product finds this PostgreSQL, but a shell finds no other program."""
+    entry = Path(tempfile.mkdtemp(prefix="path-", dir=_templates()))
+    (entry / "postgres").symlink_to(bin_dir / "postgres")
+    return str(entry)
 
 
 @dataclass
@@ -168,7 +185,7 @@ async def _stop(server: Server) -> None:
 
 
 async def _template(major: int, wal_segment_size: int, all_databases: bool) -> Path:
-    key = (major, wal_segment_size, all_databases)
+    key = (binaries(major).version.replace(".", "_"), wal_segment_size, all_databases)
     template = _templates() / "-".join(map(str, ["template", *key]))
     with template.with_suffix(".lock").open("w") as lock:
         await asyncio.to_thread(fcntl.flock, lock, fcntl.LOCK_EX)

@@ -8,10 +8,10 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 
 from tests.support.invariant import InvariantViolation
+from tests.support.postgres.cluster import binaries
 from tests.system.differential.administrator import Administrator
 from tests.system.differential.generator import generate
 from tests.system.differential.postgres import Wrong
-from tests.system.differential.programs import programs
 from tests.system.differential.site import Site, site
 from tests.system.differential.trials import Trials
 
@@ -31,7 +31,7 @@ async def run(
     history, problems = generate(seed), []
     repeat = f"make histories SEED={seed} MAJOR={major}" + (f" PROGRAM={program}" if program else "")
     try:
-        async with site(history, programs(major), program, keep=keep) as here:
+        async with site(history, binaries(major).bin_dir, program, keep=keep) as here:
             report(f"in {here.home}")
             counts = await _run(here, only, problems, report)
     except Wrong as error:

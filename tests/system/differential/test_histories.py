@@ -6,13 +6,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.storage.products import Missing
 from tests.system.differential.generator import generate
 from tests.system.differential.history import IRREVERSIBLE, History, Kind, Layout, Target, Way
 from tests.system.differential.run import run
 from threefold.postgres.binaries import MAJORS
 
-IN_CI = {90: 18, 537: 15, 27: 18}  # the seed, and the version of PostgreSQL
+IN_CI = {90: 18, 537: 15, 27: 17}  # the seed, and the version of PostgreSQL
 IN_SOAK = range(1000, 1200)
 
 
@@ -67,7 +66,4 @@ def test_a_seed_gives_one_history() -> None:
     ],
 )
 async def test_every_recovery_has_the_state_of_its_moment(seed: int, major: int) -> None:
-    try:
-        await run(seed, major)
-    except Missing as reason:
-        pytest.skip(str(reason))
+    await run(seed, major)
