@@ -8,15 +8,16 @@ DOCS_VENV := $(VENV)/docs
 PATRONI_VENV := $(VENV)/patroni
 # Workers for two cores: tests with real servers wait half of the time. Whole sites need more processor time each.
 test: JOBS ?= 4
-test-long nightly coverage soak: JOBS ?= 3
-scenarios: JOBS ?= 2
+test-long test-extra coverage soak: JOBS ?= 3
+scenarios containers: JOBS ?= 2
+TESTS = $(BIN)/python -m pytest -n $(JOBS) --durations 15
 # One worker runs a whole file, whose tests share servers. tests/conftest.py puts the slow folders first.
 BY_FILE := --dist loadfile --no-loadscope-reorder
 # Without compiled modules, each process of the tests and of the demo would compile the source anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv compile demo test test-long nightly containers scenarios lint format soak chaos histories weather torture bench \
-  coverage patroni docs screenshots release lock clean
+.PHONY: help venv compile demo test test-all test-turn test-long test-extra containers scenarios durations lint format \
+  soak soak-scenarios simulation chaos histories weather torture bench coverage patroni docs screenshots release lock clean
 
 help:  ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -46,29 +47,37 @@ demo: $(STAMP)  ## protect a sample database, destroy it and recover it
 	@$(BIN)/threefold demo $(ARGS)
 
 # Several workers that start at once would each compile all tests: the first run compiles them before.
-test: $(STAMP)  ## run the tests, in minutes; PYTEST="tests/kernel" selects some
-	@[ -d tests/__pycache__ ] || $(BIN)/python -m pytest --collect-only -qq >/dev/null || true
-	@$(BIN)/python -m pytest -n $(JOBS) $(BY_FILE) --durations 15 -m "not (long or extra or soak or scenarios)" $(PYTEST)
+test: $(STAMP)  ## run the quick tests, in minutes; PYTEST="tests/kernel" selects some
+	@[ -d tests/kernel/__pycache__ ] || $(BIN)/python -m pytest --collect-only -qq >/dev/null || true
+	@$(TESTS) $(BY_FILE) -m "not (long or scenarios or extra or soak)" $(PYTEST)
+
+test-all: compile patroni  ## run every test, as root, in parts; it resumes; PART=3 runs one, ARGS=--list shows them
+	@$(BIN)/python -m tools.suite all $(if $(PART),--part $(PART)) $(ARGS)
+
+test-turn: compile patroni  ## run the part of the extra tests that CI runs for this commit
+	@$(BIN)/python -m tools.suite turn
 
 test-long: patroni  ## test whole sites, pages in a browser, PostgreSQL 15, stores of other vendors and random kills
-	@$(BIN)/python -m pytest -n $(JOBS) $(BY_FILE) --durations 15 -m "long and not (extra or soak or scenarios)" $(PYTEST)
+	@$(TESTS) $(BY_FILE) -m "long and not (scenarios or extra or soak)" $(PYTEST)
 
-nightly: patroni  ## run more variants of the tests above, and all random histories
-	@$(BIN)/python -m pytest -n $(JOBS) --dist worksteal --durations 15 -m extra $(PYTEST)
+test-extra: patroni  ## run the extra tests of an area: PYTEST=tests/system/patroni
+	@$(TESTS) --dist worksteal -m "extra and not soak" $(PYTEST)
 
-coverage: $(STAMP)  ## measure which lines and branches the short and long tests run, at night; see build/coverage/html
+scenarios: $(STAMP)  ## test failures of whole sites in network namespaces, as root; PYTEST="-k partition" selects some
+	@$(TESTS) --dist loadgroup -m "scenarios and not (extra or soak)" tests/system/scenarios $(PYTEST)
+
+containers: $(STAMP)  ## build the image, and run it, the systemd units and the chart with Podman, as root
+	@$(TESTS) $(BY_FILE) -m extra tests/system/containers $(PYTEST)
+
+durations: $(STAMP)  ## write the durations of the last run to tests/durations.tsv, which divides the parts
+	@$(BIN)/python -m tools.suite durations
+
+coverage: $(STAMP)  ## measure which lines and branches the quick and long tests run; see build/coverage/html
 	@rm -rf build/coverage && mkdir -p build/coverage
-	-@$(BIN)/coverage run -m pytest -n $(JOBS) $(BY_FILE) --time-limit 1800 -m "not (extra or soak or scenarios)" $(PYTEST)
+	-@$(BIN)/coverage run -m pytest -n $(JOBS) $(BY_FILE) --time-limit 1800 -m "not (scenarios or extra or soak)" $(PYTEST)
 	@$(BIN)/coverage combine --quiet
 	@$(BIN)/coverage html --quiet --directory build/coverage/html
 	@$(BIN)/coverage report --skip-covered --sort=-miss
-
-containers: $(STAMP)  ## build the image, and run it, the systemd units and the chart with Podman, as root
-	@$(BIN)/python -m pytest -m extra --durations 10 tests/system/containers $(PYTEST)
-
-scenarios: $(STAMP)  ## test failures of whole sites in network namespaces, as root; PYTEST="-k partition" selects some
-	@$(BIN)/python -m pytest -n $(JOBS) --dist loadgroup -m "scenarios and not (extra or soak)" --durations 15 \
-	  tests/system/scenarios $(PYTEST)
 
 lint: $(STAMP)  ## check format, style, types and import contracts
 	$(BIN)/ruff format --check .
@@ -80,8 +89,13 @@ format: $(STAMP)  ## format the code, and apply the automatic fixes of ruff
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-soak: $(STAMP)  ## run the tests with all random histories, then simulate the log until stopped; ARGS="--seed 7 -v"
-	@$(if $(ARGS),,$(BIN)/python -m pytest -n $(JOBS) --dist worksteal --hypothesis-profile soak --time-limit 0 -m "not scenarios")
+soak: patroni  ## run the further seeds of the random tests, and the property tests with new examples
+	@$(TESTS) --dist worksteal --hypothesis-profile soak --time-limit 0 -m "(soak or hypothesis) and not scenarios" $(PYTEST)
+
+soak-scenarios: $(STAMP)  ## run the further seeds of the scenarios, as root
+	@$(MAKE) --no-print-directory scenarios PYTEST="-m soak $(PYTEST)"
+
+simulation: $(STAMP)  ## simulate the quorum log with new seeds until stopped; ARGS="--seed 7 -v" repeats one
 	@$(BIN)/python -m tests.system.simulation.soak $(ARGS)
 
 # WORLD=sites: two sites, three stores and the links between them; needs root and /dev/net/tun.

@@ -13,9 +13,9 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from tests.support import certificates, key_derivation
+from tests.support import certificates, conda, key_derivation
 
-pytest_plugins = ["tests.support.ci_rules", "tests.support.time_limit", "tests.support.virtual_time"]
+pytest_plugins = [f"tests.support.{name}" for name in ("selection", "ci_rules", "time_limit", "virtual_time")]
 
 _IN_MEMORY = "/dev/shm"
 _ROOM = 6 * 2**30
@@ -73,3 +73,11 @@ key_derivation.install()
 def quick_passphrases(monkeypatch: pytest.MonkeyPatch) -> None:
     """A fast key derivation, for tests in which no other process opens the wrapped keys."""
     monkeypatch.setattr(key_derivation.CachedScrypt, "quick", True)
+
+
+@pytest.fixture
+def earlier_postgresql_15(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes version 15 an earlier release than Debian's, and one that pg_upgrade of the wheel's 18 accepts."""
+    from tests.support.postgres.cluster import path_entry  # slow to import
+
+    monkeypatch.setenv("PATH", path_entry(conda.installed(conda.EARLIER_POSTGRESQL_15)), prepend=os.pathsep)

@@ -17,9 +17,8 @@ from tests.support.waiting import Failed, TimedOut, until
 
 pytestmark = pytest.mark.long
 
-MAKEFILE = (
-    f"JOBS ?= 0\ntest:\n\t@{sys.executable} -m pytest -q -p xdist -p tests.support.ci_rules -n $(JOBS) $(PYTEST)\n"
-)
+PLUGINS = "-p xdist -p tests.support.selection -p tests.support.ci_rules"
+MAKEFILE = f"JOBS ?= 0\ntest:\n\t@{sys.executable} -m pytest -q {PLUGINS} -n $(JOBS) $(PYTEST)\n"
 # `fails` raises its error in the first runs only, so a repetition hides it.
 HEAD = """
 import pathlib, pytest
@@ -35,7 +34,7 @@ def fails(error, name, times=1):
 SLOW = "def test_slow(): fails(TimedOut(), 's')\n"
 
 
-def run_ci(folder: Path, tests: str, *, file: str = "test_it.py", jobs: int = 0) -> tuple[bool, str, str]:
+def run_ci(folder: Path, tests: str, *options: str, file: str = "test_it.py", jobs: int = 0) -> tuple[bool, str, str]:
     """Whether the run passes, the names that `fails` was called with, and the output."""
     (folder / "Makefile").write_text(MAKEFILE)
     (folder / "runs").touch()
@@ -43,7 +42,7 @@ def run_ci(folder: Path, tests: str, *, file: str = "test_it.py", jobs: int = 0)
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("MAKE", "PYTEST"))}
     environment |= {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "JOBS": str(jobs)}
     done = subprocess.run(
-        [ROOT / ".ci/tests", "test"], cwd=folder, env=environment, capture_output=True, text=True, check=False
+        [ROOT / ".ci/tests", "test", *options], cwd=folder, env=environment, capture_output=True, text=True, check=False
     )
     return done.returncode == 0, (folder / "runs").read_text(), done.stdout + done.stderr
 
@@ -77,15 +76,38 @@ def test_a_missing_program_fails_the_run(tmp_path: Path) -> None:
     )
     passed, _, output = run_ci(tmp_path, tests)
     assert not passed
-    assert "skipped in CI: azurite could not be installed" in output
-    assert "skipped in CI: needs Prometheus" in output
+    assert "skipped: azurite could not be installed" in output
+    assert "skipped: needs Prometheus" in output
 
 
 def test_a_module_that_lacks_a_package_fails_the_run(tmp_path: Path) -> None:
     (tmp_path / "test_other.py").write_text("def test_fine(): pass")
     passed, _, output = run_ci(tmp_path, "pytest.importorskip('not_installed')")
     assert not passed
-    assert "skipped in CI" in output
+    assert "skipped: could not import" in output
+
+
+def test_no_skip_is_accepted_in_a_run_of_all_tests(tmp_path: Path) -> None:
+    passed, _, output = run_ci(tmp_path, "def test_kernel(): pytest.skip('needs seccomp')", "--no-skips")
+    assert not passed
+    assert "skipped: needs seccomp" in output
+
+
+def test_only_the_listed_tests_that_start_in_time_run_and_only_those_that_pass_are_recorded(tmp_path: Path) -> None:
+    tests = "".join(f"def test_{name}(): fails(None, '{name}', 0)\n" for name in "abc") + (
+        "@pytest.fixture\ndef dirty():\n    yield\n    assert False\ndef test_d(dirty): pass\n"
+    )
+    (tmp_path / "test_unlisted.py").write_text("raise SystemExit('was imported')")
+    (tmp_path / "list").write_text("test_it.py::test_a\ntest_it.py::test_b\t1\ntest_it.py::test_d\n")
+    assert run_ci(tmp_path, tests, "--only=list", "--record=passed", jobs=1)[:2] == (False, "a")
+    assert [line.split("\t")[1] for line in (tmp_path / "passed").read_text().splitlines()] == ["test_it.py::test_a"]
+
+
+def test_a_listed_test_that_does_not_exist_fails_the_run(tmp_path: Path) -> None:
+    (tmp_path / "list").write_text("test_it.py::test_a\ntest_it.py::test_gone\n")
+    passed, _, output = run_ci(tmp_path, "def test_a(): pass", "--only=list")
+    assert not passed
+    assert "did not run:\ntest_it.py::test_gone" in output
 
 
 async def test_a_wait_for_data_is_no_named_time_out() -> None:

@@ -1,7 +1,7 @@
 """The rules of ``--ci``, which .ci/run passes: a run cannot pass by repeating a loss, or by skipping its tests.
 
-A skip fails, unless its reason is in `_NOT_INSTALLABLE`. The failed tests are written to the file of ``--repeatable``
-only if each of them failed by `TimedOut` alone. ``--repeat`` runs these tests, and each has to pass.
+A skip fails, unless its reason is in `_NOT_INSTALLABLE`. With ``--no-skips``, which `make test-all` adds, those fail
+too. The failed tests are written to the file of ``--repeatable`` only if each of them failed by `TimedOut` alone.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.processes import TimedOut
+from tests.support.selection import TOO_LATE, plain_name
 
 _MAX_REPEATED = 8
 # After a kill or a simulated fault, a server that does not come up may have lost its data.
@@ -26,9 +27,8 @@ _NOT_INSTALLABLE = (
     r"the links between the namespaces need /dev/net/tun|cannot create a network namespace",
     r"reads /proc/self/fd|O_DIRECT is Linux's",
     r"the file system has a page cache only|what the page cache holds cannot be dropped",
-    r"needs PostgreSQL \d+$",  # a case for a later version than the one under test
-    r"needs a second release of PostgreSQL",
     r"this checkout lacks commit",
+    TOO_LATE,
 )
 _TIMED_OUT = "timed out"  # a property of the report, which a worker passes to the main process
 
@@ -36,7 +36,7 @@ _TIMED_OUT = "timed out"  # a property of the report, which a worker passes to t
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--ci", action="store_true", help="fail a test that is skipped for a missing program")
     parser.addoption("--repeatable", type=Path, metavar="FILE", help="list the failed tests if all only timed out")
-    parser.addoption("--repeat", type=Path, metavar="FILE", help="run only the tests of this list")
+    parser.addoption("--no-skips", action="store_true", help="with --ci: fail every test that is skipped")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -51,21 +51,10 @@ def only_timed_out(error: BaseException) -> bool:
     return isinstance(error, TimedOut) and all(map(only_timed_out, earlier))
 
 
-def _name(node_id: str) -> str:
-    """Without the group that xdist appends."""
-    return re.sub(r"@[^\]]*$", "", node_id)
-
-
 class _Rules:
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
         self._failed: dict[str, bool] = {}  # whether it may be repeated
-        repeat = config.getoption("repeat")
-        self._to_pass = set(repeat.read_text().splitlines()) if repeat else set()
-
-    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
-        if self._config.getoption("repeat"):
-            items[:] = [item for item in items if _name(item.nodeid) in self._to_pass]
 
     @pytest.hookimpl(wrapper=True)
     def pytest_make_collect_report(self) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
@@ -85,30 +74,28 @@ class _Rules:
         if self._config.getoption("ci") and report.skipped and not hasattr(report, "wasxfail"):
             reason = report.longrepr[2].removeprefix("Skipped: ")
             if not any(re.match(each, reason) for each in _NOT_INSTALLABLE):
-                report.outcome = "failed"
-                report.longrepr = (
-                    f"skipped in CI: {reason}\n"
-                    "hint: install it in .ci/run; if no package has it, add the reason to tests/support/ci_rules.py"
-                )
+                hint = "install it in .ci/install; if no package has it, add the reason to tests/support/ci_rules.py"
+            elif self._config.getoption("no_skips"):
+                hint = "`make test-all` needs root on Linux, and a clone with its whole history"
+            else:
+                return
+            report.outcome = "failed"
+            report.longrepr = f"skipped: {reason}\nhint: {hint}"
 
     def pytest_collectreport(self, report: pytest.CollectReport) -> None:
         if report.failed:
             self._failed[report.nodeid] = False
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        name = _name(report.nodeid)
+        name = plain_name(report.nodeid)
         if report.failed:
             timed_out = _TIMED_OUT in dict(report.user_properties)
             allowed = timed_out and not _NEVER_REPEATED.search(name.partition("[")[0])
             self._failed[name] = self._failed.get(name, True) and allowed
-        elif report.passed and report.when == "call":
-            self._to_pass.discard(name)
 
     def pytest_sessionfinish(self, session: pytest.Session, exitstatus: int) -> None:
         if hasattr(self._config, "workerinput"):
             return
-        if self._to_pass and exitstatus == pytest.ExitCode.OK:
-            session.exitstatus = pytest.ExitCode.TESTS_FAILED
         file = self._config.getoption("repeatable")
         repeatable = len(self._failed) <= _MAX_REPEATED and all(self._failed.values())
         if file and repeatable and exitstatus == pytest.ExitCode.TESTS_FAILED:

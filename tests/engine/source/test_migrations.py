@@ -164,7 +164,7 @@ def _random_change(chance: random.Random) -> str:
 
 
 @pytest.mark.extra
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", [0, *(pytest.param(each, marks=pytest.mark.soak) for each in range(1, 6))])
 async def test_random_migrations(seed: int) -> None:
     chance = random.Random(seed)
     async with managed_site() as managed:

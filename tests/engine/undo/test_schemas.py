@@ -18,8 +18,9 @@ from tests.support.undo.type_samples import built_in_types
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
+WRITTEN = read_cases("rule", "constraints", "triggers", "side_effects", "values")
 CASES = [
-    *read_cases("rule", "constraints", "triggers", "side_effects", "values"),
+    *(case for case in WRITTEN if case.min_major == 15),
     *counter_cases(quick=True),
     *(pytest.param(case, marks=pytest.mark.long) for case in counter_cases(quick=False)),
 ]
@@ -44,6 +45,12 @@ async def test_case(engine, case, request) -> None:
             await play(own, case)
     else:
         await play(engine, case)
+
+
+@pytest.mark.parametrize("engine", [18], indirect=True)
+@pytest.mark.parametrize("case", [case for case in WRITTEN if case.min_major > 15], ids=lambda case: case.name)
+async def test_case_of_a_later_version(engine, case) -> None:
+    await play(engine, case)
 
 
 def _case_with_columns(columns: list[tuple[str, str]], key: str, wrong_value: str = "NULL") -> Case:

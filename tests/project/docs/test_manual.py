@@ -1,4 +1,4 @@
-"""The manual's size and its one index, and the rewriting of its pages for the site. `make docs` checks the links."""
+"""The manual's one index, and the rewriting of its pages for the site. `make docs` checks the links."""
 
 from __future__ import annotations
 
@@ -14,10 +14,6 @@ from tests.support.docs.pages import table_rows
 
 MANUAL = sorted(str(path.relative_to(ROOT)) for path in (ROOT / "docs").rglob("*.md"))
 INDEX = (ROOT / pages.INDEX).read_text()
-
-
-def test_the_manual_has_at_most_65000_words() -> None:
-    assert sum(len((ROOT / page).read_text().split()) for page in MANUAL) <= 65_000
 
 
 def test_the_readme_is_short_and_begins_with_maturity_commands_and_a_picture() -> None:

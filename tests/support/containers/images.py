@@ -120,3 +120,8 @@ def _one_at_a_time(name: str) -> Iterator[None]:
     with (CACHE / f"{Path(name).name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield
+
+
+if __name__ == "__main__":  # builds them before the tests, so that no test's duration includes that
+    for build in (threefold_image, variant_image, systemd_image):
+        print(f"built {build()}", flush=True)

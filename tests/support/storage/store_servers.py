@@ -176,9 +176,8 @@ def real() -> Iterator[Server]:
 
     CONTRIBUTING.md lists them. The objects have a prefix of their own, and are deleted at the end.
     """
-    settings = {
-        name: os.environ.get(f"{_REAL}{name.upper()}") for name in ("endpoint", "access_key_id", "secret_access_key")
-    }
+    names = ("endpoint", "access_key_id", "secret_access_key")
+    settings = {name: os.environ.get(f"{_REAL}{name.upper()}") or None for name in names}  # a missing secret is empty
     ca_file = os.environ.get(f"{_REAL}CA_FILE")
     config = StoreConfig(
         name="real",

@@ -95,8 +95,6 @@ def counts_of(report: Report) -> dict[str, set[str]]:
 async def play(engine, case: Case) -> None:
     """``engine``: an `Engine` or a `WholeCommand`."""
     client = engine.client
-    if client.info.server_version < case.min_major * 10_000:
-        pytest.skip(f"needs PostgreSQL {case.min_major}")
     empty_database(client)
     client.execute(case.before)
     engine.schema_changed()

@@ -9,6 +9,7 @@ python -m tests.system.simulation.soak --variant NAME       with a deliberate fa
 from __future__ import annotations
 
 import argparse
+import math
 import multiprocessing
 import signal
 import sys
@@ -65,6 +66,7 @@ def main() -> int:
     options.add_argument("--from", dest="first", type=int, default=int(time.time()) % 1_000_000_000)
     options.add_argument("--jobs", type=int, default=multiprocessing.cpu_count())
     options.add_argument("--every", type=int, default=BATCH, help="print the progress after this many seeds")
+    options.add_argument("--minutes", type=float, default=math.inf, help="stop after this time")
     chosen = options.parse_args()
     if chosen.seed is not None:
         try:
@@ -92,7 +94,7 @@ def main() -> int:
                     print(f"seed {seed}: {failure}\nreproduce: {command(chosen.world, seed, chosen.variant)}")
                     return 1
                 seeds, acks, leader_count = seeds + 1, acks + acked, leader_count + led
-                if stopped:
+                if stopped or time.monotonic() - begun > 60 * chosen.minutes:
                     print(f"stopped after {seeds} seeds without a violation")
                     return 0
             rate = seeds / (time.monotonic() - begun)

@@ -1,4 +1,4 @@
-"""Tests `make soak`: it runs until stopped, and prints how to reproduce the first seed that fails."""
+"""Tests `make simulation`: it runs until stopped, and prints how to reproduce the first seed that fails."""
 
 from __future__ import annotations
 

@@ -1,0 +1,125 @@
+"""tools/suite puts every test into one part, resumes a run, and leaves tests out of CI only for lack of time."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from tools.suite import checkout, runs
+from tools.suite.parts import EXTRA, PART_S, Part, divide, fitting, only_in_soak, seconds_of, slowness, turn_of
+from tools.suite.record import Record, read_durations
+
+FOLDERS = st.sampled_from(["tests/a", "tests/b", "tests/system/containers"])
+NAMES = st.builds("{}/test_{}.py::test_it[{}]".format, FOLDERS, st.integers(0, 5), st.integers(0, 20))
+MARKS = st.sets(st.sampled_from(["long", "scenarios", "extra", "soak"]))
+EXTRAS = [f"tests/test_b.py::test_extra[{number}]" for number in range(10)]
+TESTS = {"tests/test_a.py::test_quick": [], "tests/test_a.py::test_long": ["long"]} | dict.fromkeys(EXTRAS, ("extra",))
+DURATIONS = dict.fromkeys(TESTS, 60.0)
+
+
+@given(st.dictionaries(NAMES, st.tuples(MARKS, st.integers(0, 5000)), max_size=60))
+def test_each_test_but_the_further_seeds_is_in_exactly_one_part(tests) -> None:
+    marks = {name: its for name, (its, _) in tests.items()}
+    parts = divide(marks, {name: seconds for name, (_, seconds) in tests.items()})
+    assert sorted(test for part in parts for test in part.tests) == sorted(n for n in marks if "soak" not in marks[n])
+    assert all(("extra" in marks[test]) == part.kind.extra for part in parts for test in part.tests)
+
+
+def test_the_extra_parts_are_short_and_each_has_its_turn() -> None:
+    marks = {f"tests/test_{number:03}.py::test_it": ["extra"] for number in range(200)}
+    durations = dict.fromkeys(marks, 30.0)
+    parts = divide(marks, durations)
+    assert len(parts) == 5
+    assert all(seconds_of(part.tests, durations) <= PART_S * EXTRA.workers for part in parts)
+    assert {turn_of(parts, commit) for commit in range(5)} == set(parts)
+
+
+def test_a_function_whose_cases_are_all_further_seeds_is_found() -> None:
+    marks = {"a.py::test_some[1]": [], "a.py::test_some[2]": ["soak"], "a.py::test_none[1]": ["soak", "long"]}
+    assert only_in_soak(marks) == ["a.py::test_none"]
+
+
+def test_a_part_shrinks_to_the_time_and_not_always_by_the_same_tests() -> None:
+    part = Part(1, EXTRA, tuple(EXTRAS))
+    assert fitting(part, DURATIONS, 200, 0) == EXTRAS
+    assert fitting(part, DURATIONS, 59, 0) == fitting(part, DURATIONS, -5, 0) == []
+    choices = [fitting(part, DURATIONS, 60, commit) for commit in range(0, 10_000, 1000)]
+    assert {len(each) for each in choices} == {EXTRA.workers}
+    assert {test for each in choices for test in each} == set(EXTRAS)
+
+
+def test_a_fast_machine_gets_no_more_time_than_was_recorded() -> None:
+    assert slowness({"a": 30, "new": 500}, {"a": 10, "gone": 5}) == 3
+    assert slowness({"a": 5}, {"a": 10}) == slowness({}, {}) == 1
+
+
+def test_a_line_that_was_cut_off_is_no_pass(tmp_path: Path) -> None:
+    (tmp_path / "record").write_text("1.5\ta::test_one\n2.0\ta::test")
+    assert read_durations(tmp_path / "record") == {"a::test_one": 1.5}
+
+
+class Machine:
+    """Takes the place of pytest, whose side of the options test_ci_rules.py tests."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.seconds = 60
+        self.failing: set[str] = set()
+        self.ran: list[str] = []
+
+    def run_tests(self, _kind, lines, record: Path, *_options) -> bool:
+        tests = [line.partition("\t")[0] for line in lines]
+        self.ran += tests
+        with record.open("a") as file:
+            file.writelines(f"{self.seconds}\t{test}\n" for test in tests if test not in self.failing)
+        return not self.failing & set(tests)
+
+    def suite(self, code: str = "first") -> runs.Suite:
+        self.ran = []
+        return runs.Suite(divide(TESTS, DURATIONS), DURATIONS, Record(self.folder, code), 0)
+
+    def run_all(self, code: str = "first", *, keep: bool = False) -> bool:
+        suite = self.suite(code)
+        return runs.run_all(suite, suite.parts, keep=keep)
+
+
+@pytest.fixture
+def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
+    made = Machine(tmp_path)
+    monkeypatch.setattr(checkout, "run_tests", made.run_tests)
+    monkeypatch.setattr(checkout, "prepare", lambda _: True)
+    return made
+
+
+def test_a_run_continues_with_what_has_not_passed_with_this_code(machine: Machine, capsys) -> None:
+    machine.failing = {"tests/test_a.py::test_long"}
+    assert not machine.run_all()
+    assert machine.ran == list(TESTS)
+    assert not machine.run_all()
+    assert machine.ran == ["tests/test_a.py::test_long"]
+    assert "1 of 12 tests are still to run" in capsys.readouterr().out
+
+    machine.failing = set()
+    assert machine.run_all("second", keep=True)
+    assert machine.ran == ["tests/test_a.py::test_long"]
+    assert "All 12 tests of 3 functions have passed: 11 with first, 1 with second." in capsys.readouterr().out
+    assert machine.run_all("third")
+    assert machine.ran == list(TESTS)
+
+
+@pytest.mark.parametrize(("seconds", "extras"), [(60, 10), (240, 3), (600, 0)])
+def test_a_slow_machine_names_the_tests_that_it_left(machine: Machine, capsys, seconds: int, extras: int) -> None:
+    machine.seconds = seconds
+    assert runs.run_ci(machine.suite(), time.time() + 310)
+    assert machine.ran == list(TESTS)[: 2 + extras]
+    assert [line.strip() for line in capsys.readouterr().out.splitlines() if line.startswith("  ")] == EXTRAS[extras:]
+
+
+@pytest.mark.parametrize("test", ["tests/test_a.py::test_quick", EXTRAS[0]])
+def test_a_test_that_has_passed_before_can_fail_ci(machine: Machine, test: str) -> None:
+    assert machine.run_all()
+    machine.failing = {test}
+    assert not runs.run_ci(machine.suite(), time.time() + 3600)

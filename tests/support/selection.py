@@ -1,0 +1,92 @@
+"""Options with which tools/suite lists the tests, runs some of them, and learns which have passed.
+
+The list of ``--only`` has one test in each line. After a tab, a line can have the latest time at which that test may
+start, in seconds since 1970. Each listed test has to pass, unless that time is over.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections import defaultdict
+from pathlib import Path
+
+import pytest
+
+TOO_LATE = "no time is left for this test"
+LEVELS = ("long", "scenarios", "extra", "soak")  # the marks that decide which target of the Makefile runs a test
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--list-to", type=Path, metavar="FILE", help="write the collected tests with their marks")
+    parser.addoption("--only", type=Path, metavar="FILE", help="run only the tests of this list")
+    parser.addoption("--record", type=Path, metavar="FILE", help="append each test that passes, with its duration")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if path := config.getoption("only"):
+        config.pluginmanager.register(_Only(config, path.read_text().splitlines()))
+    if (path := config.getoption("record")) and not hasattr(config, "workerinput"):
+        config.pluginmanager.register(_Recorder(path))
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    if path := session.config.getoption("list_to"):
+        marks = {item.nodeid: " ".join(filter(item.get_closest_marker, LEVELS)) for item in session.items}
+        path.write_text("".join(f"{name}\t{levels}\n" for name, levels in marks.items()))
+
+
+def plain_name(node_id: str) -> str:
+    """Returns the name of a test without the group that xdist appends."""
+    return re.sub(r"@[^\]]*$", "", node_id)
+
+
+def _has_passed(report: pytest.TestReport) -> bool:
+    return report.when == "call" and (report.passed or (report.skipped and hasattr(report, "wasxfail")))
+
+
+class _Only:
+    def __init__(self, config: pytest.Config, lines: list[str]) -> None:
+        self._config = config
+        rows = (line.partition("\t") for line in lines)
+        self._latest_starts = {name: float(latest or "inf") for name, _, latest in rows}
+        self._files = {config.rootpath / name.partition("::")[0] for name in self._latest_starts}
+        self._to_pass = set(self._latest_starts)
+
+    def pytest_ignore_collect(self, collection_path: Path) -> bool | None:
+        """Saves each worker the import of the other files."""
+        return True if collection_path.match("test_*.py") and collection_path not in self._files else None
+
+    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
+        items[:] = [item for item in items if plain_name(item.nodeid) in self._latest_starts]
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_setup(self, item: pytest.Item) -> None:
+        if time.time() > self._latest_starts[plain_name(item.nodeid)]:
+            pytest.skip(TOO_LATE)
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        """Whether a skip is acceptable is decided in ci_rules.py, which turns the others into failures."""
+        if _has_passed(report) or report.skipped:
+            self._to_pass.discard(plain_name(report.nodeid))
+
+    def pytest_sessionfinish(self, session: pytest.Session, exitstatus: int) -> None:
+        if self._to_pass and exitstatus == pytest.ExitCode.OK and not hasattr(self._config, "workerinput"):
+            print("\nthese listed tests did not run:", *sorted(self._to_pass), sep="\n")
+            session.exitstatus = pytest.ExitCode.TESTS_FAILED
+
+
+class _Recorder:
+    """Writes each test as soon as it has passed, so that an interrupted run can be resumed."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._reports: dict[str, list[pytest.TestReport]] = defaultdict(list)
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        self._reports[report.nodeid].append(report)
+        if report.when == "teardown":
+            phases = self._reports.pop(report.nodeid)
+            if any(map(_has_passed, phases)) and not any(each.failed for each in phases):
+                with self._path.open("a") as file:
+                    file.write(f"{sum(each.duration for each in phases):.1f}\t{plain_name(report.nodeid)}\n")

@@ -1,0 +1,118 @@
+"""Divides the tests into parts, and decides which tests of a part fit into the time that is left. Pure.
+
+The parts depend only on the tests and on tests/durations.tsv, so every machine finds the same ones for a commit.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+
+Durations = Mapping[str, float]
+
+PART_S = 8 * 60  # what a part of the extra tests takes, on the machine that recorded the durations
+UNRECORDED_S = 30.0  # assumed for a new extra test
+_CONTAINERS = "tests/system/containers/"
+
+
+@dataclass(frozen=True)
+class Kind:
+    """A group of tests that one target of the Makefile runs, with so many workers."""
+
+    target: str
+    workers: int
+    extra: bool = False
+
+
+QUICK, LONG, SCENARIOS = Kind("test", 4), Kind("test-long", 3), Kind("scenarios", 2)
+EXTRA = Kind("test-extra", 3, extra=True)
+EXTRA_SCENARIOS = Kind("scenarios", 1, extra=True)  # the switches run one at a time
+CONTAINERS = Kind("containers", 2, extra=True)
+
+
+@dataclass(frozen=True)
+class Part:
+    number: int
+    kind: Kind
+    tests: tuple[str, ...]
+
+    def __str__(self) -> str:
+        first, last = (test.removeprefix("tests/").rpartition(".py::")[0] for test in (self.tests[0], self.tests[-1]))
+        span = first if first == last else f"{first} to {last}"
+        return f"part {self.number} ({span if self.kind.extra else f'make {self.kind.target}'})"
+
+
+def function_of(test: str) -> str:
+    return test.partition("[")[0]
+
+
+def only_in_soak(marks: Mapping[str, Collection[str]]) -> list[str]:
+    """Returns the test functions that no part would run, because each of their cases has the mark `soak`."""
+    in_parts = {function_of(test) for test, its in marks.items() if "soak" not in its}
+    return sorted(set(map(function_of, marks)) - in_parts)
+
+
+def _kind(test: str, marks: Collection[str]) -> Kind:
+    if "scenarios" in marks:
+        return EXTRA_SCENARIOS if "extra" in marks else SCENARIOS
+    if "extra" in marks:
+        return CONTAINERS if test.startswith(_CONTAINERS) else EXTRA
+    return LONG if "long" in marks else QUICK
+
+
+def divide(marks: Mapping[str, Collection[str]], durations: Durations) -> list[Part]:
+    """Returns the three parts of every CI run, and then the extra ones. ``marks`` has all tests with their marks."""
+    tests: dict[Kind, list[str]] = defaultdict(list)
+    for test in sorted(marks, key=lambda test: test.partition("::")[0]):  # a file's tests keep their order
+        if "soak" not in marks[test]:
+            tests[_kind(test, marks[test])].append(test)
+    groups = [(kind, tests[kind]) for kind in (QUICK, LONG, SCENARIOS)]
+    for kind in (EXTRA, EXTRA_SCENARIOS, CONTAINERS):
+        groups += [(kind, piece) for piece in _cut(tests[kind], durations, PART_S * kind.workers)]
+    filled = [(kind, group) for kind, group in groups if group]
+    return [Part(number, kind, tuple(group)) for number, (kind, group) in enumerate(filled, start=1)]
+
+
+def _cut(tests: Sequence[str], durations: Durations, max_s: float) -> list[list[str]]:
+    """Cuts the tests into pieces of similar duration. Neighbours stay together, because they share servers."""
+    total_s = seconds_of(tests, durations)
+    pieces: list[list[str]] = [[] for _ in range(max(1, math.ceil(total_s / max_s)))]
+    before_s = 0.0
+    for test in tests:
+        pieces[int(len(pieces) * before_s / (total_s + 1))].append(test)
+        before_s += durations.get(test, UNRECORDED_S)
+    return pieces
+
+
+def seconds_of(tests: Iterable[str], durations: Durations) -> float:
+    return sum(durations.get(test, UNRECORDED_S) for test in tests)
+
+
+def turn_of(parts: Sequence[Part], commit: int) -> Part:
+    """Returns the extra part that CI runs for the commit with this hash."""
+    extra = [part for part in parts if part.kind.extra]
+    return extra[commit % len(extra)]
+
+
+def slowness(measured: Durations, recorded: Durations) -> float:
+    """Returns how many times longer than recorded the tests take on this machine, and at least 1."""
+    both = measured.keys() & recorded.keys()
+    return max(1.0, seconds_of(both, measured) / max(1.0, seconds_of(both, recorded)))
+
+
+def fitting(part: Part, durations: Durations, seconds: float, commit: int) -> list[str]:
+    """Returns the tests of a part that its workers can finish in so many seconds.
+
+    The commit decides where the choice begins, so that a slow machine does not always leave the same tests.
+    """
+    first = commit // 1000 % len(part.tests)  # the last digits have chosen the part
+    room_s = seconds * part.kind.workers
+    chosen = set()
+    for test in part.tests[first:] + part.tests[:first]:
+        needs_s = durations.get(test, UNRECORDED_S)
+        if needs_s <= min(seconds, room_s):
+            chosen.add(test)
+            room_s -= needs_s
+    return [test for test in part.tests if test in chosen]

@@ -1,0 +1,40 @@
+"""Reads and writes the durations of tests, and keeps those that have passed, so that a run can be resumed."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+
+
+def read_durations(path: Path) -> dict[str, float]:
+    """Reads lines of seconds, a tab and a test. A last line that an interruption has cut off is ignored."""
+    lines = path.read_text().split("\n")[:-1] if path.exists() else []
+    return {test: float(seconds) for seconds, _, test in (line.partition("\t") for line in lines)}
+
+
+def write_durations(path: Path, durations: Mapping[str, float]) -> None:
+    path.write_text("".join(f"{seconds:.0f}\t{test}\n" for test, seconds in sorted(durations.items())))
+
+
+class Record:
+    """A folder with the tests that have passed: one file for each state of the code, to which pytest appends."""
+
+    def __init__(self, folder: Path, code: str) -> None:
+        self._folder = folder
+        self.code = code
+        self.file = folder / f"{code}.tsv"
+        folder.mkdir(parents=True, exist_ok=True)
+
+    def by_code(self) -> dict[str, dict[str, float]]:
+        files = sorted(self._folder.glob("*.tsv"), key=lambda path: path.stat().st_mtime)
+        return {path.stem: read_durations(path) for path in files}
+
+    def passed(self, *, also_with_other_code: bool = False) -> dict[str, float]:
+        if not also_with_other_code:
+            return read_durations(self.file)
+        return {test: seconds for passed in self.by_code().values() for test, seconds in passed.items()}
+
+    def clear(self) -> None:
+        shutil.rmtree(self._folder)
+        self._folder.mkdir()
