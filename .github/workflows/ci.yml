@@ -1,0 +1,97 @@
+# This workflow passes actionlint, but has not run on a forge. CONTRIBUTING.md lists its secrets.
+name: CI
+
+on:
+  push:
+  schedule:
+    - cron: "17 1 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  push:
+    if: github.event_name == 'push'
+    uses: ./.github/workflows/on-debian.yml
+    with:
+      command: .ci/run
+      minutes: 90
+
+  scheduled:
+    if: github.event_name != 'push'
+    strategy:
+      fail-fast: false
+      matrix:
+        command:
+          - make test-all
+          - make soak
+          - make soak-scenarios
+          - make simulation ARGS="--minutes 60"
+          - make chaos
+          - make chaos WORLD=machine
+          - make chaos WORLD=patroni
+          - make weather
+          - make torture
+    uses: ./.github/workflows/on-debian.yml
+    with:
+      command: ${{ matrix.command }}
+      minutes: 360
+
+  buckets:
+    if: github.event_name != 'push'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        store: [AWS, AZURE, GOOGLE, R2]
+    env:
+      CONFIGURED: ${{ secrets[format('{0}_URL', matrix.store)] != '' }}
+    steps:
+      - if: env.CONFIGURED != 'true'
+        run: echo "::notice::${{ matrix.store }} was not tested, because the secret ${{ matrix.store }}_URL is not set"
+      - if: env.CONFIGURED == 'true'
+        uses: actions/checkout@v6
+      - if: env.CONFIGURED == 'true'
+        run: make venv
+      - if: env.CONFIGURED == 'true'
+        run: make test JOBS=0 PYTEST="--ci tests/system/conformance -k real"
+        env:
+          THREEFOLD_TEST_STORE_URL: ${{ secrets[format('{0}_URL', matrix.store)] }}
+          THREEFOLD_TEST_STORE_ENDPOINT: ${{ secrets[format('{0}_ENDPOINT', matrix.store)] }}
+          THREEFOLD_TEST_STORE_REGION: ${{ secrets[format('{0}_REGION', matrix.store)] }}
+          THREEFOLD_TEST_STORE_ACCESS_KEY_ID: ${{ secrets[format('{0}_ACCESS_KEY_ID', matrix.store)] }}
+          THREEFOLD_TEST_STORE_SECRET_ACCESS_KEY: ${{ secrets[format('{0}_SECRET_ACCESS_KEY', matrix.store)] }}
+
+  packages:
+    if: github.event_name == 'push' && github.ref_type == 'tag'
+    needs: push
+    uses: ./.github/workflows/on-debian.yml
+    with:
+      command: make release
+      minutes: 30
+      keep: dist
+
+  release:
+    needs: packages
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/download-artifact@v7
+        with:
+          name: dist
+          path: dist
+      - name: Build the image
+        run: |
+          docker build --file Containerfile --tag threefold:latest .
+          docker run --rm threefold:latest --version
+          docker save --output dist/threefold-image.tar threefold:latest
+          gzip dist/threefold-image.tar
+      - name: Attach the packages and the image to a draft of the release
+        run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." dist/*
+        env:
+          GH_TOKEN: ${{ github.token }}
