@@ -18,6 +18,7 @@ from functools import cache
 HANG_S = 240.0  # what does not happen in this time counts as hung; two cores are shared by many
 _FIRST_POLL_S = 0.01
 _POLL_S = 0.05
+_SLOWEST_POLL_S = 0.25
 
 
 class Failed(AssertionError):
@@ -32,7 +33,11 @@ class TimedOut(Failed):
 
 
 class Polls:
-    """The attempts of a wait, for ``for`` or ``async for``. The loop raises ``raises`` if it is not left in time."""
+    """The attempts of a wait, for ``for`` or ``async for``. The loop raises ``raises`` if it is not left in time.
+
+    ``every`` is the pause between two attempts. Without it, the pause grows to a tenth of the time waited: an attempt
+    often opens connections, and twenty of them a second would take a quarter of a core from the other tests.
+    """
 
     def __init__(
         self,
@@ -41,18 +46,20 @@ class Polls:
         output: Callable[[], str] = lambda: "",
         *,
         raises: type[Failed] = Failed,
-        every: float = _POLL_S,
+        every: float | None = None,
     ) -> None:
         self._error = lambda: raises(f"no {what} within {within} s: {output()[-3000:]}")
-        self._end = time.monotonic() + within
+        self._began = time.monotonic()
+        self._within = within
         self._every = every
         self._pause = 0.0
 
     def _next_pause(self) -> float:
-        pause = self._pause
-        if pause and time.monotonic() > self._end:
+        pause, waited = self._pause, time.monotonic() - self._began
+        if pause and waited > self._within:
             raise self._error()
-        self._pause = min(2 * pause or _FIRST_POLL_S, self._every)
+        longest = self._every or min(max(_POLL_S, waited / 10), _SLOWEST_POLL_S)
+        self._pause = min(2 * pause or _FIRST_POLL_S, longest)
         return pause
 
     def __iter__(self) -> Iterator[None]:
@@ -75,7 +82,7 @@ async def until(
     output: Callable[[], str] = lambda: "",
     *,
     raises: type[Failed] = Failed,
-    every: float = _POLL_S,
+    every: float | None = None,
 ) -> None:
     """Waits until ``done``, which may be a coroutine function, returns something true."""
     async for _ in Polls(what, within, output, raises=raises, every=every):

@@ -247,14 +247,17 @@ class Person:
             await self.page.screenshot(path=PICTURES / f"{name}-{width}-{theme}.png")
 
     async def check_accessibility(self) -> None:
-        """Check that axe reports no serious problem in either theme."""
-        await self.page.evaluate(AXE.read_text())
-        for theme in ("light", "dark"):
+        """Check that axe reports no serious problem. The dark theme changes only colours, so only they are repeated."""
+        if not await self.page.evaluate("'axe' in window"):
+            await self.page.evaluate(AXE.read_text())
+        for theme, options in (("light", {}), ("dark", {"runOnly": ["color-contrast", "link-in-text-block"]})):
             await self.page.emulate_media(color_scheme=theme)
             found = await self.page.evaluate(
-                "axe.run(document, {resultTypes: ['violations']}).then(({violations}) => violations"
+                "options => axe.run(document, {resultTypes: ['violations'], ...options})"
+                ".then(({violations}) => violations"
                 ".filter(({impact}) => impact === 'serious' || impact === 'critical')"
-                ".map(({id, nodes}) => `${id}: ` + nodes.map(({target}) => target.join(' ')).join(', ')))"
+                ".map(({id, nodes}) => `${id}: ` + nodes.map(({target}) => target.join(' ')).join(', ')))",
+                options,
             )
             assert found == [], f"{self.page.url} ({theme}): {found}"
         await self.page.emulate_media(color_scheme="light")

@@ -92,7 +92,7 @@ def base_folder(release: str) -> Path:
         CACHE.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=CACHE) as folder:
             command = ["unshare", "--mount", "debootstrap", "--variant=minbase", release, f"{folder}/root"]
-            subprocess.run(command, env=system_environment(), check=True)
+            subprocess.run(command, env=system_environment(), stdout=subprocess.DEVNULL, check=True)
             with suppress(OSError):  # another worker was faster
                 Path(folder, "root").rename(base)
     return base
