@@ -244,6 +244,7 @@ interval = "{interval}"
             r"""CONSTRAINT (\S+|"([^"]|"")*") NOT NULL""", "NOT NULL", text
         )  # names that version 18 generates
         text = re.sub(r"ANY \(+ARRAY.*", lambda found: str(re.findall("'.*?'", found[0])), text)  # parsed differently
+        text = re.sub(r"(?m)^ALTER .* SET \(pg_attver=\d+\);$|pg_attver=\d+, ", "", text)  # set by 15.20 itself
         text = text.replace(" users.", " ")  # version 15 qualifies the columns of views
         return [line for line in text.splitlines() if line and not line.startswith(("--", "\\"))]
 

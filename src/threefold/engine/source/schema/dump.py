@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 from collections.abc import Iterable
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -39,6 +41,13 @@ _PROPERTIES: Final = {
     "SEQUENCE OWNED BY",
     "ROW SECURITY",
 }
+_WITH_COLUMNS: Final = {"TABLE", "FOREIGN TABLE", "MATERIALIZED VIEW"}
+# Matches a statement that sets a column's options. Quoted names and texts match as a whole, so nothing in them does.
+_COLUMN_OPTIONS: Final = re.compile(
+    r"""^(?P<alter>ALTER (?:FOREIGN )?TABLE ONLY (?:[^"\n]|"[^"]*")* SET) \((?P<options>[^()"\n]*)\);\n"""
+    r"""|"[^"]*"|'[^']*'""",
+    re.MULTILINE,
+)
 
 
 async def dump_source(
@@ -76,10 +85,30 @@ async def _dump(pg_dump: Path, config: SourceConfig, dsn: str, password: str, op
             f"pg_dump cannot read the schema: {reason}",
             hint=f"a running migration interrupts it; for another program than {pg_dump}, set [recovery] binaries",
         )
-    objects = [each for each in entries(archive) if _is_object(each)]
+    objects = [
+        replace(each, create=without_column_versions(each.create)) if each.kind in _WITH_COLUMNS else each
+        for each in entries(archive)
+        if _is_object(each)
+    ]
     # A provider's event trigger has its function in an excluded schema or in an extension.
     functions = {each.id for each in objects if each.kind == "FUNCTION"}
     return [each for each in objects if each.kind != "EVENT TRIGGER" or not functions.isdisjoint(each.needs)]
+
+
+def without_column_versions(create: str) -> str:
+    """Remove the column option pg_attver from a relation's statements.
+
+    PostgreSQL 15.20 sets it for each column by itself. An earlier release's pg_dump, such as that of 18.6, takes it for
+    an option of the user, and the server of that release refuses it.
+    """
+
+    def rewritten(found: re.Match[str]) -> str:
+        if found["alter"] is None:
+            return found[0]
+        options = [each for each in found["options"].split(", ") if not each.startswith("pg_attver=")]
+        return f"{found['alter']} ({', '.join(options)});\n" if options else ""
+
+    return _COLUMN_OPTIONS.sub(rewritten, create)
 
 
 def _is_object(entry: DumpEntry) -> bool:

@@ -108,6 +108,7 @@ properties(rank, statement, undo) AS (
     alter_only || ' SET COMPRESSION default' FROM columns WHERE attcompression <> '' AND relkind IN ('r', 'p')
   UNION ALL SELECT 50, format('%s SET (%I = %L)', alter_only, option_name, option_value),
     format('%s RESET (%I)', alter_only, option_name) FROM columns, pg_options_to_table(attoptions)
+  WHERE option_name <> 'pg_attver'  -- each server sets its own (dump.py)
   -- The dump has the state of all other triggers. These are created with their parent's.
   UNION ALL SELECT 50, format('%s %s TRIGGER %I', alter_only, CASE tgenabled WHEN 'D' THEN 'DISABLE'
     WHEN 'A' THEN 'ENABLE ALWAYS' WHEN 'R' THEN 'ENABLE REPLICA' ELSE 'ENABLE' END, tgname), NULL
