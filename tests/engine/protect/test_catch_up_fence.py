@@ -80,8 +80,11 @@ async def _replay(deps: FenceDeps, log: FencedLog, replica: Cluster, surplus_of:
     await until(lambda: replica.sql(replayed, (str(log.replay_to),)), "replay")
 
 
-async def _until_beacon_says(here: Site, words: str) -> None:
+async def _until_beacon_says(here: Site, words: str, unconfirmed: asyncio.Task[Any] | None = None) -> None:
+    """``unconfirmed``: a commit of the old primary, which must go on waiting."""
+
     async def says() -> bool:
+        assert not (unconfirmed and unconfirmed.done()), "a commit of the fenced primary has returned"
         leader = await here.leader()
         return leader is not None and words in leader.reason
 
@@ -99,7 +102,7 @@ async def test_only_the_promoted_replica_confirms_after_the_fence(surplus: bool)
         await _replay(deps, log, replica, old if surplus else None)
         seen = await _seen(replica)
         assert (await fence_for(deps, seen)).ready
-        await _until_beacon_says(here, "second has caught up")
+        await _until_beacon_says(here, "second has caught up", waiting)
 
         await replica.sql("SELECT pg_promote()")
         await replica.sql("INSERT INTO notes VALUES ('promoted')")
@@ -116,7 +119,7 @@ async def test_only_the_promoted_replica_confirms_after_the_fence(surplus: bool)
         protecting.kill()
         here.configure()  # only the old primary
         here.begin_protecting()
-        await _until_beacon_says(here, "does not continue the log's timeline 2")
+        await _until_beacon_says(here, "does not continue the log's timeline 2", waiting)
         assert not waiting.done()
         await cancel_and_wait(waiting)
 

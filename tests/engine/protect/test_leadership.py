@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import signal
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
+import zstandard
 
 from tests.support.postgres.cluster import BOTH, Cluster, cluster
 from tests.support.sites.protect_process import Site, commit_clients, site
@@ -16,10 +18,34 @@ from threefold.postgres.server.process import Server
 from threefold.storage.quorum.recovery_reader import read_extent
 
 
+def _is_readable(body: bytes) -> bool:
+    """Whether an object has a zstd frame outside its ciphertext. WAL, pages and manifests are stored in such frames."""
+    for frame in re.finditer(re.escape(zstandard.FRAME_HEADER), body):
+        with suppress(zstandard.ZstdError):
+            plain = zstandard.ZstdDecompressor().decompressobj()
+            if plain.decompress(body[frame.start() :]) and plain.eof:
+                return True
+    return False
+
+
+async def _check_ciphertext(env: Site, names: tuple[str, str], text: bytes) -> None:
+    """No object of these two stores reveals ``text``, or any compressed data."""
+    holders = {key: name for name in names for key in await env.objects(name)}
+    checked = set()
+    async with env.parts() as parts:
+        for key, name in holders.items():
+            if isinstance(body := await parts.stores[name].read(key), bytes):  # a trim may still be under way
+                revealing = text in body or _is_readable(body)
+                assert not revealing, f"{name} has received {key} unencrypted"
+                checked.add(key.partition("/")[0])
+    assert checked >= {"log", "packs", "snapshots"}
+
+
 @pytest.mark.parametrize("major", BOTH)
 async def test_acknowledged_changes_survive_the_loss_of_the_primary_and_a_store(major: int) -> None:
     async with site(major) as env:
         await env.protect()
+        await env.primary.sql("CREATE TABLE customers AS SELECT 'Ada Lovelace' AS name")
         async with commit_clients(env) as clients:
             await clients.progress(50)
             await env.done("snapshot")
@@ -29,6 +55,7 @@ async def test_acknowledged_changes_survive_the_loss_of_the_primary_and_a_store(
             env.destroy_primary()
         for process in env.processes:
             process.kill()
+        await _check_ciphertext(env, ("S1", "S3"), b"Ada Lovelace")
         await env.recover()
         await clients.check_commits()
 

@@ -13,7 +13,9 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster
 from tests.support.sites.protect_process import Process, Site, site, until
+from threefold.engine.health.loss import marked
 from threefold.postgres.server.process import Server
+from threefold.storage.quorum.recovery_reader import read_extent
 
 NO_KEEPING = {"wal_keep_size": "0", "max_wal_size": "32MB", "min_wal_size": "32MB"}
 
@@ -94,6 +96,9 @@ async def test_primary_restored_to_an_earlier_state_keeps_the_changes_in_the_sto
         assert lost["level"] == "error"
         await _until_snapshot(env, protecting)
         assert await _rows(primary) == ["after"]
+        async with env.parts() as parts:
+            extent = await read_extent(parts.stores, parts.keyring, parts.clock)
+        assert [part.number for part in marked(extent.found.earlier)] == [0], "slot 0 does not mark the loss"
         # Run the command of the hint, with another folder and port.
         port = free_port()
         command = shlex.split(lost["hint"])
@@ -122,8 +127,10 @@ async def _maintenance_handles_both_parts(env: Site) -> None:
     assert await scrubbing.ended() == 0, scrubbing.output
     (scrubbed,) = [each for each in _events(scrubbing) if each.get("type") == "result"]
     assert scrubbed["findings"] == []
+    env.configure(more='[retention]\npitr = "1ms"\ndaily = 0\nweekly = 0\nmonthly = 0\n')
+    await env.done("snapshot")  # the newest two are always kept
     pruned = await env.done("prune", "--dry-run")
-    assert len(pruned["kept"]) == 2
+    assert len(pruned["kept"]) == 3, "prune does not keep the snapshot of the lost commits"
     ejected = env.home / "ejected"
     await env.done("eject", "--store", "S1", "--to", ejected)
     assert list((ejected / "base").glob("*/PG_VERSION"))

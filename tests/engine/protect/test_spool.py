@@ -216,7 +216,7 @@ async def test_commits_wait_without_a_quorum_by_default() -> None:
                     beats.add(leader.beat)
                 if len(beats) == 3:
                     break
-            assert clients.acked <= tried
+            assert clients.acked <= tried, "commits returned with one store"
             await _restart_two_stores(env)
             await clients.progress(30)
             assert not (env.home / "spool").exists()

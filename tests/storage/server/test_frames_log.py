@@ -112,8 +112,8 @@ async def test_a_seal_fences_the_writer(launch):
                 slot_key(1, slot), CODEC.encode(Header(ObjectKind.SEAL, 1, slot, "0b" * 16)).body
             )
         log.writer.offer(b"too late")
-        await log.writer.fenced.wait()
-        assert log.appender.settled_slot == slot - 1
+        await until(lambda: log.writer.fenced.is_set() or log.appender.settled_slot == slot, "outcome of the entry")
+        assert log.appender.settled_slot == slot - 1, "a sealed slot is settled"
 
 
 async def _until_stopped(*servers):
@@ -138,7 +138,7 @@ async def test_one_stopped_store_delays_no_commit_and_two_confirm_none(launch):
             await next_poll(0.01)
         await log.stores["S3"].read(key)  # its acknowledgement arrives before this response
         await run_ready_tasks()
-        assert not waiting.done()
+        assert not waiting.done(), "one store has settled the entry"
         for server in servers[:2]:
             server.process.send_signal(signal.SIGCONT)
         await waiting
