@@ -12,13 +12,14 @@ from aiosmtpd.smtp import AuthResult
 from tests.support.crm.database import EMPLOYEE, Crm, crm
 from tests.support.crm.mail_sender import answer, new_case, sender
 from tests.support.crm.smtp_server import CUT_OFF, smtp_server
+from tests.support.invariant import check_invariant
 from tests.support.monitoring.receivers import tls_context
 from tests.support.ports import free_port
 from threefold.crm.cases import case_mail, cases
 from threefold.crm.mail_out import overview, queue, threads, transitions
 from threefold.crm.mail_out.smtp import SmtpServer
 from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.errors import Conflict
+from threefold.crm.model.errors import Conflict, NotSaved
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.records import attachments, merge
 
@@ -203,6 +204,23 @@ async def test_withdrawn_cancelled_and_old_answers_are_not_sent(desk, tmp_path) 
     assert await state_of(desk, cancelled) == "Not sent: cancelled by Emma"
     assert await state_of(desk, internal) == "Not sent: the answer was deleted, changed or made internal"
     assert await state_of(desk, old) == "Delivery failed: no mail server configured"
+
+
+async def test_the_last_byte_waits_until_the_claim_is_saved(desk, tmp_path) -> None:
+    with smtp_server() as inbox:
+        await send_all(desk, inbox.port, tmp_path)  # records the server, so that the claim is the first commit to wait
+        await answer(desk, await new_case(desk))
+        await desk.pg.set(synchronous_standby_names="absent")
+        try:
+            sending = asyncio.create_task(sender(desk.database, inbox.port, tmp_path).step())
+            await desk.pg.until_waiting("SyncRep")
+            await desk.pg.sql("SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
+            with pytest.raises(NotSaved):
+                await sending
+        finally:
+            await desk.pg.set(synchronous_standby_names="")
+    check_invariant(not inbox.received, "an e-mail was sent without a saved claim")
+    assert await desk.pg.sql("SELECT state FROM crm.outgoing_mail") == [("sending",)]
 
 
 async def test_of_two_senders_with_the_same_message_only_one_sends_the_last_byte(desk, tmp_path) -> None:

@@ -11,6 +11,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from tests.support.invariant import check_invariant
 from tests.support.sites.protect_process import SYNC, Process, until
 from tests.support.sites.two_sites import AWAY, HOME, TwoSites, two_sites
 from tests.support.sites.uploads import Uploads, save
@@ -84,6 +85,7 @@ async def test_every_confirmed_file_survives_a_failover_and_a_failback() -> None
         await sites.step("protected")
         await sites.agent(HOME, "--rebuild")
         assert not (home / "unconfirmed").exists()
+        check_invariant(any(sites.copies(HOME).glob("uploads.kept/*/unconfirmed")), "a file that no store has is lost")
         assert not (home / "old").exists()
         status = here.run("status")
         await status.wait_for_output(f"Files that only {HOME} may have")

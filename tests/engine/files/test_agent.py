@@ -7,13 +7,40 @@ import signal
 
 import pytest
 
-from tests.support.sites.protect_process import site
+from tests.support.invariant import check_invariant
+from tests.support.sites.protect_process import site, until
 from tests.support.storage.files import stored_contents, write_files
 from threefold.assembly.bootstrap.files import set_stores
 from threefold.engine.health.files_beacon import find_agent
+from threefold.storage.files import object_keys
 
 pytestmark = pytest.mark.long
 BOTH = "FIRST 2 (threefold, threefold_files)"
+AGENT = "SELECT FROM pg_stat_replication WHERE application_name = 'threefold_files' AND {} >= %s::pg_lsn"
+
+
+async def check_that_one_store_is_too_few(here, upload):
+    """S1 is lost already. The entry of the second file on S3 shows that the agent has handled the first commit."""
+    here.stores["S2"].stop()
+    first = asyncio.create_task(upload("on one store"))
+    await here.primary.until_waiting("SyncRep")
+    commit = (await here.primary.sql("SELECT pg_current_wal_flush_lsn()::text"))[0]
+    await until(lambda: here.primary.sql(AGENT.format("sent_lsn"), commit), "commit at the agent")
+    async with here.parts() as parts:
+
+        async def entries():
+            return len((await parts.stores["S3"].list(object_keys.prefix(object_keys.JOURNAL, "attachments"))).objects)
+
+        async def has_new_entry():
+            return await entries() > before
+
+        before = await entries()
+        second = asyncio.create_task(upload("also on one store"))
+        await until(has_new_entry, "entry on S3")
+    confirmed = await here.primary.sql(AGENT.format("flush_lsn"), commit)
+    here.stores["S2"].resume()
+    await asyncio.gather(first, second)
+    check_invariant(not confirmed, "the agent has confirmed a commit whose file is on one store")
 
 
 async def test_confirmed_commits_have_their_files_after_kills_and_restarts():
@@ -50,6 +77,7 @@ async def test_confirmed_commits_have_their_files_after_kills_and_restarts():
         await uploads(2)
         here.stores["S1"].kill()
         await uploads(3)
+        await check_that_one_store_is_too_few(here, upload)
         second.kill()
         shutil.rmtree(root)
         async with here.parts() as parts:

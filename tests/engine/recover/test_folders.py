@@ -9,6 +9,7 @@ from functools import partial
 
 import pytest
 
+from tests.support.invariant import check_invariant
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, cluster, folder
 from tests.support.processes import until
@@ -101,6 +102,7 @@ async def test_a_folder_cannot_start_until_it_is_complete_and_is_kept_once_it_wa
 
     stores = three_stores()
     async with cluster(18) as primary:
+        await primary.set(restore_command="false")  # without one, PostgreSQL itself refuses to start a recovery
         await fill_table(primary, 10)
         await snapshot(primary, stores)
         log, server = await read_file_log(primary), Server(primary.server.binaries, home / "data", free_port())
@@ -111,11 +113,14 @@ async def test_a_folder_cannot_start_until_it_is_complete_and_is_kept_once_it_wa
                 with pytest.raises(BadInput):
                     await _unstarted(stores, log, home / "data")
             server.prepare_folders()
-            run = subprocess.run(
-                server.command(), capture_output=True, timeout=60, check=False, **server.account.popen()
-            )
+            with subprocess.Popen(server.command(), stderr=subprocess.PIPE, **server.account.popen()) as run:
+                await until(lambda run=run: run.poll() is not None or server.ready(), "end of the start")
+                started = run.poll() is None
+                server.kill()
+                check_invariant(not started, "a server has started on an incomplete folder")
+                refusal = run.stderr.read()
             assert run.returncode != 0
-            assert b"pg_control" in run.stderr or b"recovery.conf" in run.stderr
+            assert b"pg_control" in refusal or b"recovery.conf" in refusal
 
         async with recover_server(stores, log, Latest(), into=home / "data") as (done, _):
             Destination(done.into, {}).amend_marker(finished=False, replay_end=str(done.wal_end), segment_size=2**24)

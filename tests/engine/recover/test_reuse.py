@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.support.invariant import check_invariant
 from tests.support.postgres.cluster import Cluster, cluster
 from tests.support.sites.recovery import (
     CLOCK,
@@ -123,7 +124,7 @@ async def test_a_refusal_changes_nothing(tmp_path: Path, monkeypatch: pytest.Mon
             before = _files(home)
             with pytest.raises((Refused, BadInput, Damaged, NotFound), match=why):
                 await _reuse(stores, log, into, **options)
-            assert _files(home) == before
+            check_invariant(_files(home) == before, f"a refused recovery has changed files: {why}")
 
         await refused("is not empty", reuse=False)
         await refused("not a PostgreSQL data folder", into=home)

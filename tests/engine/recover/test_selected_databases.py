@@ -8,10 +8,12 @@ import psycopg
 import pytest
 import pytest_asyncio
 
+from tests.support.invariant import check_invariant
 from tests.support.postgres.cluster import BOTH_IN_TURN, folder
 from tests.support.sites.protect_process import site
 from threefold.kernel.errors import Unavailable
 from threefold.postgres.server.process import Server
+from threefold.storage.quorum.recovery_reader import read_extent
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
 
@@ -85,6 +87,10 @@ async def test_the_named_databases_are_complete_and_the_server_cannot_continue_t
     assert run(lost, "shop", "COMMIT PREPARED 'shop'", "TABLE t") == ["shop", "later", "prepared"]
     assert run(lost, "logged", "TABLE t") == ["model"]
     assert run(lost, "shop", "SHOW ignore_invalid_pages") == ["off"]
+    (identifier,) = run(lost, "shop", "SELECT system_identifier FROM pg_control_system()")
+    async with lost.parts() as parts:
+        is_new = identifier != (await read_extent(parts.stores, parts.keyring, parts.clock)).system_identifier
+    check_invariant(is_new, "a recovery of some databases has the old system identifier")
     assert "system identifier" in (await lost.refused("protect", "--take-over"))["error"]
 
 

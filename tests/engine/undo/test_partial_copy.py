@@ -23,6 +23,7 @@ SCHEMA = """
     CREATE TABLE large WITH (fillfactor = 10, autovacuum_enabled = off) AS SELECT generate_series(1, 20000) id;
     CREATE TABLE child (id int PRIMARY KEY, parent int REFERENCES parent ON DELETE CASCADE);
     INSERT INTO child VALUES (7, 1);
+    CREATE TABLE unindexed AS SELECT 'in unindexed'::varchar(20) AS v;
     CREATE TABLE parts (id int PRIMARY KEY) PARTITION BY LIST (id);
     CREATE TABLE part_1 PARTITION OF parts FOR VALUES IN (1);
     CREATE TABLE part_2 PARTITION OF parts FOR VALUES IN (2);
@@ -106,6 +107,8 @@ async def test_each_question_fetches_what_it_did_not_expect(here, monkeypatch):
     monkeypatch.setattr(LiveView, "files_of_tables", AsyncMock(return_value=frozenset()))
     moment = await here.now()
     await here.commit("DELETE FROM parent; DELETE FROM followed; DROP TABLE dropped")
+    found = await here.records.find(SILENT, "in unindexed", moment, "unindexed")  # no index shows that it is missing
+    assert found.rows, "the answer is from a table that was not fetched"
     assert (await here.records.find(SILENT, "in dropped", moment, "dropped")).rows
     assert (await here.restore("parent", 1, moment)).rows_written == 2
     versions = (await here.records.history(SILENT, "followed", "1", moment)).versions

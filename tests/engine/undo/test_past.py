@@ -78,7 +78,8 @@ async def test_a_tablespace_that_is_newer_than_the_snapshot_stays_untouched(here
     wrong = await here.commit("DELETE FROM moved")
     await here.undo(wrong)
     (copy,) = here.copies()
-    assert all(link.resolve().is_relative_to(copy) for link in copy.glob("data/pg_tblspc/*"))
+    outside = [link.resolve() for link in copy.glob("data/pg_tblspc/*") if not link.resolve().is_relative_to(copy)]
+    assert not outside, f"the replay writes into {outside}"
     assert await here.sql("TABLE moved") == [(1,)]
 
 

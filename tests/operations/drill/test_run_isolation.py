@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import select
 import selectors
 import signal
 import socket
@@ -13,6 +14,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from tests.support.invariant import check_invariant
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import binaries
 from tests.support.sites.drill_plan import PLAN
@@ -144,8 +146,12 @@ smtp_tls = "none"
             await protect.ended()
             counts.clear()
 
-            result = await drill(here)
-            assert not counts
+            with socket.create_server(("127.0.0.1", here.primary.server.port)) as primary:
+                try:
+                    result = await drill(here)
+                finally:  # also if the drill has failed
+                    reached = [*counts, *("primary" for _ in select.select([primary], [], [], 0)[0])]
+                    check_invariant(not reached, f"the drill has connected to production: {reached}")
             assert (here.home / "production/letter").exists() != sandbox.limits_writes
             assert not (here.home / "crm").exists()  # the erasure ledger and the mail journal
             assert [each["passed"] for each in result["application"] + result["isolation"]["proofs"]] == [True] * 8

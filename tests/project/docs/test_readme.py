@@ -10,6 +10,18 @@ from tests.support import ROOT
 from tests.support.docs.guide import Guide
 from tests.support.docs.own_site import application
 from tests.support.docs.terminal import UP, Terminal
+from tests.support.invariant import check_invariant
+
+# What a change of the primary would show in, except for the slots and pg_hba.conf.
+STATE = """
+SELECT 'setting ' || name, setting FROM pg_file_settings
+UNION SELECT 'role ' || rolname, pg_authid::text FROM pg_authid
+UNION SELECT 'settings of a role or database', s::text FROM pg_db_role_setting s
+UNION SELECT 'database ' || datname, '' FROM pg_database
+UNION SELECT 'schema ' || nspname, '' FROM pg_namespace
+UNION SELECT 'relation ' || relname, '' FROM pg_class
+UNION SELECT 'function ' || proname, '' FROM pg_proc
+UNION SELECT 'publication ' || pubname, '' FROM pg_publication"""
 
 
 @pytest.mark.long
@@ -20,9 +32,17 @@ async def test_the_readme_protects_and_recovers_an_application() -> None:
         for scheme, store in zip(("s3", "gs", "az"), here.stores.values(), strict=True):
             words[f"{scheme}://acme-dr/crm"] = f"'s3://crm-dr/crm?endpoint=http://127.0.0.1:{store.port}'"
         guide = Guide("README.md", shell, words)
+        before = set(await here.primary.sql(STATE))
+
+        async def changed() -> list[str]:
+            return sorted({name for name, _ in before ^ set(await here.primary.sql(STATE))})
+
         await guide.to("threefold up")
+        check_invariant(not (found := await changed()), f"init has changed the primary: {found}")
         up = await guide.start(UP)
         assert ": protected" in up.output
+        stated = ["role threefold", "setting synchronous_standby_names"]
+        check_invariant((found := await changed()) == stated, f"up --admin has changed {found}")
         offer = shell.home / "srv/uploads/offer.txt"
         offer.write_text("accepted")
         await here.primary.sql("INSERT INTO documents VALUES ('offer.txt')")
