@@ -67,6 +67,10 @@ async def test_confirm_policy_asks_the_operator_and_shows_the_evidence() -> None
         await sites.here.done("failover", "--until", "serving")
         await sites.writes()
 
+        refused = await sites.here.refused("standby", "--site", HOME)  # the old primary's folder needs --rebuild
+        assert refused["exit_code"] == 3
+        assert "not a standby of Threefold" in refused["error"]
+
 
 async def test_source_site_serves_again_after_an_abandoned_planned_switch() -> None:
     """The target's agent is killed after the source has stopped."""
@@ -112,17 +116,6 @@ async def test_strict_setting_decides_whether_the_new_site_accepts_writes_before
         await asyncio.wait_for(writing, HANG_S)
         await sites.step("protected")
         assert await cluster.sql("SHOW synchronous_standby_names") == [(SYNC,)]
-
-
-async def test_data_folder_of_the_old_primary_needs_the_rebuild_option() -> None:
-    """While another site is active, the agent exits with 3 and changes nothing without --rebuild."""
-    async with two_sites() as sites:
-        await sites.agent()
-        sites.here.primary.server.kill()
-        await sites.here.done("failover", "--yes", "--until", "serving")
-        refused = await sites.here.refused("standby", "--site", HOME)
-        assert refused["exit_code"] == 3
-        assert "not a standby of Threefold" in refused["error"]
 
 
 async def test_a_switch_without_an_agent_is_continued_after_the_promotion() -> None:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import os
-
 import psycopg
 import pytest
 
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, folder
 from tests.support.sites.protect_process import site
+from tests.support.sites.recovery import new_tablespace
 from threefold.postgres.binaries import find_binaries
 from threefold.postgres.server.process import Server
 
@@ -24,6 +23,7 @@ async def test_subscriptions_are_disabled_in_a_drill_and_enabled_after_a_disaste
         await env.primary.sql(f"CREATE SUBSCRIPTION orders {publisher}")
         await env.primary.sql("ALTER SUBSCRIPTION orders ENABLE")
         await env.done("snapshot")
+        await new_tablespace(env.primary, "newer")
         for isolated in (True, False):
             if not isolated:
                 for process in env.processes:
@@ -40,21 +40,8 @@ async def test_subscriptions_are_disabled_in_a_drill_and_enabled_after_a_disaste
                 assert await (await connection.execute(ENABLED)).fetchall() == [(not isolated,)]
                 workers = await (await connection.execute("SHOW max_logical_replication_workers")).fetchone()
                 assert workers == ("4",)  # as on the old server: the subscription can be enabled without a restart
-
-
-@pytest.mark.long
-async def test_a_drill_does_not_write_into_a_tablespace_that_is_newer_than_the_snapshot() -> None:
-    async with site() as env:
-        await env.protect()
-        await env.done("snapshot")
-        space, owner = env.home / "space", env.primary.server.account
-        space.mkdir()
-        os.chown(space, owner.uid, owner.gid)
-        await env.primary.sql(f"CREATE TABLESPACE space LOCATION '{space}'")
-        await env.primary.sql("CREATE TABLE t TABLESPACE space AS SELECT 7")
-        home = folder("tf-drill-")
-        copy = Cluster(Server(find_binaries(18), home / "data", free_port()), home)
-        env.servers.append(copy.server)
-        await env.done("recover", "--into", home / "data", "--start", "--port", str(copy.server.port))
-        ((value, file),) = await copy.sql("SELECT *, pg_relation_filepath('t') FROM t")
-        assert (value, (home / "data" / file).resolve().is_relative_to(home)) == (7, True)
+            # A tablespace that is newer than the snapshot gets its own folder, not that of the old server.
+            ((rows, file),) = await Cluster(server, home).sql(
+                "SELECT count(*), pg_relation_filepath('in_newer') FROM in_newer"
+            )
+            assert (rows, (home / "data" / file).resolve().is_relative_to(home)) == (100, True)
