@@ -12,10 +12,11 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 import psutil
 import psycopg
 import pytest
+import pytest_asyncio
 
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, cluster
-from tests.support.sites.protect_process import site, until
+from tests.support.sites.protect_process import Site, site, until
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import Polls
 from threefold.engine.failover.detection.awake_clock import AwakeClock
@@ -291,11 +292,17 @@ async def test_sentinel_stops_on_sigterm_while_everything_hangs() -> None:
             assert await sentinel.ended() == 0
 
 
-@pytest.mark.parametrize("name", ["Third", "a b", "-x"])
-async def test_sentinel_name_is_validated(name: str) -> None:
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def site_without_stores() -> AsyncIterator[Site]:
     async with site(18, start=False) as env:
-        error = await env.refused("sentinel", f"--name={name}")
-        assert error["exit_code"] == 2
+        yield env
+
+
+@pytest.mark.asyncio(loop_scope="module")
+@pytest.mark.parametrize("name", ["Third", "a b", "-x"])
+async def test_sentinel_name_is_validated(site_without_stores: Site, name: str) -> None:
+    error = await site_without_stores.refused("sentinel", f"--name={name}")
+    assert error["exit_code"] == 2
 
 
 async def test_an_unused_address_gets_few_connections_until_a_server_starts(monkeypatch) -> None:
