@@ -100,7 +100,7 @@ async def _in_ulm(shop: Site) -> int:
 
 
 async def test_a_mass_change_is_taken_back_from_the_overview(shop: Site, running: RunningConsole, user: Person) -> None:
-    page, watcher = user.page, shop.run("records", "watch", log="watch")
+    page, watcher = user.page, shop.run("records", "watch", log="watch", env={"THREEFOLD_ALERTS__INTERVAL": "500ms"})
     await watcher.wait_for_output("watching for mass changes")
     transaction = await commit(shop.primary.dsn(), "UPDATE people SET city = '<b>Bonn</b>'")
     await watcher.wait_for_output(f"undo {transaction}")
