@@ -7,15 +7,13 @@ import re
 import shutil
 import subprocess
 import sys
-from contextlib import suppress
 
-import psutil
 import pytest
 
+from tests.project.invariants import server_witness
 from tests.project.invariants.deliberate_faults import FAULTS, Fault
 from tests.support import ROOT
 from tests.support.postgres.cluster import folder
-from tests.support.waiting import delay_thread
 
 _PYTEST = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-p", "no:xdist"]
 
@@ -50,38 +48,20 @@ def test_every_ci_run_includes_the_tests() -> None:
     assert tests - set(listed.splitlines()) == set()
 
 
-def _has_a_server(process: psutil.Process) -> bool:
-    """Whether a process below this one accepts TCP connections."""
-    with suppress(psutil.Error):
-        for child in process.children(recursive=True):
-            with suppress(psutil.Error):
-                if any(each.status == psutil.CONN_LISTEN for each in child.net_connections("tcp")):
-                    return True
-    return False
-
-
 @pytest.mark.extra
 @pytest.mark.parametrize("fault", FAULTS, ids=str)
 def test_the_test_fails_with_the_fault(fault: Fault) -> None:
     home = folder("tf-fault-")
+    options = ["-p", server_witness.__name__, "--tb=line", "--show-capture=no", f"--basetemp={home}/tmp"]
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST")}
+    environment |= {"PYTHONPATH": str(home), "PYTHONDONTWRITEBYTECODE": "", "COLUMNS": "1000"}
     try:
         fault.write_source(home)
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST")}
-        with (home / "report").open("w") as file:
-            run = psutil.Popen(
-                [*_PYTEST, "--tb=line", "--show-capture=no", f"--basetemp={home}/tmp", fault.test],
-                cwd=ROOT,
-                env=environment | {"PYTHONPATH": str(home), "COLUMNS": "1000"},
-                stdout=file,
-                stderr=subprocess.STDOUT,
-            )
-        real_server = False
-        while run.poll() is None:
-            real_server = real_server or _has_a_server(run)
-            delay_thread(0.1)
+        with (home / "report").open("w") as file:  # a pipe would stay open as long as a process that was left behind
+            subprocess.run([*_PYTEST, *options, fault.test], cwd=ROOT, env=environment, stdout=file, check=False)
         report = (home / "report").read_text()
     finally:
         shutil.rmtree(home, ignore_errors=True)
-    assert f"FAILED {fault.test}" in report, report
+    assert re.search(rf"FAILED {re.escape(fault.test)}\s", report), report
     assert re.search(fault.fails_with, report), report
-    assert real_server, "the test started no server"
+    assert server_witness.SEEN in report, "the test ran no server"
