@@ -9,12 +9,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from tools.suite import checkout, runs
-from tools.suite.parts import EXTRA, PART_S, Part, divide, fitting, only_in_soak, seconds_of, slowness, turn_of
+from tools.suite.parts import EXTRA, PART_S, Part, divide, fitting, only_in_soak, slowness, turn_of
 from tools.suite.record import Record, read_durations
 
-FOLDERS = st.sampled_from(["tests/a", "tests/b", "tests/system/containers"])
-NAMES = st.builds("{}/test_{}.py::test_it[{}]".format, FOLDERS, st.integers(0, 5), st.integers(0, 20))
-MARKS = st.sets(st.sampled_from(["long", "scenarios", "extra", "soak"]))
+NAMES = st.builds("tests/test_{}.py::test_it[{}]".format, st.integers(0, 5), st.integers(0, 20))
+MARKS = st.sets(st.sampled_from(["long", "scenarios", "extra", "podman", "soak"]))
 EXTRAS = [f"tests/test_b.py::test_extra[{number}]" for number in range(10)]
 TESTS = {"tests/test_a.py::test_quick": [], "tests/test_a.py::test_long": ["long"]} | dict.fromkeys(EXTRAS, ("extra",))
 DURATIONS = dict.fromkeys(TESTS, 60.0)
@@ -30,10 +29,8 @@ def test_each_test_but_the_further_seeds_is_in_exactly_one_part(tests) -> None:
 
 def test_the_extra_parts_are_short_and_each_has_its_turn() -> None:
     marks = {f"tests/test_{number:03}.py::test_it": ["extra"] for number in range(200)}
-    durations = dict.fromkeys(marks, 30.0)
-    parts = divide(marks, durations)
-    assert len(parts) == 5
-    assert all(seconds_of(part.tests, durations) <= PART_S * EXTRA.workers for part in parts)
+    parts = divide(marks, dict.fromkeys(marks, PART_S * EXTRA.workers / 45))
+    assert [len(part.tests) for part in parts] == pytest.approx([40] * 5, abs=1)
     assert {turn_of(parts, commit) for commit in range(5)} == set(parts)
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 TOO_LATE = "no time is left for this test"
-LEVELS = ("long", "scenarios", "extra", "soak")  # the marks that decide which target of the Makefile runs a test
+_MARKS = ("long", "scenarios", "extra", "podman", "soak")  # they decide the part of a test
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -32,8 +32,8 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_collection_finish(session: pytest.Session) -> None:
     if path := session.config.getoption("list_to"):
-        marks = {item.nodeid: " ".join(filter(item.get_closest_marker, LEVELS)) for item in session.items}
-        path.write_text("".join(f"{name}\t{levels}\n" for name, levels in marks.items()))
+        marks = {item.nodeid: " ".join(filter(item.get_closest_marker, _MARKS)) for item in session.items}
+        path.write_text("".join(f"{name}\t{its}\n" for name, its in marks.items()))
 
 
 def plain_name(node_id: str) -> str:

@@ -14,7 +14,6 @@ Durations = Mapping[str, float]
 
 PART_S = 8 * 60  # what a part of the extra tests takes, on the machine that recorded the durations
 UNRECORDED_S = 30.0  # assumed for a new extra test
-_CONTAINERS = "tests/system/containers/"
 
 
 @dataclass(frozen=True)
@@ -54,11 +53,11 @@ def only_in_soak(marks: Mapping[str, Collection[str]]) -> list[str]:
     return sorted(set(map(function_of, marks)) - in_parts)
 
 
-def _kind(test: str, marks: Collection[str]) -> Kind:
+def _kind(marks: Collection[str]) -> Kind:
     if "scenarios" in marks:
         return EXTRA_SCENARIOS if "extra" in marks else SCENARIOS
     if "extra" in marks:
-        return CONTAINERS if test.startswith(_CONTAINERS) else EXTRA
+        return CONTAINERS if "podman" in marks else EXTRA
     return LONG if "long" in marks else QUICK
 
 
@@ -67,7 +66,7 @@ def divide(marks: Mapping[str, Collection[str]], durations: Durations) -> list[P
     tests: dict[Kind, list[str]] = defaultdict(list)
     for test in sorted(marks, key=lambda test: test.partition("::")[0]):  # a file's tests keep their order
         if "soak" not in marks[test]:
-            tests[_kind(test, marks[test])].append(test)
+            tests[_kind(marks[test])].append(test)
     groups = [(kind, tests[kind]) for kind in (QUICK, LONG, SCENARIOS)]
     for kind in (EXTRA, EXTRA_SCENARIOS, CONTAINERS):
         groups += [(kind, piece) for piece in _cut(tests[kind], durations, PART_S * kind.workers)]

@@ -14,7 +14,7 @@ from tests.support.containers.network import DATABASE, PASSWORD, Network, Shop, 
 from tests.support.containers.podman import attempt, podman, require
 from tests.support.waiting import Polls
 
-pytestmark = pytest.mark.extra
+pytestmark = [pytest.mark.extra, pytest.mark.podman]
 SERVERS = [f"threefold-{role}@shop" for role in ("protect", "files", "stores")]
 JOBS = [f"threefold-{role}@shop" for role in ("snapshot", "prune", "scrub", "drill")]
 # Step 1 and 2 of the how-to. The folder /opt/threefold is the image's.
