@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.invariant import check_invariant
 from tests.support.postgres.cluster import BOTH, cluster
+from tests.support.postgres.wal_log import KEEP_WAL, begin_log, flushed, wal_log
 from tests.support.processes import until
 from tests.support.sites.protect_process import site
 from tests.support.sites.recovery import (
@@ -23,6 +24,7 @@ from tests.support.sites.recovery import (
     snapshot,
     three_stores,
 )
+from threefold.engine.recover.log import has_record_after
 from threefold.engine.recover.targets import Latest, Position, Time
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.recovery_reader import read_extent
@@ -83,6 +85,23 @@ async def test_a_database_survives_until_the_commit_of_its_drop(major: int) -> N
             (way,) = re.findall(r"DROP DATABASE shop had begun.*cannot be used.*--to (\S+)", "\n".join(done.notes))
         async with recovered(interrupted, Position(Lsn.parse(way))) as (_, sql):
             assert await sql(ORDERS, "shop") == [(100,)]
+
+
+async def test_the_record_after_a_position_is_found_without_reading_the_rest_of_the_log() -> None:
+    async with cluster(18, settings=KEEP_WAL) as primary:
+        start = await begin_log(primary)
+        await primary.sql("SELECT pg_switch_wal()")
+        in_the_zeros = await flushed(primary) - 2**20
+        await primary.sql("CREATE TABLE t AS SELECT generate_series(1, 200000)")
+        before_long_record = await flushed(primary)
+        await primary.sql("SELECT pg_logical_emit_message(false, 'test', repeat('x', 300000), true)")
+        log = await wal_log(primary, start)
+        assert await has_record_after(log, before_long_record)
+        assert not await has_record_after(log, log.extent.end)
+        log.extent.end = Lsn(before_long_record + 200_000)
+        assert not await has_record_after(log, before_long_record)
+        log.pruned = range(in_the_zeros + 2 * 2**20, log.extent.end)
+        assert await has_record_after(log, Lsn(in_the_zeros))
 
 
 @pytest.mark.long

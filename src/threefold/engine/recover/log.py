@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from dataclasses import replace
-from typing import Protocol
+from typing import Final, Protocol
 
 from threefold.engine.recover.partial_log import read_partial_log
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, NotFound
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.wal.layout import PAGE_BYTES, first_boundary, records
+from threefold.postgres.wal.layout import PAGE_BYTES, first_boundary, records, segment_no, segment_start
 from threefold.storage.quorum.entry_cache import EntryCache
 from threefold.storage.quorum.history import EarlierPart
 from threefold.storage.quorum.recovery_reader import Extent, read_extent, read_histories, read_wal
 from threefold.storage.stores.reads import Reader
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.manifest import Summary
+
+_MAX_SEARCH_BYTES: Final = 64 * 2**20  # the search for one record ends after a longer read
 
 
 class LogExtent(Protocol):
@@ -100,20 +102,30 @@ class _QuorumLog:
 
 
 async def has_record_after(log: OpenLog, position: Lsn) -> bool:
-    """Whether a complete record begins at or after ``position``. False if the log is damaged there.
+    """Whether a complete record is found that begins at or after ``position``. The log can end within a record.
 
-    The log can end within a record. Raises Unavailable.
+    False also if the log is damaged there, or if that record ends far away. Raises Unavailable.
     """
-    start, data, size = Lsn(position - position % PAGE_BYTES), b"", log.extent.segment_size
+    end, size = log.extent.end, log.extent.segment_size
+    start = Lsn(position - position % PAGE_BYTES)
     with suppress(Damaged, NotFound):
-        async with aclosing(log.read(start, log.extent.end, may_stop=True)) as pieces:
-            async for _, _, piece in pieces:
-                data += piece
-                first = first_boundary(data, start=start)
-                found = records(data, start=start, at=first, segment_size=size) if first else ()
-                if any(each.start >= position for each in found):
-                    return True
+        if not any(await _read(log, start, min(end, start + PAGE_BYTES))):  # zeros fill a segment after a switch record
+            start = segment_start(segment_no(start, size) + 1, size)
+        length = 2 * PAGE_BYTES
+        while start < end:
+            data = await _read(log, start, min(end, start + length))
+            first = first_boundary(data, start=start)
+            found = records(data, start=start, at=first, segment_size=size) if first else ()
+            if any(each.start >= position for each in found):
+                return True
+            if start + length >= end or length > _MAX_SEARCH_BYTES:
+                break
+            length *= 8
     return False
+
+
+async def _read(log: OpenLog, start: Lsn, end: int) -> bytes:
+    return b"".join([piece async for _, _, piece in log.read(start, Lsn(end))])
 
 
 async def open_quorum_log(
