@@ -25,8 +25,8 @@ jobs:
       matrix:
         command:
           - make test-all
-          - make soak
-          - make soak-scenarios
+          - make soak PYTEST="--ci --no-skips"
+          - make soak-scenarios PYTEST="--ci --no-skips"
           - make simulation ARGS="--minutes 60"
           - make chaos
           - make chaos WORLD=machine

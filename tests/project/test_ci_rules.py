@@ -103,9 +103,10 @@ def test_only_the_listed_tests_that_start_in_time_run_and_only_those_that_pass_a
     assert [line.split("\t")[1] for line in (tmp_path / "passed").read_text().splitlines()] == ["test_it.py::test_a"]
 
 
-def test_a_listed_test_that_does_not_exist_fails_the_run(tmp_path: Path) -> None:
-    (tmp_path / "list").write_text("test_it.py::test_a\ntest_it.py::test_gone\n")
-    passed, _, output = run_ci(tmp_path, "def test_a(): pass", "--only=list")
+@pytest.mark.parametrize("other", ["def test_slow(): pass", SLOW], ids=["passes", "is repeated"])
+def test_a_listed_test_that_does_not_exist_fails_the_run(tmp_path: Path, other: str) -> None:
+    (tmp_path / "list").write_text("test_it.py::test_slow\ntest_it.py::test_gone\n")
+    passed, _, output = run_ci(tmp_path, other, "--only=list")
     assert not passed
     assert "did not run:\ntest_it.py::test_gone" in output
 

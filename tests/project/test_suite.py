@@ -12,6 +12,8 @@ from tools.suite import checkout, runs
 from tools.suite.parts import EXTRA, PART_S, Part, divide, fitting, only_in_soak, slowness, turn_of
 from tools.suite.record import Record, read_durations
 
+from tests.support import ROOT
+
 NAMES = st.builds("tests/test_{}.py::test_it[{}]".format, st.integers(0, 5), st.integers(0, 20))
 MARKS = st.sets(st.sampled_from(["long", "scenarios", "extra", "podman", "soak"]))
 EXTRAS = [f"tests/test_b.py::test_extra[{number}]" for number in range(10)]
@@ -67,7 +69,7 @@ class Machine:
         self.failing: set[str] = set()
         self.ran: list[str] = []
 
-    def run_tests(self, _kind, lines, record: Path, *_options) -> bool:
+    def run_tests(self, _kind, lines, record: Path, *_options, within_s=None) -> bool:
         tests = [line.partition("\t")[0] for line in lines]
         self.ran += tests
         with record.open("a") as file:
@@ -87,7 +89,7 @@ class Machine:
 def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     made = Machine(tmp_path)
     monkeypatch.setattr(checkout, "run_tests", made.run_tests)
-    monkeypatch.setattr(checkout, "prepare", lambda _: True)
+    monkeypatch.setattr(checkout, "prepare", lambda *_: True)
     return made
 
 
@@ -105,6 +107,32 @@ def test_a_run_continues_with_what_has_not_passed_with_this_code(machine: Machin
     assert "All 12 tests of 3 functions have passed: 11 with first, 1 with second." in capsys.readouterr().out
     assert machine.run_all("third")
     assert machine.ran == list(TESTS)
+
+
+def test_a_pass_with_earlier_code_does_not_hide_a_failure(machine: Machine) -> None:
+    assert machine.run_all()
+    machine.failing = {EXTRAS[0]}
+    assert not machine.run_all("second")
+    assert not machine.run_all("third", keep=True)
+    assert machine.ran == [EXTRAS[0]]
+
+
+def test_all_tests_continue_after_a_ci_run_and_keep_their_results_in_the_next(machine: Machine) -> None:
+    assert runs.run_ci(machine.suite(), 0)
+    assert machine.run_all()
+    assert machine.ran == EXTRAS
+    assert runs.run_ci(machine.suite(), 0)
+    assert machine.run_all()
+    assert machine.ran == []
+
+
+def test_a_command_that_overruns_is_killed() -> None:
+    with pytest.raises(TimeoutError):
+        checkout._succeeds(["sh", "-c", "tail -f /dev/null; true"], 0)
+
+
+def test_the_durations_of_the_extra_tests_are_recorded() -> None:
+    assert len(read_durations(ROOT / "tests/durations.tsv")) > 300
 
 
 @pytest.mark.parametrize(("seconds", "extras"), [(60, 10), (240, 3), (600, 0)])

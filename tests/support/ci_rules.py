@@ -93,10 +93,10 @@ class _Rules:
             allowed = timed_out and not _NEVER_REPEATED.search(name.partition("[")[0])
             self._failed[name] = self._failed.get(name, True) and allowed
 
-    def pytest_sessionfinish(self, session: pytest.Session, exitstatus: int) -> None:
+    def pytest_sessionfinish(self, session: pytest.Session) -> None:
         if hasattr(self._config, "workerinput"):
             return
         file = self._config.getoption("repeatable")
         repeatable = len(self._failed) <= _MAX_REPEATED and all(self._failed.values())
-        if file and repeatable and exitstatus == pytest.ExitCode.TESTS_FAILED:
+        if file and repeatable and session.exitstatus == pytest.ExitCode.TESTS_FAILED:
             file.write_text("".join(f"{name}\n" for name in self._failed))

@@ -1,7 +1,7 @@
 """Options with which tools/suite lists the tests, runs some of them, and learns which have passed.
 
 The list of ``--only`` has one test in each line. After a tab, a line can have the latest time at which that test may
-start, in seconds since 1970. Each listed test has to pass, unless that time is over.
+start, in seconds since 1970. A test whose time is over is skipped. A listed test that is not found fails the run.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class _Only:
         rows = (line.partition("\t") for line in lines)
         self._latest_starts = {name: float(latest or "inf") for name, _, latest in rows}
         self._files = {config.rootpath / name.partition("::")[0] for name in self._latest_starts}
-        self._to_pass = set(self._latest_starts)
+        self._to_run = set(self._latest_starts)
 
     def pytest_ignore_collect(self, collection_path: Path) -> bool | None:
         """Saves each worker the import of the other files."""
@@ -66,14 +66,16 @@ class _Only:
             pytest.skip(TOO_LATE)
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        """Whether a skip is acceptable is decided in ci_rules.py, which turns the others into failures."""
-        if _has_passed(report) or report.skipped:
-            self._to_pass.discard(plain_name(report.nodeid))
+        if report.when == "call" or not report.passed:
+            self._to_run.discard(plain_name(report.nodeid))
 
-    def pytest_sessionfinish(self, session: pytest.Session, exitstatus: int) -> None:
-        if self._to_pass and exitstatus == pytest.ExitCode.OK and not hasattr(self._config, "workerinput"):
-            print("\nthese listed tests did not run:", *sorted(self._to_pass), sep="\n")
-            session.exitstatus = pytest.ExitCode.TESTS_FAILED
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_sessionfinish(self, session: pytest.Session) -> None:
+        """Uses another exit code than a failed test does, so that ci_rules.py repeats nothing."""
+        finished = session.exitstatus in {pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED}
+        if self._to_run and finished and not hasattr(self._config, "workerinput"):
+            print("\nthese listed tests did not run:", *sorted(self._to_run), sep="\n")
+            session.exitstatus = pytest.ExitCode.USAGE_ERROR
 
 
 class _Recorder:

@@ -54,7 +54,7 @@ def _update_durations(suite: runs.Suite) -> bool:
     measured = suite.record.passed(also_with_other_code=True)
     known = {**suite.durations, **measured}
     kept = {
-        test: known[test]
+        test: round(known[test])
         for part in suite.parts
         for test in part.tests
         if test in known and (part.kind.extra or known[test] >= _MIN_RECORDED_S)

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import hashlib
 import os
+import secrets
 import subprocess
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 
+import psutil
 from tools.suite.parts import CONTAINERS, Kind
 
 ROOT = Path(__file__).parents[2]
@@ -26,7 +29,9 @@ def commit() -> str:
 
 
 def state_of_code() -> str:
-    """Returns a name for the commit together with the changes that are not committed."""
+    """Returns a name for the commit and its uncommitted changes. Without git, the name is new, so nothing resumes."""
+    if commit() == "0":
+        return f"unknown-{secrets.token_hex(4)}"
     new = (ROOT / name for name in _git("ls-files", "-z", "--others", "--exclude-standard").split("\0") if name)
     changes = _git("diff", "--binary", "HEAD") + "".join(f"{path} {path.lstat().st_mtime_ns}\n" for path in new)
     return commit()[:8] + (f"+{hashlib.sha256(changes.encode()).hexdigest()[:8]}" if changes else "")
@@ -43,19 +48,39 @@ def collect() -> dict[str, list[str]]:
         return {test: marks.split() for test, _, marks in (line.rpartition("\t") for line in file)}
 
 
-def prepare(kind: Kind) -> bool:
-    """Installs the packages that these tests need, and builds their images. Returns whether that has worked."""
-    steps = [[".ci/install"]]
-    if kind == CONTAINERS:
-        steps = [[".ci/install", "containers"], [sys.executable, "-m", "tests.support.containers.images"]]
-    return all(subprocess.run(step, cwd=ROOT, check=False).returncode == 0 for step in steps)
+def _succeeds(command: Sequence[str], within_s: float | None) -> bool:
+    """Runs a command. After ``within_s``, it kills the command with all its processes, and raises TimeoutError."""
+    with subprocess.Popen(command, cwd=ROOT) as process:
+        try:
+            return process.wait(within_s) == 0
+        except subprocess.TimeoutExpired:
+            top = psutil.Process(process.pid)
+            for each in [top, *top.children(recursive=True)]:
+                with suppress(psutil.NoSuchProcess):
+                    each.kill()
+            raise TimeoutError from None
 
 
-def run_tests(kind: Kind, lines: Sequence[str], record: Path, *options: str) -> bool:
+def prepare(kind: Kind, within_s: float | None = None) -> bool:
+    """Installs the packages that these tests need, and builds their images. Returns whether that has worked.
+
+    Raises TimeoutError if the images take longer than ``within_s``. apt is never interrupted.
+    """
+    if kind != CONTAINERS:
+        return _succeeds([".ci/install"], None)
+    build = [sys.executable, "-m", "tests.support.containers.images"]
+    return _succeeds([".ci/install", "containers"], None) and _succeeds(build, within_s)
+
+
+def run_tests(kind: Kind, lines: Sequence[str], record: Path, *options: str, within_s: float | None = None) -> bool:
     """Runs the tests of a list (tests/support/selection.py) under CI's rules. Returns whether they have passed."""
     with NamedTemporaryFile("w") as file:
         file.write("".join(f"{line}\n" for line in lines))
         file.flush()
         marks = ["-m", "extra"] if kind.extra else []
         command = [".ci/tests", kind.target, *marks, f"--only={file.name}", f"--record={record.relative_to(ROOT)}"]
-        return subprocess.run([*command, *options], cwd=ROOT, check=False).returncode == 0
+        try:
+            return _succeeds([*command, *options], within_s)
+        except TimeoutError:
+            print("\nerror: the tests were stopped, because they take far longer than recorded")
+            return False

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 
@@ -14,7 +14,7 @@ def read_durations(path: Path) -> dict[str, float]:
 
 
 def write_durations(path: Path, durations: Mapping[str, float]) -> None:
-    path.write_text("".join(f"{seconds:.0f}\t{test}\n" for test, seconds in sorted(durations.items())))
+    path.write_text("".join(f"{seconds:g}\t{test}\n" for test, seconds in sorted(durations.items())))
 
 
 class Record:
@@ -27,13 +27,19 @@ class Record:
         folder.mkdir(parents=True, exist_ok=True)
 
     def by_code(self) -> dict[str, dict[str, float]]:
-        files = sorted(self._folder.glob("*.tsv"), key=lambda path: path.stat().st_mtime)
-        return {path.stem: read_durations(path) for path in files}
+        return {path.stem: read_durations(path) for path in sorted(self._folder.glob("*.tsv"))}
 
     def passed(self, *, also_with_other_code: bool = False) -> dict[str, float]:
         if not also_with_other_code:
             return read_durations(self.file)
         return {test: seconds for passed in self.by_code().values() for test, seconds in passed.items()}
+
+    def forget(self, tests: Iterable[str]) -> None:
+        """Removes the results of tests that are about to run, so that an earlier pass cannot hide a failure."""
+        unwanted = set(tests)
+        for code, passed in self.by_code().items():
+            kept = {test: seconds for test, seconds in passed.items() if test not in unwanted}
+            write_durations(self._folder / f"{code}.tsv", kept)
 
     def clear(self) -> None:
         shutil.rmtree(self._folder)

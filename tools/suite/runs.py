@@ -12,6 +12,7 @@ from tools.suite.parts import CONTAINERS, UNRECORDED_S, Durations, Part, fitting
 from tools.suite.record import Record
 
 _IMAGES_S = 8 * 60  # building the images on a new machine, which no test's duration includes
+_MAX_OVERRUN_S = 15 * 60  # of a CI run's extra part
 
 
 @dataclass(frozen=True)
@@ -26,10 +27,11 @@ class Suite:
         return turn_of(self.parts, self.commit)
 
 
-def _run(suite: Suite, part: Part, lines: Sequence[str], *options: str) -> bool:
+def _run(suite: Suite, part: Part, lines: Sequence[str], *options: str, within_s: float | None = None) -> bool:
+    suite.record.forget(line.partition("\t")[0] for line in lines)
     print(f"\n== {part}: {len(lines)} of its {len(part.tests)} tests", flush=True)
     began = time.monotonic()
-    passed = checkout.run_tests(part.kind, lines, suite.record.file, *options)
+    passed = checkout.run_tests(part.kind, lines, suite.record.file, *options, within_s=within_s)
     verdict = "passed" if passed else "FAILED"
     print(f"== part {part.number} {verdict} in {(time.monotonic() - began) / 60:.1f} minutes", flush=True)
     return passed
@@ -77,25 +79,31 @@ def run_turn(suite: Suite) -> bool:
 
 def run_ci(suite: Suite, until: float) -> bool:
     """Runs the parts without extra tests, and then as much of this commit's part as ends before ``until``."""
-    suite.record.file.unlink(missing_ok=True)  # only this run tells how fast the machine is, and what it has left
-    if not all(_run(suite, part, part.tests) for part in suite.parts if not part.kind.extra):
+    always = [part for part in suite.parts if not part.kind.extra]
+    if not all(_run(suite, part, part.tests) for part in always):
         return False
-    passed = _run_in_time(suite, suite.turn, until)
-    if passed:
-        _name_the_rest(suite.turn, suite.record.passed())
-    return passed
-
-
-def _run_in_time(suite: Suite, part: Part, until: float) -> bool:
-    factor = slowness(suite.record.passed(), suite.durations)
-    if time.time() + factor * _IMAGES_S * (part.kind == CONTAINERS) > until:
-        return True
-    if not checkout.prepare(part.kind):
-        return False
-    tests = fitting(part, suite.durations, (until - time.time()) / factor, suite.commit)
+    passed = suite.record.passed()
+    factor = slowness({test: passed[test] for part in always for test in part.tests if test in passed}, suite.durations)
+    try:
+        if not _prepare_in_time(suite.turn, until, factor):
+            return False
+        tests = fitting(suite.turn, suite.durations, (until - time.time()) / factor, suite.commit)
+    except TimeoutError:
+        tests = []
     # The estimate can be wrong, so each test also has a time after which it does not start.
     lines = [f"{test}\t{until - factor * suite.durations.get(test, UNRECORDED_S):.0f}" for test in tests]
-    return not lines or _run(suite, part, lines)
+    if lines and not _run(suite, suite.turn, lines, within_s=until + _MAX_OVERRUN_S - time.time()):
+        return False
+    _name_the_rest(suite.turn, suite.record.passed().keys() & tests)
+    return True
+
+
+def _prepare_in_time(part: Part, until: float, factor: float) -> bool:
+    """Returns whether the preparation has worked. Raises TimeoutError if the time is too short for it."""
+    left_s = until - time.time()
+    if left_s < (factor * _IMAGES_S if part.kind == CONTAINERS else 0):
+        raise TimeoutError
+    return checkout.prepare(part.kind, left_s)
 
 
 def _name_the_rest(part: Part, passed: Collection[str]) -> None:

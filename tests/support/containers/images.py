@@ -11,6 +11,8 @@ from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 
+import pytest
+
 from tests.support import ROOT
 from tests.support.containers.podman import attempt, environment, podman, require
 from tests.support.service.clean_root import CACHE, base_folder
@@ -123,5 +125,8 @@ def _one_at_a_time(name: str) -> Iterator[None]:
 
 
 if __name__ == "__main__":  # builds them before the tests, so that no test's duration includes that
-    for build in (threefold_image, variant_image, systemd_image):
-        print(f"built {build()}", flush=True)
+    try:
+        for build in (threefold_image, variant_image, systemd_image):
+            print(f"built {build()}", flush=True)
+    except pytest.skip.Exception as reason:
+        raise SystemExit(f"error: {reason}") from None
