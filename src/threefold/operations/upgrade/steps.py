@@ -116,7 +116,7 @@ def _major_steps(seen: Situation, major: int) -> Iterator[UpgradeStep]:
     primary = seen.primary
     yield UpgradeStep(
         f"Install PostgreSQL {major} on the primary's host and on those that recover. Take its current minor release: "
-        "pg_upgrade can fail with one that is older than the old cluster's. Keep the old programs."
+        "pg_upgrade can fail with one that was published before the old cluster's. Keep the old programs."
     )
     yield UpgradeStep("Create the new cluster, with the old one's locale and superuser.", _initdb(primary, major))
     where = f", in the configuration of {primary.manager.tool}" if primary and primary.manager else ""

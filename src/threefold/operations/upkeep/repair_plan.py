@@ -11,7 +11,7 @@ the delete, the key looks absent on that store until the good copy is written. T
   before the scrub began are changed, and their bytes are fixed. If a take-over writes a seal into the gap, that seal
   only replaces a third copy. If a trim happens in between, the new copy is an entry that a segment covers, which no
   reader uses.
-- Invariant 4: seals are never deleted. A damaged object does not show whether it was a seal. A seal has exactly
+- Invariant 4: a repair deletes no seal. A damaged object does not show whether it was a seal. A seal has exactly
   `SEAL_BYTES`, and damage does not make it longer. So in log/ only longer objects are replaced, and only in a slot
   whose entry counts. Any other damage there is reported. A damaged seal still works: no writer can create in its slot.
 - Claims (epochs/) and the steps of switches (switches/) are never deleted, because another process could then win the
