@@ -1,0 +1,78 @@
+"""The bounds in which the model is checked, and the broken variants that it must reject."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Bounds:
+    """The model's parameters; the head of quorum_log.pml explains them."""
+
+    leaders: int
+    bytes: int
+    window: int = 1
+    claims: bool = False
+    trim: bool = False
+    reader: bool = False
+    loss: bool = False
+
+
+@dataclass(frozen=True)
+class Case:
+    """An exhaustive search. It must reach the ``witnesses``, so that it cannot pass because nothing happens."""
+
+    bounds: Bounds
+    witnesses: frozenset[str]
+    extra: bool = False  # too long for every run of CI
+
+
+@dataclass(frozen=True)
+class Variant:
+    """A wrong protocol. It must violate ``guarantee`` within ``bounds``, which the correct protocol passes."""
+
+    bounds: Bounds
+    guarantee: str
+
+
+_CONFIRMATION = frozenset({"the last epoch confirms"})
+_TAKE_OVER = _CONFIRMATION | {
+    "a take-over seals a slot 0 that is on its way",
+    "a take-over adopts an unconfirmed entry",
+    "a confirmed entry moves into the new slot 0",
+    "an old leader confirms after a take-over",
+}
+_TRIMMED_SLOTS = frozenset({"a walk finds an entry in a trimmed slot", "a walk ends at a trimmed slot"})
+_TRIM = _TAKE_OVER | _TRIMMED_SLOTS | {"a take-over seals a trimmed slot", "a new leader trims an earlier epoch"}
+_MISSING = frozenset({"a walk misses a slot that must exist"})
+_CLAIM = frozenset({"a leader loses a contested claim"})
+_READER = frozenset({"a reader returns the log after a take-over"})
+_LOSS = frozenset({"a reader survives a trim and a loss"})
+
+CASES = {
+    "claims": Case(Bounds(2, 1, claims=True, reader=True), _TAKE_OVER | _CLAIM | _READER),
+    "window": Case(Bounds(2, 3, window=2, trim=True), _TRIM | _MISSING),
+    "three-leaders": Case(Bounds(3, 2, trim=True), _TRIM | _MISSING),
+    "reader": Case(Bounds(2, 2, trim=True, reader=True), _TRIM | _MISSING | _READER),
+    "loss": Case(Bounds(1, 2, window=2, trim=True, reader=True, loss=True), _CONFIRMATION | _TRIMMED_SLOTS | _LOSS),
+    "loss-in-take-over": Case(Bounds(2, 2, window=2, trim=True, loss=True), _TRIM),
+    "three-leaders-and-reader": Case(Bounds(3, 1, reader=True), _TAKE_OVER | _READER, extra=True),
+    "loss-and-reader": Case(Bounds(2, 1, reader=True, loss=True), _TAKE_OVER | _READER, extra=True),
+}
+
+_TWO_LEADERS = Bounds(2, 1)
+_ONE_LEADER_AND_A_READER = Bounds(1, 2, trim=True, reader=True)
+
+# The name `seal-on-one` selects SEAL_ON_ONE in the model. Small bounds give short counterexamples.
+VARIANTS = {
+    "claim-on-one": Variant(Bounds(2, 1, claims=True), "one_history"),
+    "start-on-one": Variant(_TWO_LEADERS, "one_history"),
+    "seal-on-one": Variant(_TWO_LEADERS, "fenced"),
+    "slot-0-not-sealed": Variant(_TWO_LEADERS, "fenced"),
+    "tail-dropped": Variant(_TWO_LEADERS, "fenced"),
+    "one-copy-stays": Variant(Bounds(2, 1, reader=True), "durable"),
+    "confirm-on-one": Variant(_ONE_LEADER_AND_A_READER, "durable"),
+    "timeout-is-absent": Variant(_ONE_LEADER_AND_A_READER, "durable"),
+    "trim-after-one": Variant(_ONE_LEADER_AND_A_READER, "durable"),
+    "no-segment-check": Variant(_ONE_LEADER_AND_A_READER, "durable"),
+}
