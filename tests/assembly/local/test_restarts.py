@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.waiting import outlast
+from tests.support.waiting import outlast, run_ready_tasks
 from threefold.assembly.local import restarts
 from threefold.assembly.local.create import create_home, random_ports
 from threefold.assembly.local.home import Home
@@ -122,3 +122,22 @@ def test_a_store_without_its_data_is_not_restarted(tmp_path: Path) -> None:
         asyncio.run(stack._start_store_again(home.settings.store[2]))
     assert "--new-store S3" in caught.value.hint
     assert not home.storage("S3").exists()
+
+
+@pytest.mark.long
+async def test_no_restart_is_announced_for_a_store_that_ends_during_the_shutdown(tmp_path: Path, monkeypatch) -> None:
+    created = await asyncio.to_thread(create_home, tmp_path / "crm", ports=random_ports())
+    stack = Stack(Home.at(created.folder), SystemClock(), lambda *_: None)
+    warnings: list[str] = []
+
+    async def end_a_store() -> None:
+        await stack.children["S1"].stop()
+        await run_ready_tasks()
+
+    monkeypatch.setattr(stack.primary, "stop", end_a_store)
+    try:
+        await stack.start_stores()
+        stack.restart_stores(RestartCallbacks(warnings.append, warnings.append))
+    finally:
+        await stack.stop()
+    assert warnings == []

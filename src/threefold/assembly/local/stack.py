@@ -11,7 +11,7 @@ import asyncio
 import json
 import shlex
 import signal
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -82,6 +82,7 @@ class Stack:
         self._logs_to_files = logs_to_files
         self._restarts: dict[str, asyncio.Task[None]] = {}  # by process name
         self._awaited_paths: list[asyncio.Task[None]] = []
+        self._stopping = False
         self.failure = ""  # why PostgreSQL does not run; see primary_watch.py
 
     async def start_stores(self, *, but: str | None = None) -> None:
@@ -112,7 +113,7 @@ class Stack:
         for store in self.home.settings.store:
             if store.name in self.children and store.name not in self._restarts:
                 child, again = self.children[store.name], partial(self._start_store_again, store)
-                self._restarts[store.name] = asyncio.create_task(keep_running(child, again, reports, self._clock))
+                self._keep_running(store.name, child, again, reports)
 
     async def _start_store_again(self, store: Store) -> Child:
         """Raises BadInput if the data is gone: the server would create an empty folder, which would hide the loss."""
@@ -306,7 +307,19 @@ class Stack:
         """
         again = partial(self._start, name, [*arguments, "--config", str(self.home.config)])
         child = self.children.get(name) or await again()
-        self._restarts[name] = asyncio.create_task(keep_running(child, again, reports, self._clock))
+        self._keep_running(name, child, again, reports)
+
+    def _keep_running(
+        self, name: str, child: Child, again: Callable[[], Awaitable[Child]], reports: RestartCallbacks
+    ) -> None:
+        """Restart the child whenever it ends. During `stop`, announce no restart: systemd ends all children at once."""
+
+        def warn(text: str) -> None:
+            if not self._stopping:
+                reports.warn(text)
+
+        restarts = keep_running(child, again, RestartCallbacks(warn, reports.note), self._clock)
+        self._restarts[name] = asyncio.create_task(restarts)
 
     async def start_plan(self) -> None:
         """Start `threefold plan serve` without a console, and return when it listens."""
@@ -399,6 +412,7 @@ class Stack:
         PostgreSQL stops while the DRaaS server can still receive its last changes. Only processes that were started
         here are stopped; those of another `threefold up` on the same folder keep running.
         """
+        self._stopping = True
         await cancel_and_wait(*self._awaited_paths)
         # The console stops first, so that the plan does not record the shutdown as a failure of the site.
         await asyncio.gather(*map(self.stop_process, (CONSOLE, ALERTS, PLAN, SOURCE)))
