@@ -79,6 +79,7 @@ def host() -> Iterator[Host]:
                 host.wait_for_journal("once", "Threefold is running")
                 host.sh("systemctl stop once")
                 host.sh("cd /etc/threefold/shop; chown -R threefold: keys secrets storage run log up.lock")
+                host.sh("chown -R threefold: /var/lib/threefold")  # the console of `up` has created it
                 print(host.sh("threefold service install shop"))
                 yield host
             finally:
