@@ -20,7 +20,7 @@ unexport PYTHONDONTWRITEBYTECODE
   soak soak-scenarios simulation chaos histories weather torture bench coverage patroni docs screenshots release lock clean
 
 help:  ## list the targets
-	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
+	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 23
 
 venv: $(STAMP)  ## create the virtual environment from requirements.lock
 
@@ -55,7 +55,7 @@ test-all: compile patroni  ## run every test, as root, in parts; it resumes; PAR
 	@$(BIN)/python -m tools.suite all $(if $(PART),--part $(PART)) $(ARGS)
 
 test-turn: compile patroni  ## run the part of the extra tests that CI runs for this commit
-	@$(BIN)/python -m tools.suite turn
+	@$(BIN)/python -m tools.suite turn $(ARGS)
 
 test-long: patroni  ## test whole sites, pages in a browser, PostgreSQL 15, stores of other vendors and random kills
 	@$(TESTS) $(BY_FILE) -m "long and not (scenarios or extra or soak)" $(PYTEST)
@@ -69,7 +69,7 @@ scenarios: $(STAMP)  ## test failures of whole sites in network namespaces, as r
 containers: $(STAMP)  ## build the image, and run it, the systemd units and the chart with Podman, as root
 	@$(TESTS) $(BY_FILE) -m extra tests/system/containers $(PYTEST)
 
-durations: $(STAMP)  ## write the durations of the last run to tests/durations.tsv, which divides the parts
+durations: $(STAMP)  ## write the durations that test-all or .ci/run measured to tests/durations.tsv
 	@$(BIN)/python -m tools.suite durations
 
 coverage: $(STAMP)  ## measure which lines and branches the quick and long tests run; see build/coverage/html
@@ -95,8 +95,8 @@ soak: patroni  ## run the further seeds of the random tests, and the property te
 soak-scenarios: $(STAMP)  ## run the further seeds of the scenarios, as root
 	@$(MAKE) --no-print-directory scenarios PYTEST="-m soak $(PYTEST)"
 
-simulation: $(STAMP)  ## simulate the quorum log with new seeds until stopped; ARGS="--seed 7 -v" repeats one
-	@$(BIN)/python -m tests.system.simulation.soak $(ARGS)
+simulation: $(STAMP)  ## simulate the quorum log with new seeds until stopped; SEED=7 ARGS=-v repeats one
+	@$(BIN)/python -m tests.system.simulation.soak $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 # WORLD=sites: two sites, three stores and the links between them; needs root and /dev/net/tun.
 # WORLD=machine: the processes and disks of one machine; needs no privileges.

@@ -90,6 +90,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     made = Machine(tmp_path)
     monkeypatch.setattr(checkout, "run_tests", made.run_tests)
     monkeypatch.setattr(checkout, "prepare", lambda *_: True)
+    monkeypatch.setattr(checkout, "has_changed", lambda _: False)
     return made
 
 
@@ -115,6 +116,14 @@ def test_a_pass_with_earlier_code_does_not_hide_a_failure(machine: Machine) -> N
     assert not machine.run_all("second")
     assert not machine.run_all("third", keep=True)
     assert machine.ran == [EXTRAS[0]]
+
+
+def test_a_pass_while_the_code_changed_does_not_count_for_the_commit(machine: Machine, monkeypatch, capsys) -> None:
+    monkeypatch.setattr(checkout, "has_changed", lambda _: True)
+    assert not machine.run_all()
+    assert "12 of them have passed with other code" in capsys.readouterr().out
+    assert machine.run_all(keep=True)
+    assert machine.ran == []
 
 
 def test_all_tests_continue_after_a_ci_run_and_keep_their_results_in_the_next(machine: Machine) -> None:

@@ -73,10 +73,10 @@ class _Rules:
     def _judge_skip(self, report: pytest.CollectReport | pytest.TestReport) -> None:
         if self._config.getoption("ci") and report.skipped and not hasattr(report, "wasxfail"):
             reason = report.longrepr[2].removeprefix("Skipped: ")
-            if not any(re.match(each, reason) for each in _NOT_INSTALLABLE):
+            if self._config.getoption("no_skips"):
+                hint = "this run accepts no skip; CONTRIBUTING.md says what the machine needs"
+            elif not any(re.match(each, reason) for each in _NOT_INSTALLABLE):
                 hint = "install it in .ci/install; if no package has it, add the reason to tests/support/ci_rules.py"
-            elif self._config.getoption("no_skips"):
-                hint = "`make test-all` needs root on Linux, and a clone with its whole history"
             else:
                 return
             report.outcome = "failed"

@@ -20,7 +20,7 @@ def _arguments() -> argparse.Namespace:
     every.add_argument("--part", type=int, metavar="NUMBER", help="run only this part")
     every.add_argument("--list", action="store_true", help="show the parts and what has passed, and run nothing")
     start = every.add_mutually_exclusive_group()
-    start.add_argument("--again", action="store_true", help="forget which tests have passed")
+    start.add_argument("--again", action="store_true", help="also run the tests that have passed")
     start.add_argument("--keep", action="store_true", help="also count the tests that passed before the code changed")
     commands.add_parser("turn", help="run the extra part of this commit")
     ci = commands.add_parser("ci", help="run the parts of every CI run, and the extra part of this commit")
@@ -30,7 +30,7 @@ def _arguments() -> argparse.Namespace:
 
 
 def _suite() -> runs.Suite:
-    print("collecting the tests", flush=True)
+    print("collecting the tests (up to a minute)", flush=True)
     marks, durations = checkout.collect(), read_durations(DURATIONS)
     if never := only_in_soak(marks):
         sys.exit("\n".join(["error: only `make soak` runs these functions:", *never, "hint: leave one case unmarked"]))
@@ -46,12 +46,14 @@ def _all(suite: runs.Suite, given: argparse.Namespace) -> bool:
         runs.show(suite, keep=given.keep)
         return True
     if given.again:
-        suite.record.clear()
+        suite.record.forget(test for part in parts for test in part.tests)
     return runs.run_all(suite, parts, keep=given.keep)
 
 
 def _update_durations(suite: runs.Suite) -> bool:
     measured = suite.record.passed(also_with_other_code=True)
+    if not measured:
+        sys.exit("error: no duration was measured\nhint: first run `make test-all`, or the part with your test")
     known = {**suite.durations, **measured}
     kept = {
         test: round(known[test])
@@ -61,6 +63,9 @@ def _update_durations(suite: runs.Suite) -> bool:
     }
     write_durations(DURATIONS, kept)
     print(f"tests/durations.tsv has {len(kept)} tests, {len(kept.keys() & measured.keys())} of them measured here")
+    for part in suite.parts:
+        if part.kind.extra and (missing := len(set(part.tests) - known.keys())):
+            print(f"warning: {missing} tests of {part} have no duration; hint: make test-all PART={part.number}")
     return True
 
 

@@ -37,6 +37,10 @@ def state_of_code() -> str:
     return commit()[:8] + (f"+{hashlib.sha256(changes.encode()).hexdigest()[:8]}" if changes else "")
 
 
+def has_changed(code: str) -> bool:
+    return not code.startswith("unknown-") and state_of_code() != code
+
+
 def collect() -> dict[str, list[str]]:
     """Returns every test with those of its marks that decide its part."""
     with NamedTemporaryFile("r") as file:
@@ -53,6 +57,9 @@ def _succeeds(command: Sequence[str], within_s: float | None) -> bool:
     with subprocess.Popen(command, cwd=ROOT) as process:
         try:
             return process.wait(within_s) == 0
+        except KeyboardInterrupt:
+            process.wait()  # it has received the signal too, and stops its servers
+            raise
         except subprocess.TimeoutExpired:
             top = psutil.Process(process.pid)
             for each in [top, *top.children(recursive=True)]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
@@ -41,6 +40,9 @@ class Record:
             kept = {test: seconds for test, seconds in passed.items() if test not in unwanted}
             write_durations(self._folder / f"{code}.tsv", kept)
 
-    def clear(self) -> None:
-        shutil.rmtree(self._folder)
-        self._folder.mkdir()
+    def disown(self, tests: Iterable[str]) -> None:
+        """Keeps the results of these tests, but not as those of this code: it has changed while they ran."""
+        passed, unknown = self.passed(), self._folder / "changing-code.tsv"
+        moved = {test: passed[test] for test in tests if test in passed}
+        self.forget(moved)
+        write_durations(unknown, read_durations(unknown) | moved)

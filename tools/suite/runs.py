@@ -28,10 +28,16 @@ class Suite:
 
 
 def _run(suite: Suite, part: Part, lines: Sequence[str], *options: str, within_s: float | None = None) -> bool:
-    suite.record.forget(line.partition("\t")[0] for line in lines)
+    tests = [line.partition("\t")[0] for line in lines]
+    suite.record.forget(tests)
     print(f"\n== {part}: {len(lines)} of its {len(part.tests)} tests", flush=True)
     began = time.monotonic()
-    passed = checkout.run_tests(part.kind, lines, suite.record.file, *options, within_s=within_s)
+    try:
+        passed = checkout.run_tests(part.kind, lines, suite.record.file, *options, within_s=within_s)
+    finally:
+        if checkout.has_changed(suite.record.code):
+            suite.record.disown(tests)
+            print("warning: the code has changed during this run; only ARGS=--keep counts these results")
     verdict = "passed" if passed else "FAILED"
     print(f"== part {part.number} {verdict} in {(time.monotonic() - began) / 60:.1f} minutes", flush=True)
     return passed
@@ -52,7 +58,8 @@ def run_all(suite: Suite, parts: Sequence[Part], *, keep: bool) -> bool:
     if failed:
         print("hint: `make test-all` continues with the tests that have not passed;")
         print("      after a correction of the code, add ARGS=--keep")
-    return not failed
+    passed = suite.record.passed(also_with_other_code=keep)
+    return not failed and all(test in passed for part in parts for test in part.tests)
 
 
 def show(suite: Suite, *, keep: bool) -> None:
@@ -71,6 +78,8 @@ def show(suite: Suite, *, keep: bool) -> None:
         print(
             f"{len(tests) - len(code_of)} of {len(tests)} tests are still to run{f'; passed: {codes}' * bool(codes)}."
         )
+    if others := (tests & suite.record.passed(also_with_other_code=True).keys()) - code_of.keys():
+        print(f"{len(others)} of them have passed with other code; ARGS=--keep counts those.")
 
 
 def run_turn(suite: Suite) -> bool:
@@ -82,7 +91,7 @@ def run_ci(suite: Suite, until: float) -> bool:
     always = [part for part in suite.parts if not part.kind.extra]
     if not all(_run(suite, part, part.tests) for part in always):
         return False
-    passed = suite.record.passed()
+    passed = suite.record.passed(also_with_other_code=True)
     factor = slowness({test: passed[test] for part in always for test in part.tests if test in passed}, suite.durations)
     try:
         if not _prepare_in_time(suite.turn, until, factor):
@@ -94,7 +103,7 @@ def run_ci(suite: Suite, until: float) -> bool:
     lines = [f"{test}\t{until - factor * suite.durations.get(test, UNRECORDED_S):.0f}" for test in tests]
     if lines and not _run(suite, suite.turn, lines, within_s=until + _MAX_OVERRUN_S - time.time()):
         return False
-    _name_the_rest(suite.turn, suite.record.passed().keys() & tests)
+    _name_the_rest(suite.turn, suite.record.passed(also_with_other_code=True).keys() & tests)
     return True
 
 
