@@ -80,7 +80,7 @@ def commands_of(block: Block) -> Iterator[Command]:
             while lines and not lines[0][1].lstrip().startswith("$ "):
                 output.append(lines.pop(0)[1].strip())
             yield Command(block.page, first, line.strip().removeprefix("$ "), tuple(output))
-        elif block.language == "sh" and line.strip():
+        elif block.language == "sh" and line.strip() and not line.lstrip().startswith("#"):
             while _continues(line) and lines:
                 line += "\n" + lines.pop(0)[1]
             yield Command(block.page, first, line.strip())
