@@ -316,6 +316,16 @@ async def test_an_open_file_counts_when_it_is_closed_and_is_stored_periodically(
         assert (await stored_contents(stores, await running.commit()))["log"] == b"onetwo"
 
 
+async def test_a_file_that_was_read_before_its_first_write_is_complete_at_its_own_commit(stores, root):
+    async with keeping(stores, root) as running:
+        with (root / "upload").open("wb") as file:
+            other_commit = await running.commit()
+            file.write(b"content")
+        own_commit = await running.commit()
+    assert (await stored_contents(stores, other_commit))["upload"] == b""
+    assert (await stored_contents(stores, own_commit))["upload"] == b"content"
+
+
 async def test_a_scanned_set_follows_without_events(stores, root):
     async with keeping(stores, root, waits=False, scan_s=0.01) as running:
         write_files(root, {"second": b"2"})

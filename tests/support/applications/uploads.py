@@ -85,15 +85,20 @@ class Uploads:
     async def check(self, database: Cluster, expected: Collection[str]) -> None:
         """Each expected upload has a row, and the application serves the right content for every row.
 
-        An upload that was never confirmed can have a row without a file: its commit still waited for the agent.
+        An upload that was never confirmed can have a row without a file, because its commit still waited for the agent.
+        The file can also be incomplete: the agent may have read it once between its creation and its close.
         """
         ids = await self.rows(database)
         faults = [f"{name}: no row" for name in expected if name not in ids]
         async with self._application.client() as http:
             for name, key in ids.items():
                 answer = await self._application.download(http, key)
-                if not (answer.is_success or name in expected or name in self.confirmed):
-                    print(f"{name} was not confirmed, and has a row without a file")
-                elif (answer.status_code, answer.content) != (200, self._content(name)):
-                    faults.append(f"{name}: status {answer.status_code}, {len(answer.content)} bytes")
+                content, confirmed = self._content(name), name in expected or name in self.confirmed
+                if (answer.status_code, answer.content) == (200, content):
+                    continue
+                found = f"{name} ({confirmed=}): status {answer.status_code}, {len(answer.content)} bytes"
+                if confirmed or (answer.is_success and not content.startswith(answer.content)):
+                    faults.append(found)
+                else:
+                    print(found)
         assert not faults, "\n".join([f"{len(faults)} of {len(ids)} attachments are lost:", *faults])

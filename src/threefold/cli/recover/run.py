@@ -42,8 +42,8 @@ _PHASES = {
     "files": "fetch the files",
 }
 _UNCONFIRMED = (
-    "an upload whose commit was still waiting at the end of the log can have a row without its file; that commit was "
-    "never confirmed"
+    "an upload whose commit was still waiting at the end of the log can have a row without its file, or with an "
+    "incomplete one; that commit was never confirmed"
 )
 
 
