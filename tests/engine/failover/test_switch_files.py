@@ -58,7 +58,11 @@ async def test_every_confirmed_file_survives_a_failover_and_a_failback() -> None
         await sites.agent()
         assert (away / "old").exists()
         async with uploads.running(sites.cluster(HOME), home):
-            await uploads.progress(40)
+            with (home / "slow").open("wb") as slow:  # the standby has this file while it is still empty
+                await uploads.progress(40)
+                await until((away / "slow").exists, "the copy of an empty file")
+                slow.write(bytes(2_500_000))
+            await here.primary.sql("CREATE TABLE after_the_slow_upload ()")
             old_agent.signal(signal.SIGSTOP)
             here.primary.server.kill()
             here.stores["S2"].kill()
@@ -69,6 +73,7 @@ async def test_every_confirmed_file_survives_a_failover_and_a_failback() -> None
             (str(away.with_name("key")), []),
         ]
         await uploads.check(sites.cluster(AWAY), away)
+        check_invariant((away / "slow").stat().st_size == 2_500_000, "a confirmed file is incomplete")
         assert away.with_name("key").read_bytes() == b"the key"
         assert await waits_for(sites, AWAY) == BOTH
 
