@@ -18,7 +18,7 @@ from functools import cache
 HANG_S = 240.0  # what does not happen in this time counts as hung; two cores are shared by many
 _FIRST_POLL_S = 0.01
 _POLL_S = 0.05
-_SLOWEST_POLL_S = 0.25
+_MAX_FURTHER_PAUSE_S = 0.2
 
 
 class Failed(AssertionError):
@@ -33,11 +33,7 @@ class TimedOut(Failed):
 
 
 class Polls:
-    """The attempts of a wait, for ``for`` or ``async for``. The loop raises ``raises`` if it is not left in time.
-
-    ``every`` is the pause between two attempts. Without it, the pause grows to a tenth of the time waited: an attempt
-    often opens connections, and twenty of them a second would take a quarter of a core from the other tests.
-    """
+    """The attempts of a wait, for ``for`` or ``async for``. The loop raises ``raises`` if it is not left in time."""
 
     def __init__(
         self,
@@ -46,20 +42,18 @@ class Polls:
         output: Callable[[], str] = lambda: "",
         *,
         raises: type[Failed] = Failed,
-        every: float | None = None,
+        every: float = _POLL_S,
     ) -> None:
         self._error = lambda: raises(f"no {what} within {within} s: {output()[-3000:]}")
-        self._began = time.monotonic()
-        self._within = within
+        self._end = time.monotonic() + within
         self._every = every
         self._pause = 0.0
 
     def _next_pause(self) -> float:
-        pause, waited = self._pause, time.monotonic() - self._began
-        if pause and waited > self._within:
+        pause = self._pause
+        if pause and time.monotonic() > self._end:
             raise self._error()
-        longest = self._every or min(max(_POLL_S, waited / 10), _SLOWEST_POLL_S)
-        self._pause = min(2 * pause or _FIRST_POLL_S, longest)
+        self._pause = min(2 * pause or _FIRST_POLL_S, self._every)
         return pause
 
     def __iter__(self) -> Iterator[None]:
@@ -82,13 +76,20 @@ async def until(
     output: Callable[[], str] = lambda: "",
     *,
     raises: type[Failed] = Failed,
-    every: float | None = None,
+    every: float = _POLL_S,
 ) -> None:
-    """Waits until ``done``, which may be a coroutine function, returns something true."""
+    """Waits until ``done``, which may be a coroutine function, returns something true.
+
+    A coroutine usually opens connections, and twenty attempts a second take up to a quarter of a core from the other
+    tests. So its pauses grow by a tenth of the time waited, unless ``every`` is another than the default.
+    """
+    began = time.monotonic()
     async for _ in Polls(what, within, output, raises=raises, every=every):
         answer = done()
         if await answer if inspect.isawaitable(answer) else answer:
             return
+        if inspect.isawaitable(answer) and every == _POLL_S:
+            await asyncio.sleep(min((time.monotonic() - began) / 10, _MAX_FURTHER_PAUSE_S))
 
 
 async def next_poll(seconds: float = _POLL_S) -> None:

@@ -155,7 +155,7 @@ async def test_a_stopped_recovery_leaves_no_server_and_no_folder(here: Site, sta
     async with console(here) as running:
         job = await running.start("recover")
         copy = Copy(here.home / "console/copies/crm" / Path(job).name)
-        await until(lambda: copy.runs, "the copy's server", HANG_S)
+        await until(lambda: copy.runs, "the copy's server", every=0.005)  # the command ends soon afterwards
         command = psutil.Process(int((here.home / "console/jobs/crm" / copy.id / "pid").read_text()))
         command.send_signal(signal.SIGSTOP)
         if state == "cancelled":
