@@ -10,6 +10,7 @@ import pytest
 from tests.support.postgres.cluster import BOTH, Cluster, cluster
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.layout import (
+    PAGE_BYTES,
     first_boundary,
     first_whole_record_after,
     last_whole_record_end,
@@ -87,6 +88,9 @@ async def test_recovery_forks_at_the_end_of_the_last_complete_record(major: int)
         inside = [chance.randrange(redo + 20_000, end) for _ in range(3)]
         for cut in (Lsn(n) for n in (*inside, end, Lsn(ends[len(ends) // 2] + 4))):
             log = data[: cut - first]
+            record_end = next((each for each in ends if each >= cut), cut)
+            if record_end - cut <= -cut % PAGE_BYTES and not any(data[cut - first : record_end - first]):
+                log = data[: record_end - first]  # it lacks only zeros, as a page's image can; the padding completes it
             fork = await _fork_of_recovery(primary, base, first, log)
             assert fork == last_whole_record_end(log, start=first, segment_size=MB)
             assert first_whole_record_after(log, start=first, at=fork, segment_size=MB) is None
