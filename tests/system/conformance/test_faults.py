@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.fault_proxy import Fault, FaultProxy
 from tests.support.storage.store_servers import Server
-from tests.support.waiting import HANG_S, next_poll
+from tests.support.waiting import HANG_S, Polls, next_poll
 from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
 from threefold.storage.stores.opening import open_store
 from threefold.storage.stores.store import ABSENT, CreateResult, ObjectStore, Page, Unknown
@@ -140,8 +140,12 @@ async def test_polling_over_direct_connections_gives_only_definite_answers(
         assert isinstance(await store.write("beacons/1", b"x"), Unknown)
     proxy.heal()
     for body in (b"first", bytes(range(256)) * 8192):
-        assert await store.write("beacons/a b", body) is None
-        assert await store.read("beacons/a b") == body
+        # A pool can still hold a connection that the proxy has cut. The answer is then Unknown, which is correct.
+        async for _ in Polls("definite answers"):
+            written, answer = await store.write("beacons/a b", body), await store.read("beacons/a b")
+            if written is None and not isinstance(answer, Unknown):
+                break
+        assert answer == body
 
 
 async def test_a_late_first_byte_is_accepted_until_the_timeout(store: ObjectStore, proxy: FaultProxy) -> None:
