@@ -20,7 +20,8 @@ unexport PYTHONDONTWRITEBYTECODE
   soak soak-scenarios simulation chaos histories weather torture bench coverage patroni docs screenshots release lock clean
 
 help:  ## list the targets
-	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 23
+	@sed -n 's/^\([a-z-]*\):.*## /\1 /p' Makefile | while read -r target text; do \
+	  printf '  make %s' "$$target"; echo "$$text" | fold -s -w 57 | sed 's/^/\t/; s/ $$//'; done | expand -t 23
 
 venv: $(STAMP)  ## create the virtual environment from requirements.lock
 
