@@ -12,6 +12,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from tests.support.ports import free_port
 from tools.release.packages import PIP, ROOT, require, run
 
 # Finds a dependency that only the tests' environment has.
@@ -59,7 +60,7 @@ class Installation:
 
     def check_crm(self) -> None:
         """`up` applies the migrations. A page needs the templates, and names static files."""
-        self.run("threefold", "init", "crm", "--json")
+        self.run("threefold", "init", "crm", "--port", str(free_port(10)), "--json")
         url = tomllib.loads((self._home / "crm/threefold.toml").read_text())["crm"]["public_url"]
         command = [str(self._bin / "threefold"), "up", "crm", "--json"]
         with subprocess.Popen(command, cwd=self._home, env=self._env, stdout=subprocess.PIPE, text=True) as up:

@@ -24,6 +24,7 @@ from typer.core import TyperGroup
 
 from tests.support.command_line import last_line, place, threefold
 from tests.support.invariant import check_invariant
+from tests.support.ports import free_port
 from tests.support.waiting import HANG_S, Polls
 from threefold.assembly.bootstrap.keys import keyring_from
 from threefold.assembly.local.create import create_home, random_ports
@@ -138,7 +139,10 @@ def test_two_stores_with_one_location_are_refused(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_up_starts_and_stops_all_processes(place: Path) -> None:
-    """Also opens the wrapped master key with the passphrase after the master key was erased."""
+    """Also opens the wrapped master key with the passphrase after the master key was erased.
+
+    No other test may listen on the default ports: `init` does not reserve them, so two folders would get the same.
+    """
     made = last_line(threefold("init", "crm", "--json", cwd=place))
     home = place / "crm"
     for empty in ("run", "log"):  # as after a copy that skips empty folders
@@ -244,7 +248,7 @@ def test_up_ends_with_its_terminal_and_refuses_a_used_port(place: Path) -> None:
 
 @pytest.mark.extra
 def test_up_reports_a_killed_process_and_stops_the_others(place: Path) -> None:
-    threefold("init", "crm", cwd=place)
+    threefold("init", "crm", "--port", str(free_port(10)), cwd=place)
     home = Home.at(place / "crm")
     home.config.write_text(home.config.read_text().partition("[console]")[0])  # as an earlier release wrote it
     with _up(home) as (up, _):
@@ -259,7 +263,7 @@ def test_up_reports_a_killed_process_and_stops_the_others(place: Path) -> None:
 
 @pytest.mark.extra
 def test_up_restores_a_lost_primary_and_a_lost_store_on_request(place: Path) -> None:
-    threefold("init", "crm", cwd=place)
+    threefold("init", "crm", "--port", str(free_port(10)), cwd=place)
     home = Home.at(place / "crm")
     with _up(home, "--stop-on-failure") as (up, answer):
         assert answer["type"] == "result", answer

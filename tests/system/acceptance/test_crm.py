@@ -54,7 +54,7 @@ def entered(url: str, link: str) -> Client:
 
 @pytest.mark.extra
 def test_erased_customer_stays_erased_after_a_recovery(place: Path) -> None:
-    threefold("init", "crm", cwd=place)
+    threefold("init", "crm", "--port", str(free_port(10)), cwd=place)
     home = Home.at(place / "crm")
     config = str(home.config)
     with serving("up", str(home.folder)) as up:
