@@ -141,7 +141,7 @@ async def test_the_command_line_and_the_pages_offer_the_restore(shop):
     assert f"undo {transaction} --restore-files --apply" in preview.output
 
     shop.site.secrets |= {"RECORDS_TOKEN": TOKEN, "THREEFOLD_RECORDS__TOKEN": "env:RECORDS_TOKEN"}
-    async with records_server(shop.site, "--database", "postgres") as server:
+    async with records_server(shop.site, "--database", "postgres", "--listen", "127.0.0.1:0") as server:
         client, fields = server.client(), {"transaction": str(transaction), "restore_files": "true"}
         job = await finished(client, await client.start("undo", fields, ADA))
         page = await asyncio.to_thread(lambda: urlopen(f"{server.link.rstrip('/')}/jobs/{job['id']}").read().decode())

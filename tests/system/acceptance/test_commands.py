@@ -141,7 +141,7 @@ def test_two_stores_with_one_location_are_refused(tmp_path: Path) -> None:
 def test_up_starts_and_stops_all_processes(place: Path) -> None:
     """Also opens the wrapped master key with the passphrase after the master key was erased.
 
-    No other test may listen on the default ports: `init` does not reserve them, so two folders would get the same.
+    No other test may need the default ports: `init` does not reserve them, so two folders would get the same.
     """
     made = last_line(threefold("init", "crm", "--json", cwd=place))
     home = place / "crm"
