@@ -356,7 +356,8 @@ async def test_base_backup_is_complete_and_starts(major: int) -> None:
         data_dir, moved = primary.folder / "restored", primary.folder / "moved"
         for archive, target in zip(archives.values(), (moved, data_dir), strict=True):
             with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
-                tar.extractall(target, filter="data")
+                tar.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has none
+                tar.extractall(target)
         (data_dir / "backup_manifest").write_bytes(manifest)
         assert str(oid) in (data_dir / "tablespace_map").read_text()
         (data_dir / "pg_tblspc" / str(oid)).symlink_to(moved)

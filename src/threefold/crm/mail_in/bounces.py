@@ -35,7 +35,7 @@ _DELAY_TEXT: Final = re.compile(
     r"warning (message )?only|only a temporary|will (be retried|(keep|continue) (to )?try)", re.IGNORECASE
 )
 _RETURNED: Final = re.compile(
-    r"^(?:(?:received|return-path|dkim-signature): (?![>\d])|(?=(?:[\w-]++:.*+\n(?:[ \t].*+\n)*+){0,20}?message-id:))",
+    r"^(?:(?:received|return-path|dkim-signature): (?![>\d])|(?=(?:[\w-]++:.*+\n(?>[ \t].*+\n)*+){0,20}?message-id:))",
     re.IGNORECASE | re.MULTILINE,
 )
 _ORIGINAL_ID: Final = re.compile(r"^[> \t]*message-id:\s{0,20}(<[!-;=?-~]{1,500}>)", re.IGNORECASE | re.MULTILINE)

@@ -13,7 +13,7 @@ from typing import Final
 _MARKUP: Final = re.compile(
     r"<!--.*?(?:-->|\Z)"
     r"|<(?P<hidden>script|style|title|template)\b(?![^<>]*/>).*?(?:</(?P=hidden)\s*+>|\Z)"
-    r"|<(?P<end>/?)(?P<tag>[a-z][^\s/<>@]*+)(?!@)(?P<attributes>(?:\"[^\"<]*+\"|'[^'<]*+'|[^<>])*+)>"
+    r"|<(?P<end>/?)(?P<tag>[a-z][^\s/<>@]*+)(?!@)(?P<attributes>(?>\"[^\"<]*+\"|'[^'<]*+'|[^<>])*+)>"
     r"|<[!?][^<>]*+>",
     re.IGNORECASE | re.DOTALL,
 )

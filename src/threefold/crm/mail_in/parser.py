@@ -32,7 +32,7 @@ _IDENTIFYING_HEADERS: Final = ("message-id", "date", "from", "to", "cc", "subjec
 _RECIPIENT_HEADERS: Final = ("to", "cc", "delivered-to", "x-original-to", "envelope-to")
 _ADDRESS: Final = re.compile(r"[^\s@<>\",;:()\[\]\\]{1,64}@(?:[\w-]{1,63}\.){1,10}[\w-]{1,63}")
 # One entry of a list of addresses. Outlook separates them with semicolons.
-_ENTRY: Final = re.compile(r'(?:"(?:\\.|[^"\\]){0,300}+"|\([^()]*+\)|[^,;])++')
+_ENTRY: Final = re.compile(r'(?>"(?>\\.|[^"\\]){0,300}+"|\([^()]*+\)|[^,;])++')
 
 
 class Person(NamedTuple):

@@ -13,9 +13,9 @@ _SIGNED_DATA: Final = bytes.fromhex("2a864886f70d010702")
 _ENVELOPED_DATA: Final = (bytes.fromhex("2a864886f70d010703"), bytes.fromhex("2a864886f70d0109100117"))
 _DATA: Final = bytes.fromhex("2a864886f70d010701")
 _OCTETS, _IDENTIFIER, _CONSTRUCTED, _CONTENT = 0x04, 0x06, 0x20, 0xA0
-_UNTIL_ARMOR: Final = r"(?:(?!-----(?:BEGIN|END) PGP).*+\n)*+"
+_UNTIL_ARMOR: Final = r"(?>(?!-----(?:BEGIN|END) PGP).*+\n)*+"
 _CLEAR_SIGNED: Final = re.compile(
-    rf"^-----BEGIN PGP SIGNED MESSAGE----- *\n(?:Hash:.*\n)*+ *\n({_UNTIL_ARMOR})"
+    rf"^-----BEGIN PGP SIGNED MESSAGE----- *\n(?>Hash:.*\n)*+ *\n({_UNTIL_ARMOR})"
     rf"-----BEGIN PGP SIGNATURE----- *\n{_UNTIL_ARMOR}-----END PGP SIGNATURE-----",
     re.MULTILINE,
 )

@@ -11,14 +11,14 @@ import string
 from typing import Final
 
 UUENCODED_FILE: Final = re.compile(
-    rb"^begin [0-7]{3,4} ([^\r\n]{1,200})\r?\n((?:[ -`]{0,90}+\r?\n)++)end\b", re.MULTILINE
+    rb"^begin [0-7]{3,4} ([^\r\n]{1,200})\r?\n((?>[ -`]{0,90}+\r?\n)++)end\b", re.MULTILINE
 )
 _UNENCODED: Final = re.compile(r"$|[78]bit|binary|none|plain|text|utf8|iso8859|usascii")
 _NOT_BASE64: Final = bytes(set(range(256)) - set(f"{string.ascii_letters}{string.digits}+/=".encode()))
 # Some servers append a footer without regard to the encoding.
 _FOOTER: Final = re.compile(rb"\n(?:--|__|\*\*|\r?\n\S{1,30} \S)")
 _BASE64_LINE: Final = re.compile(rb"^[A-Za-z0-9][A-Za-z0-9+/]{19,}+\r?$", re.MULTILINE)
-_SHORT_LAST_LINE: Final = re.compile(rb".*\n(?:[A-Za-z0-9+/=]{4})++\s*")
+_SHORT_LAST_LINE: Final = re.compile(rb".*\n(?>[A-Za-z0-9+/=]{4})++\s*")
 _UU_BEGIN: Final = re.compile(rb"^begin .*", re.MULTILINE)
 
 
