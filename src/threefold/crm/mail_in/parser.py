@@ -9,7 +9,7 @@ import hashlib
 import re
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
-from email.utils import getaddresses
+from email import utils
 from typing import Final, NamedTuple
 
 from threefold.crm.mail_in import bodies, bounces, charsets, mime, quotes, screening
@@ -31,6 +31,8 @@ _SHORTENED: Final = f"\n\n[The whole text is in the file {_WHOLE_TEXT}.]"
 _IDENTIFYING_HEADERS: Final = ("message-id", "date", "from", "to", "cc", "subject", "in-reply-to")
 _RECIPIENT_HEADERS: Final = ("to", "cc", "delivered-to", "x-original-to", "envelope-to")
 _ADDRESS: Final = re.compile(r"[^\s@<>\",;:()\[\]\\]{1,64}@(?:[\w-]{1,63}\.){1,10}[\w-]{1,63}")
+# A Python with strict parsing returns no address at all for a malformed header, and `_person` repairs those.
+_LENIENT: Final = {"strict": False} if getattr(utils, "supports_strict_parsing", False) else {}
 # One entry of a list of addresses. Outlook separates them with semicolons.
 _ENTRY: Final = re.compile(r'(?>"(?>\\.|[^"\\]){0,300}+"|\([^()]*+\)|[^,;])++')
 
@@ -166,7 +168,7 @@ def _people(headers: Part, name: str, label: str) -> tuple[Person, ...]:
 def _person(header: str, label: str) -> tuple[str, str]:
     """The name and the address in a header. Words are decoded last, so that a name cannot pose as the address."""
     try:
-        pairs = getaddresses([header[:1000]])
+        pairs = utils.getaddresses([header[:1000]], **_LENIENT)
     except RecursionError:  # nested comments
         pairs = []
     in_brackets = re.search(r"<([^<>]*)>[^<>]*$", header) if header.count("<") == 1 else None
