@@ -95,3 +95,12 @@ async def test_stop_ends_although_a_worker_outlives_the_child_and_holds_its_outp
         with suppress(psutil.NoSuchProcess):
             worker.kill()
         await until(lambda: child._process.stdout.at_eof() and child._process.stderr.at_eof(), "end of the output")
+
+
+async def test_a_line_of_any_length_is_passed_on(tmp_path: Path) -> None:
+    (tmp_path / "talks.py").write_text("print('x' * 5_000_000); print('next'); print('y' * 3_000_000, end='')")
+    lengths: list[int] = []
+    environment = {"PYTHONPATH": str(tmp_path)}
+    child = await start("prune", ["talks"], lambda _, line: lengths.append(len(line)), environment=environment)
+    await until(lambda: not child.running, "end")
+    assert (await child.ended(), lengths) == (0, [5_000_000, 4, 3_000_000])

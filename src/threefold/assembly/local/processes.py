@@ -2,7 +2,7 @@
 
 Each child has its own session, so that Ctrl-C in the terminal reaches only this process, which then stops the children
 in order. Their output is passed on line by line, or is written to a file if they may outlive this process. This module
-restarts nothing; `restarts` does so for storage servers.
+restarts nothing: restarts.py does, and watchdog.py finds the children that are frozen.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from threefold.assembly import telemetry
 from threefold.kernel.errors import Refused, Unavailable
 
 OnLine = Callable[[str, str], None]  # (name of the process, line of its output)
-_LINE_BYTES = 1 << 20
+_BUFFER_BYTES = 1 << 20
 _LAST_OUTPUT_S = 2.0
 
 
@@ -83,6 +83,10 @@ class Child:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self.pid, number)
 
+    def kill(self) -> None:
+        """Kill the process and the processes that it started, unless these have a session of their own."""
+        self.send(signal.SIGKILL)
+
     async def stop(self, within: float = 15, number: signal.Signals = signal.SIGTERM) -> None:
         """Send a signal, and kill the process if it has not ended in time."""
         self.send(signal.SIGCONT)
@@ -106,10 +110,22 @@ class Child:
                 return
 
     async def _listen(self, stream: asyncio.StreamReader) -> None:
-        while line := await stream.readline():
+        while line := await _read_line(stream):
             self._last_lines.append(line.decode(errors="replace").rstrip())
             with contextlib.suppress(OSError):  # closed terminal or pipe: read on, or the child would block
                 self._on_line(self.name, self._last_lines[-1])
+
+
+async def _read_line(stream: asyncio.StreamReader) -> bytes:
+    """A line of any length; empty at the end. The result of `prune` is one line that names every marked object."""
+    parts: list[bytes] = []
+    while True:
+        try:
+            return b"".join([*parts, await stream.readuntil()])
+        except asyncio.LimitOverrunError as overrun:
+            parts.append(await stream.readexactly(overrun.consumed))
+        except asyncio.IncompleteReadError as end:
+            return b"".join([*parts, end.partial])
 
 
 async def start(
@@ -139,7 +155,7 @@ async def _start(
         stderr=output,
         env={**os.environ, **environment},
         start_new_session=True,
-        limit=_LINE_BYTES,
+        limit=_BUFFER_BYTES,
     )
 
 

@@ -8,7 +8,6 @@ are in ``run/``.
 from __future__ import annotations
 
 import asyncio
-import json
 import shlex
 import signal
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -22,8 +21,10 @@ import psutil
 
 from threefold.assembly.bootstrap.components import agent_lock, open_parts
 from threefold.assembly.bootstrap.offsite_plan import link_of
+from threefold.assembly.local.command_output import CommandOutput
 from threefold.assembly.local.file_agents import local_agents
 from threefold.assembly.local.home import Home
+from threefold.assembly.local.log_files import limit_logs
 from threefold.assembly.local.lost_primary import FolderContents, check_primary_folder, is_active, wants_recovery
 from threefold.assembly.local.primary import LocalPrimary, Place, places_of
 from threefold.assembly.local.processes import (
@@ -38,12 +39,13 @@ from threefold.assembly.local.processes import (
 from threefold.assembly.local.records_commands import api_database, watches
 from threefold.assembly.local.restarts import RestartCallbacks, keep_running, report
 from threefold.assembly.local.shutdown import names_folder, switched_agents
+from threefold.assembly.local.watchdog import SLOW_TIMEOUT_S, Watchdog, timeout_of
 from threefold.assembly.settings.sections import Store
 from threefold.engine.failover.switching.files_agents import stop_agent
 from threefold.engine.protect.agent_process import is_locked
 from threefold.engine.recover.destination import refuse_running
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import BadInput, Damaged, Fenced, NotFound, Refused, Unavailable
+from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.kernel.threads import in_own_thread
 from threefold.postgres.binaries import find_binaries, major_of
@@ -61,8 +63,6 @@ SOURCE = "source"
 PRIMARY = "primary"
 _CRM_TIMEOUT_S = 90  # the first start creates its tables
 _PATH_POLL_S = 2.0
-# An error of a command that runs as a child is raised here with the same class, and so with the same exit code.
-_KINDS = {error.kind: error for error in (BadInput, Refused, Fenced, Unavailable, Damaged, NotFound)}
 
 
 class Stack:
@@ -82,6 +82,8 @@ class Stack:
         self._logs_to_files = logs_to_files
         self._restarts: dict[str, asyncio.Task[None]] = {}  # by process name
         self._awaited_paths: list[asyncio.Task[None]] = []
+        self._watchdog = Watchdog(clock)
+        self._supervision: list[asyncio.Task[None]] = []
         self._stopping = False
         self.failure = ""  # why PostgreSQL does not run; see primary_watch.py
 
@@ -109,11 +111,23 @@ class Stack:
         return new
 
     def restart_stores(self, reports: RestartCallbacks) -> None:
-        """Restart each storage server that runs now whenever it ends, until `stop`."""
+        """Restart each storage server that runs now whenever it ends, until `stop`. Also begins to `supervise`."""
+        self.supervise(reports)
         for store in self.home.settings.store:
             if store.name in self.children and store.name not in self._restarts:
                 child, again = self.children[store.name], partial(self._start_store_again, store)
                 self._keep_running(store.name, child, again, reports)
+
+    def supervise(self, reports: RestartCallbacks) -> None:
+        """Kill every child that freezes, so that it is restarted, and limit the log files, until `stop`."""
+        if not self._supervision:
+            work = self._watchdog.run(partial(report, reports.warn)), limit_logs(self._log_files, self._clock)
+            self._supervision = [asyncio.create_task(each) for each in work]
+
+    def _log_files(self) -> list[Path]:
+        standby = self._standby_folder
+        beside = [standby.with_name(f"{standby.name}.log")] if standby else []
+        return [*(self.home.folder / "log").glob("*.log"), *beside]
 
     async def _start_store_again(self, store: Store) -> Child:
         """Raises BadInput if the data is gone: the server would create an empty folder, which would hide the loss."""
@@ -354,16 +368,10 @@ class Stack:
         ``note`` is called with each step and note. The process id is in ``run/`` while the command runs, so that no
         second one starts if it outlives this process. ``despite_error``: also return a result that an error follows.
         """
-        output: list[dict[str, Any]] = []
-
-        def on_line(_: str, line: str) -> None:
-            step = _object(line)
-            output.append(step)
-            if step.get("type") == "note" or (step.get("type") == "progress" and not step.get("done")):
-                note(f"  {step.get('text', '')}")
-
+        output = CommandOutput(verb, note)
         command = [*verb.split(), *arguments, "--json", "--config", str(self.home.config)]
-        child = await start(verb, ["threefold", *command], on_line, environment=environment)
+        child = await start(verb, ["threefold", *command], output.add, environment=environment)
+        self._watchdog.watch(child, SLOW_TIMEOUT_S)
         name = verb.replace(" ", "-")
         try:
             self._note(name, child.pid)
@@ -373,14 +381,7 @@ class Stack:
             raise
         finally:
             self.home.pid_file(name).unlink(missing_ok=True)
-        results = [answer for answer in output if answer.get("type") == "result"]
-        for answer in (results if despite_error and results else output)[::-1]:
-            if answer.get("type") == "error":
-                kind = _KINDS.get(str(answer.get("kind")), Unavailable)
-                raise kind(f"{verb}: {answer.get('error')}", hint=str(answer.get("hint", "")))
-            if answer.get("type") == "result":
-                return answer
-        raise Unavailable(f"{verb} returned no result: {child.last_line}")
+        return output.result(child.last_line, despite_error=despite_error)
 
     async def wait_for_failure(self) -> str:
         """Wait until a process that `up` needs has ended. Returns its name, exit code and last output."""
@@ -424,18 +425,22 @@ class Stack:
             await self._stop_standby()
         await cancel_and_wait(*self._restarts.values())  # only now: PostgreSQL's last changes needed two stores
         await asyncio.gather(*(child.stop() for child in self.children.values()))
+        await cancel_and_wait(*self._supervision)
+        self._watchdog.close()
         for name in self._noted:
             self.home.pid_file(name).unlink(missing_ok=True)
 
     async def _start(self, name: str, arguments: list[str], environment: Mapping[str, str] | None = None) -> Child:
+        timeout_s = timeout_of(arguments)
         child = await start(
             name,
             ["threefold", *arguments],
             self._on_line,
-            environment={**self._environment, **(environment or {})},
+            environment={**self._environment, **self._watchdog.environment(timeout_s), **(environment or {})},
             log_file=self.home.log_file(name) if self._logs_to_files else None,
         )
         self.children[name] = child
+        self._watchdog.watch(child, timeout_s)
         self._note(name, child.pid)
         return child
 
@@ -462,11 +467,3 @@ class Stack:
                     f"{file.stem} of {self.home.folder} is already running, as process {pid}",
                     hint=f"threefold down {shlex.quote(str(self.home.folder))}",
                 )
-
-
-def _object(line: str) -> dict[str, Any]:
-    """Parse a line of a command's output; empty if it is not JSON, such as a Python warning."""
-    with suppress(ValueError):
-        found = json.loads(line)
-        return dict(found) if isinstance(found, dict) else {}
-    return {}
