@@ -50,7 +50,9 @@ class ServeOptions(Options, work="run:serve"):
             metavar="NAME",
         ),
     ] = None
-    tls_cert: Annotated[Path | None, typer.Option(help="Certificate chain, PEM.", metavar="FILE")] = None
+    tls_cert: Annotated[
+        Path | None, typer.Option(help="Certificate chain, PEM. A renewed one needs no restart.", metavar="FILE")
+    ] = None
     tls_key: Annotated[Path | None, typer.Option(help="The private key of the certificate, PEM.", metavar="FILE")] = (
         None
     )

@@ -14,7 +14,6 @@ import ipaddress
 import os
 import resource
 import signal
-import ssl
 import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -25,6 +24,8 @@ import uvloop
 from threefold.kernel import frames
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.tls import ServerCertificate
 from threefold.storage.server import credentials, s3
 from threefold.storage.server.app import App, AppOptions
 from threefold.storage.server.engine import Engine, EngineOptions
@@ -50,8 +51,9 @@ class ServeConfig:
     ``data_dir``: created if it is missing; only one process can use it. ``host``, ``port``: port 0 selects a free one.
     ``credentials_file``: a line per key, ``ACCESS_KEY_ID SECRET_ACCESS_KEY``, mode 0600; None: from
     THREEFOLD_STORAGE_ACCESS_KEY_ID and THREEFOLD_STORAGE_SECRET_ACCESS_KEY. ``tls_cert``, ``tls_key``: PEM files,
-    both or neither. Without them, the server accepts only loopback addresses unless ``allow_http`` is set: without TLS,
-    an attacker on the network could answer "stored" in its place, and request signatures do not prevent that.
+    both or neither; they are read again when they change. Without them, the server accepts only loopback addresses
+    unless ``allow_http`` is set: without TLS, an attacker on the network could answer "stored" in its place, and
+    request signatures do not prevent that.
     ``engine.min_free_bytes``: with less free space, puts get status 507; reads and deletes still work.
     Any region is accepted: the signature covers the one that the client names.
     """
@@ -117,7 +119,7 @@ def create_bucket(data_dir: Path, bucket: str, *, options: EngineOptions | None 
 async def _serve(
     config: ServeConfig,
     owners: Mapping[str, Credentials],
-    tls: ssl.SSLContext | None,
+    tls: ServerCertificate | None,
     clock: Clock,
     on_ready: Callable[[str, int], None],
     publish: PublishMetrics,
@@ -139,7 +141,7 @@ async def _serve(
                 lambda: Connection(server, secure=tls is not None),
                 config.host,
                 config.port,
-                ssl=tls,
+                ssl=tls.context if tls else None,
                 ssl_handshake_timeout=HEAD_TIMEOUT_S if tls else None,
                 backlog=_BACKLOG,
                 reuse_address=True,
@@ -148,23 +150,21 @@ async def _serve(
             raise BadInput(
                 f"cannot listen on {config.host}:{config.port}: {error.strerror}", hint="choose another --listen"
             ) from None
-        watch = loop.create_task(server.watch())
+        watches = [loop.create_task(each.watch()) for each in (server, tls) if each is not None]
         host, port = listener.sockets[0].getsockname()[:2]
         async with publish(StorageMetrics(engine, server), port):
             on_ready(host, port)
             await stop.wait()
         listener.close()
         await server.close(within_s=_DRAIN_S if engine.journal.failure is None else _FAILURE_DRAIN_S)
-        watch.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await watch
+        await cancel_and_wait(*watches)
     finally:
         await engine.close()
     if engine.journal.failure is not None:
         raise engine.journal.failure
 
 
-def tls_context(config: ServeConfig) -> ssl.SSLContext | None:
+def tls_context(config: ServeConfig) -> ServerCertificate | None:
     """None for plain HTTP. Raises BadInput, and Refused if the address requires TLS."""
     if config.tls_cert is None and config.tls_key is None:
         if not config.allow_http and not _is_loopback(config.host):
@@ -175,14 +175,8 @@ def tls_context(config: ServeConfig) -> ssl.SSLContext | None:
         return None
     if config.tls_cert is None or config.tls_key is None:
         raise BadInput("TLS requires a certificate and its key", hint="use --tls-cert and --tls-key together")
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.set_alpn_protocols(["http/1.1"])
-    try:
-        context.load_cert_chain(config.tls_cert, config.tls_key)
-    except (OSError, ssl.SSLError) as error:
-        raise BadInput(f"the TLS certificate {config.tls_cert} or its key cannot be used: {error}") from None
-    return context
+    hint = "--tls-cert and --tls-key name PEM files that this user can read"
+    return ServerCertificate((config.tls_cert, config.tls_key), hint, SystemClock())
 
 
 def _is_loopback(host: str) -> bool:

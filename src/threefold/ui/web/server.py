@@ -6,17 +6,20 @@ import asyncio
 import os
 import signal
 import socket
-import ssl
-from collections.abc import Callable, Coroutine
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, nullcontext
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 import uvicorn
 from starlette.types import ASGIApp
 
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.loopback import is_loopback
+from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.tls import ServerCertificate
 
 _SHUTDOWN_TIMEOUT_S: Final = 2
 _PUBLIC_SHUTDOWN_TIMEOUT_S: Final = 5
@@ -63,16 +66,13 @@ def listen(address: str, *, or_free_port: bool = False) -> socket.socket:
 
 def check_certificate(files: tuple[Path, Path], section: str) -> tuple[Path, Path]:
     """``files``: a certificate and its key, which ``section`` names. Raises BadInput if they cannot be used."""
-    no_password: Callable[[], str] = str  # an encrypted key fails, instead of prompting
-    try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(*files, password=no_password)
-    except OSError as error:
-        reason = "no certificate with its unencrypted key" if isinstance(error, ssl.SSLError) else error.strerror
-        raise BadInput(
-            f"cannot use {' and '.join(map(str, dict.fromkeys(files)))} for TLS: {reason}",
-            hint=f"{section} tls_certificate and tls_key name PEM files that this user can read",
-        ) from None
+    _load_certificate(files, f"{section} ")
     return files
+
+
+def _load_certificate(files: tuple[Path, Path], section: str = "") -> ServerCertificate:
+    hint = f"{section}tls_certificate and tls_key name PEM files that this user can read"
+    return ServerCertificate(files, hint, SystemClock())
 
 
 def url_of(listener: socket.socket) -> str:
@@ -176,13 +176,27 @@ async def serve_until_cancelled(app: ASGIApp, listener: socket.socket, certifica
         await asyncio.wait({task})
 
 
-def _plain_server(app: ASGIApp, certificate: tuple[Path, Path] | None) -> _Server:
-    return _Server(
+def _plain_server(app: ASGIApp, files: tuple[Path, Path] | None) -> _Server:
+    """With ``files``, it serves TLS, and takes a renewed certificate without a restart."""
+    certificate = _load_certificate(files) if files else None
+    server = _Server(
         app,
+        partial(_watching, certificate) if certificate else nullcontext,
         ws="none",
         lifespan="off",
         log_level="warning",
         timeout_graceful_shutdown=_SHUTDOWN_TIMEOUT_S,
-        ssl_certfile=certificate[0] if certificate else None,
-        ssl_keyfile=certificate[1] if certificate else None,
     )
+    if certificate:
+        server.config.load()  # it sets `ssl`; older versions of uvicorn have no option for a context
+        server.config.ssl = certificate.context
+    return server
+
+
+@asynccontextmanager
+async def _watching(certificate: ServerCertificate) -> AsyncIterator[None]:
+    task = asyncio.create_task(certificate.watch())
+    try:
+        yield
+    finally:
+        await cancel_and_wait(task)
