@@ -6,12 +6,13 @@ import pytest
 
 from tests.engine.check.test_rules import GOOD, SETTINGS
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
+from tests.support.waiting import until
 from threefold.assembly.local.administrator import Administrator
 from threefold.assembly.local.existing_primary import ExistingPrimary
 from threefold.engine.check.cluster_rules import judge_cluster, login_remedy, with_catch_up
 from threefold.engine.check.nodes import manager_at
 from threefold.engine.check.queries import Level, judge, query_primary
-from threefold.engine.health.manager import Manager, Tool, recorded_manager
+from threefold.engine.health.manager import Manager, PatroniVersion, Tool, recorded_manager
 from threefold.engine.health.manager_advice import NAMES
 from threefold.engine.health.primary_facts import Facts, NodeFacts
 from threefold.engine.snapshot.server_record import record_server
@@ -48,6 +49,29 @@ async def test_a_cluster_name_and_patronis_files_are_no_manager() -> None:
         assert (await manager_at(dsn), recorded_manager(await record_server(dsn))) == (None, None)
         async with read_only_session(server.dsn(), application_name="Patroni heartbeat"):
             assert str(await manager_at(dsn)) == "Patroni cluster"
+
+
+async def test_the_version_of_patroni_follows_from_its_session_and_from_the_file_that_it_writes() -> None:
+    async with cluster(18) as server:
+        dsn, conf = await _role(server), server.server.data_dir / "postgresql.conf"
+
+        async def version() -> PatroniVersion:
+            return (await manager_at(dsn)).version
+
+        async def reload(names: str) -> None:
+            await server.sql("SELECT pg_reload_conf()")
+            await until(lambda: server.sql(f"SELECT WHERE current_setting('{NAMES}') = '{names}'"), "reload")
+
+        async with read_only_session(server.dsn(), application_name="Patroni"):
+            assert await version() is PatroniVersion.BEFORE_3_2
+            async with read_only_session(server.dsn(), application_name="Patroni heartbeat"):
+                assert await version() is PatroniVersion.UNKNOWN
+                conf.write_text(f"{conf.read_text()}\n{NAMES} = 'threefold'\n")
+                await reload("threefold")
+                assert await version() is PatroniVersion.KEEPS_OUR_NAME
+                await server.sql(f"ALTER SYSTEM SET {NAMES} = 'ANY 1 (threefold)'")
+                await reload("ANY 1 (threefold)")
+                assert await version() is PatroniVersion.UNKNOWN
 
 
 async def test_cloudnativepg_gets_yaml_and_no_change() -> None:

@@ -7,10 +7,12 @@ import pytest
 
 from threefold.engine.health.agent_links import WalSender
 from threefold.engine.health.commit_wait import PrimaryState, problems
-from threefold.engine.health.manager import Manager, Tool
+from threefold.engine.health.manager import Manager, PatroniVersion, Tool
 from threefold.engine.health.manager_advice import NAMES, change, hint, standby_names
 
-PATRONI = Manager(Tool.PATRONI, "one", replicas=("n2", "n3"), receivers=("barman",))
+PATRONI = Manager(
+    Tool.PATRONI, "one", replicas=("n2", "n3"), receivers=("barman",), version=PatroniVersion.KEEPS_OUR_NAME
+)
 OPERATOR = Manager(Tool.CLOUDNATIVEPG, "db", replicas=("db-2", "db-3"))
 
 
@@ -31,6 +33,19 @@ def test_the_command_survives_a_shell_and_yaml() -> None:
         *("-s", "slots.threefold_crm.type=physical", "-p", rf'{NAMES}="FIRST 2 (threefold, \"a: #b\")"'),
     ]
     assert change(PATRONI, {NAMES: ""}) == f"patronictl edit-config one -p {NAMES}=null"
+
+
+@pytest.mark.parametrize("version", list(PatroniVersion))
+@pytest.mark.parametrize("current", ["", "n2"])
+def test_the_needed_version_of_patroni_comes_before_the_command(version: PatroniVersion, current: str) -> None:
+    manager, wait = replace(PATRONI, version=version), {NAMES: "ANY 1 (threefold)"}
+    for text in (change(manager, wait), hint(manager, wait, current=current)):
+        before, _, command = text.partition("patronictl edit-config")
+        assert ("3.3.2" in before) is (version is not PatroniVersion.KEEPS_OUR_NAME)
+        assert ("older than 3.2" in before) is (version is PatroniVersion.BEFORE_3_2)
+        assert command.endswith("(threefold)'")
+    assert all(line.startswith("# ") and len(line) < 76 for line in change(manager, wait).splitlines()[:-1])
+    assert "3.3.2" not in change(manager, {NAMES: ""}) + hint(manager, {"fsync": "on"})
 
 
 def test_the_manager_gets_a_value_before_alter_system_loses_it() -> None:

@@ -4,6 +4,10 @@ Patroni keeps a session open, and passes a fixed list of settings on PostgreSQL'
 source). Either sign is enough: the first covers a server that it has not restarted yet, the second a
 Patroni that is stopped. A recovery copies neither.
 
+Patroni's version is only in its REST API and its configuration store, and PostgreSQL names neither. There are two
+signs of it. Its session is called "Patroni heartbeat" from 3.2.0 on. And a version that removes our standby name does
+so within one cycle, so the version is suitable if the name is in the postgresql.conf that Patroni writes.
+
 CloudNativePG writes `cnpg.config_sha256` and its own archive_command (pkg/postgres/configuration.go). A recovery
 removes both. A copy that still has them sets archive_mode in postgresql.auto.conf, which the operator does not.
 """
@@ -16,7 +20,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 from threefold.engine.health.active_site import APPLICATION_NAME
-from threefold.engine.health.commit_rules import FILES_STANDBY
+from threefold.engine.health.commit_rules import FILES_STANDBY, listed_standbys
 from threefold.storage.vault.server_record import ServerRecord
 
 _AUTO_CONF: Final = "postgresql.auto.conf"
@@ -37,6 +41,7 @@ _PATRONI_OPTIONS: Final = frozenset(
         "wal_log_hints",
     }
 )
+_OLD_SESSION: Final = "Patroni"  # later versions use this name too, besides their own
 _SITE_STANDBY: Final = "threefold_standby_"  # standby/upstream.py
 _OPERATOR_HASH: Final = "cnpg.config_sha256"
 _OPERATOR_ARCHIVER: Final = "/controller/manager "
@@ -45,8 +50,10 @@ _OPERATOR_ARCHIVER: Final = "/controller/manager "
 SIGNS_QUERY: Final = f"""
 WITH s AS MATERIALIZED (SELECT name, source, sourcefile, reset_val FROM pg_settings)
 SELECT current_setting('cluster_name') AS cluster,
-       EXISTS (SELECT FROM pg_stat_activity
-           WHERE application_name IN ('Patroni', 'Patroni heartbeat', 'Patroni restapi')) AS patroni_session,
+       ARRAY(SELECT DISTINCT application_name FROM pg_stat_activity
+           WHERE application_name IN ('{_OLD_SESSION}', 'Patroni heartbeat', 'Patroni restapi')) AS patroni_sessions,
+       coalesce((SELECT reset_val FROM s WHERE name = 'synchronous_standby_names'
+           AND sourcefile ~ '/postgresql.conf$'), '') AS written_names,
        coalesce(current_setting('{_OPERATOR_HASH}', true), '') <> '' OR EXISTS (SELECT FROM s
            WHERE name = 'archive_command' AND starts_with(reset_val, '{_OPERATOR_ARCHIVER}')) AS operator_settings,
        ARRAY(SELECT name FROM s WHERE source = 'command line') AS command_line,
@@ -63,11 +70,19 @@ class Tool(StrEnum):
     CLOUDNATIVEPG = "CloudNativePG"
 
 
+class PatroniVersion(StrEnum):
+    """What PostgreSQL shows of the version of its Patroni."""
+
+    UNKNOWN = "unknown"
+    BEFORE_3_2 = "before 3.2"
+    KEEPS_OUR_NAME = "keeps our name"
+
+
 @dataclass(frozen=True, slots=True)
 class Manager:
     """``cluster``: its name in the tool; empty if it is unknown. ``altered``: the settings that ALTER SYSTEM has set.
 
-    The other two name the connected standbys, without the DRaaS server and the agents. ``replicas`` can be members of
+    The next two name the connected standbys, without the DRaaS server and the agents. ``replicas`` can be members of
     the cluster. ``receivers`` cannot: subscribers, the standby of a recovery site, and programs like pg_receivewal.
     """
 
@@ -76,6 +91,7 @@ class Manager:
     altered: frozenset[str] = frozenset()
     replicas: tuple[str, ...] = ()
     receivers: tuple[str, ...] = ()
+    version: PatroniVersion = PatroniVersion.UNKNOWN
 
     def __str__(self) -> str:
         return f"{self.tool} cluster {self.cluster}" if self.cluster else f"{self.tool} cluster"
@@ -90,7 +106,7 @@ def recognise(signs: Mapping[str, Any]) -> Manager | None:
     cluster, altered = _text(signs["cluster"]), frozenset(map(_text, signs["altered"]))
     if _PATRONI_OPTIONS.issubset(map(_text, signs["command_line"])):
         tool = Tool.PATRONI
-    elif signs["patroni_session"]:
+    elif signs["patroni_sessions"]:
         tool, cluster = Tool.PATRONI, ""  # cluster_name becomes Patroni's scope only with a restart
     elif signs["operator_settings"] and "archive_mode" not in altered:
         tool = Tool.CLOUDNATIVEPG
@@ -98,7 +114,15 @@ def recognise(signs: Mapping[str, Any]) -> Manager | None:
         return None
     replicas, receivers = _others(signs["replicas"]), _others(signs["receivers"])
     sites = {name for name in replicas if name.startswith(_SITE_STANDBY)}
-    return Manager(tool, cluster, altered, tuple(sorted(replicas - sites)), tuple(sorted(receivers | sites)))
+    version = _patroni_version(signs) if tool is Tool.PATRONI else PatroniVersion.UNKNOWN
+    return Manager(tool, cluster, altered, tuple(sorted(replicas - sites)), tuple(sorted(receivers | sites)), version)
+
+
+def _patroni_version(signs: Mapping[str, Any]) -> PatroniVersion:
+    if any(map(is_ours, listed_standbys(_text(signs["written_names"])))):
+        return PatroniVersion.KEEPS_OUR_NAME
+    is_old = set(map(_text, signs["patroni_sessions"])) == {_OLD_SESSION}
+    return PatroniVersion.BEFORE_3_2 if is_old else PatroniVersion.UNKNOWN
 
 
 def recorded_manager(record: ServerRecord) -> Manager | None:
@@ -106,7 +130,8 @@ def recorded_manager(record: ServerRecord) -> Manager | None:
     sees_files = any(each.file for each in record.settings)
     signs = {
         "cluster": record.value("cluster_name") or "",
-        "patroni_session": False,
+        "patroni_sessions": (),
+        "written_names": "",
         "operator_settings": bool(record.value(_OPERATOR_HASH))
         or (record.value("archive_command") or "").startswith(_OPERATOR_ARCHIVER),
         "command_line": [each.name for each in record.settings if sees_files and not each.file],

@@ -5,6 +5,8 @@ tool's value there. So advice for a cluster changes the tool's configuration, an
 
 - Patroni gives all nodes one value of synchronous_standby_names. A member in it would wait for itself once it leads.
 - With synchronous_mode, Patroni writes that setting itself. The catch-up replaces the mode, so the advice turns it off.
+- Without the mode, Patroni 3.1.2 to 3.3.1 remove the setting in each cycle, and earlier versions when the mode ends.
+  Commits would then wait for no standby at all, so the needed version comes before the command.
 - CloudNativePG has no hook before a promotion, so commits also wait for a replica, which the operator chooses.
 
 A command ends its line, so that it can be pasted.
@@ -26,13 +28,14 @@ from threefold.engine.health.commit_rules import (
     parse_standby_names,
     wanted_standby_names,
 )
-from threefold.engine.health.manager import Manager, Tool, is_ours
+from threefold.engine.health.manager import Manager, PatroniVersion, Tool, is_ours
 from threefold.kernel.sql_text import literal
 
 NAMES: Final = "synchronous_standby_names"
 RELOAD: Final = "SELECT pg_reload_conf();"
 HOOK: Final = "threefold catch-up"
 REMOVE_HOOK: Final = f"Remove `{HOOK}` from pre_promote on each node: without the stores, it refuses every promotion."
+_MIN_PATRONI: Final = "3.3.2"
 _RESTART: Final = "-- and restart PostgreSQL"
 _MIN_INSTANCES: Final = 3  # after a fail-over, commits need a replica that is left
 _YAML_WORDS: Final = frozenset({"y", "n", "yes", "no", "on", "off", "true", "false", "null"})
@@ -89,7 +92,8 @@ def change(manager: Manager | None, settings: Mapping[str, str], *, restart: boo
         statements = (f"ALTER SYSTEM SET {name} = {literal(value)};" for name, value in settings.items())
         return " ".join([*statements, _RESTART if restart else RELOAD])
     if manager.tool is Tool.PATRONI:
-        lines = [_edit_config(manager, settings, slot), *([restart_nodes(manager)] if restart else [])]
+        lines = [*_version_lines(manager, settings), _edit_config(manager, settings, slot)]
+        lines += [restart_nodes(manager)] if restart else []
     else:
         lines = [f"# in {_resource(manager)}", *_block({"spec": _spec(manager, settings)})]
     if altered := sorted(manager.altered.intersection(settings)):
@@ -107,6 +111,11 @@ def hint(manager: Manager | None, settings: Mapping[str, str], *, current: str =
         return f"in {_resource(manager)}: spec: {_flow(_spec(manager, settings))}"
     replaces = NAMES in settings and replaced_standbys(manager, current, settings[NAMES])
     first = f"add the pre_promote hook `{HOOK}`, which replaces a synchronous replica; then: " if replaces else ""
+    if _needs_version(manager, settings):
+        upgrade = f"upgrade Patroni if it is older than {_MIN_PATRONI}, or it removes the value"
+        if manager.version is PatroniVersion.BEFORE_3_2:
+            upgrade = f"upgrade Patroni to {_MIN_PATRONI} or later: this one is older than 3.2"
+        first = f"{upgrade}; {first or 'then: '}"
     return first + _edit_config(manager, settings, slot)
 
 
@@ -173,10 +182,35 @@ def is_verbatim(advice: str) -> bool:
     return re.search(r"patronictl |^(?:spec|postgresql):$|^  - ", advice, re.MULTILINE) is not None
 
 
+def _lists_ours(settings: Mapping[str, str]) -> bool:
+    return any(map(is_ours, listed_standbys(settings.get(NAMES, ""))))
+
+
+def _needs_version(manager: Manager, settings: Mapping[str, str]) -> bool:
+    """Whether this Patroni may remove the ``settings``."""
+    return _lists_ours(settings) and manager.version is not PatroniVersion.KEEPS_OUR_NAME
+
+
+def _version_lines(manager: Manager, settings: Mapping[str, str]) -> list[str]:
+    """Comments for a shell, which name the version of Patroni that the ``settings`` need."""
+    if not _needs_version(manager, settings):
+        return []
+    if manager.version is PatroniVersion.BEFORE_3_2:
+        return [
+            f"# First upgrade Patroni to {_MIN_PATRONI} or later on every node. This one is",
+            "# older than 3.2, and can remove the value.",
+        ]
+    return [
+        f"# Needs Patroni {_MIN_PATRONI} or later on every node: 3.1.2 to 3.3.1 remove the",
+        "# value within seconds, and commits then wait for no standby.",
+        f"# To see the versions: patronictl version {shlex.quote(manager.cluster or 'CLUSTER')}",
+    ]
+
+
 def _edit_config(manager: Manager, settings: Mapping[str, str], slot: str = "") -> str:
     """patronictl reads each value as YAML, and removes a key whose value is null."""
     words = ["patronictl", "edit-config", *([manager.cluster] if manager.cluster else [])]
-    if any(map(is_ours, listed_standbys(settings.get(NAMES, "")))):
+    if _lists_ours(settings):
         words += ["-s", "synchronous_mode=false"]
     if slot:
         words += ["-s", f"slots.{slot}.type=physical"]
