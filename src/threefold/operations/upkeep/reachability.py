@@ -20,6 +20,7 @@ Prune deletes:
   conclude that an epoch ended at its slot 0. So this segment and all later ones stay. The fork point of a new timeline
   may also need earlier log: it is less than one WAL record before the end of the log, and so less than `FORK_BYTES`.
 - *Objects of the application's files* that a newer manifest of their set replaces (file_sets.py).
+- *Documents with the primary's settings* that a later one had replaced before each stored snapshot (old_settings.py).
 
 A part of the log with an undecided loss (health/loss.py) keeps its snapshots, and so its log.
 
@@ -28,8 +29,8 @@ snapshot detects this and withdraws it (vault/delete_intents.py), unless it cras
 withdrawn. So a snapshot makes nothing redundant while another run's delete intent names its manifest or one of its
 packs.
 
-Prune does not delete entries, seals, claims, timelines or keys. The leader trims entries that segments cover
-(quorum/trim.py); the others are never deleted (invariants 4 and 5).
+Prune does not delete entries, seals, claims, timelines, keys or other documents. The leader trims entries that segments
+cover (quorum/trim.py); seals, claims, timelines and keys are never deleted (invariants 4 and 5).
 
 If no store returns a manifest undamaged, the objects that it references are unknown. Then only snapshots are pruned,
 until the manifest is repaired or deleted by hand. Neither names nor the order of a listing decide what is old.
@@ -43,6 +44,7 @@ from datetime import datetime
 from typing import Final
 
 from threefold.kernel.lsn import Lsn
+from threefold.operations.upkeep.old_settings import unneeded_settings
 from threefold.operations.upkeep.wal_needs import WalNeeds, first_needed_lsns
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.objects import ZERO_LSN
@@ -121,6 +123,8 @@ def decide_prune(
     young = pack_key(max(survey.summaries).partition("-")[0])
     found.keys |= {key for key in survey.listed["packs"] if key not in needed and (key in named or key < young)}
     _add_segments(found, survey, fork_bytes)
+    documents = survey.listed.get(object_keys.DOCUMENTS, {})
+    found.keys |= unneeded_settings(documents, survey.summaries.values(), survey.part)
     return found
 
 

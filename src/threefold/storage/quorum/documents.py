@@ -3,7 +3,8 @@
     documents/{kind}/{name}    created once, on two stores or three: a Zstandard frame, encrypted (purpose "document")
 
 The object key is the associated data, so a copy under another name is rejected. document_procedures.py has the safety
-argument. Scrub, repair, filling and the replacement of a store treat documents like the log; prune never removes one.
+argument. Scrub, repair, filling and the replacement of a store treat documents like the log. Prune removes only
+outdated settings of the primary (upkeep/old_settings.py).
 """
 
 from __future__ import annotations
