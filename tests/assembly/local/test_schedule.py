@@ -11,9 +11,11 @@ from tests.support.virtual_time import virtual_time
 from tests.support.waiting import forever
 from threefold.assembly.local.restarts import RestartCallbacks
 from threefold.assembly.local.schedule import JOBS, Job, Schedule
+from threefold.assembly.settings.drill import Drill
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.tasks import cancel_and_wait
+from threefold.operations.drill.reports.schedule import DrillSchedule, History
 
 __all__ = ["virtual_time"]  # a fixture
 pytestmark = pytest.mark.usefixtures("virtual_time")
@@ -69,6 +71,19 @@ async def test_a_damaged_file_or_a_wrong_clock_delays_no_job(tmp_path: Path, tex
     (tmp_path / "schedule.json").write_text(text)
     schedule = Schedule(tmp_path / "schedule.json", "crm", CLOCK, RestartCallbacks(print, print))
     assert schedule.due["prune"] <= CLOCK.now() + timedelta(hours=25)
+
+
+async def test_the_first_drill_runs_in_the_first_night(tmp_path: Path) -> None:
+    began, drills = CLOCK.now(), list[datetime]()
+
+    async def execute(job: Job) -> str:
+        if job.verb == "drill run" and DrillSchedule(Drill().every).due(History(), CLOCK.now()).run:
+            drills.append(CLOCK.now())
+        return "done"
+
+    await _run(tmp_path / "schedule.json", execute, hours=25)
+    assert drills[0] > began
+    assert 1 <= drills[0].astimezone().hour < 4
 
 
 async def test_the_scrub_is_monthly() -> None:
