@@ -77,6 +77,13 @@ async def test_counts_order_and_filters(major) -> None:
         found = await listed(limit=2)
         assert (_counts(found), found.total, found.notes) == (expected[:2], 5, ())
         assert (found.transactions[0].rows, found.transactions[0].command) == (309, f"threefold records undo {large}")
+        assert [each.transaction for each in found.listed] == [again, large]
+        assert [each.transaction for each in (await listed()).listed] == [again, copied, moved, large, toast]
+        assert [each.transaction for each in (await listed(limit=3)).listed] == [again, copied, large]
+        positions = []
+        await listed(too_old=positions.append)
+        old = await listed(limit=2, too_old=lambda position: position <= sorted(set(positions))[1])
+        assert [(each.transaction, each.too_old) for each in old.listed] == [(again, False), (copied, False)]
         assert _counts(await listed(since=middle)) == expected[1:4]
         assert _counts(await listed(until=middle)) == expected[::4]
         assert _counts(await listed(table="P1")) == [expected[2]]

@@ -128,7 +128,7 @@ async def test_a_mass_change_is_taken_back_from_the_overview(shop: Site, running
     await page.get_by_role("link", name=f"Undo of transaction {transaction}").click()
     await expect(page.locator("main")).to_contain_text("1,200 rows changed")
     await page.get_by_role("link", name="Records").click()
-    await user.sees_heading("the largest first")
+    await user.sees_heading("the newest first")
     await _check(user, "records-changes")
 
 
@@ -178,8 +178,8 @@ async def test_a_killed_apply_is_interrupted_and_its_past_copy_is_removed(shop: 
         await until(lambda: not list((shop.home / "past2").iterdir()), "the removal of the past copy")
         assert not server.is_running() or server.status() == psutil.STATUS_ZOMBIE
         _, refused = await _followed(second.url("/records/undo"), mistake)
-        assert "[records] dsn" in refused.text
-        assert "GRANT" in refused.text
+        assert "Role weak lacks privileges" in refused.text
+        assert "GRANT" not in refused.text  # a replication role gets no more rights
 
 
 async def test_a_deleted_file_is_downloaded_and_put_back(shop: Site, running: RunningConsole, user: Person) -> None:

@@ -53,7 +53,7 @@ async def test_a_mass_update_is_undone_and_the_undo_is_taken_back(shop: Site, us
     transaction = await commit(shop.primary.dsn(), mistake)
     await shop.primary.sql("UPDATE customers SET city = 'Quetta' WHERE id = 2; DELETE FROM customers WHERE id = 3")
     await page.get_by_role("link", name="Changes").click()
-    await _check(user, "the largest first", "changes")
+    await _check(user, "the newest first", "changes")
     await expect(page.get_by_role("listitem").first).to_contain_text(f"Transaction {transaction}")
     async with await psycopg.AsyncConnection.connect(shop.primary.dsn()) as blocker:
         await blocker.execute("SELECT FROM customers FOR UPDATE")
@@ -100,7 +100,7 @@ async def test_a_mass_update_is_undone_and_the_undo_is_taken_back(shop: Site, us
     await _check(user, "Applied undos", "applied")
     await expect(page.get_by_text(f"Undo of transaction {transaction}")).to_have_count(1)
     await page.get_by_role("link", name="Changes").click()
-    await user.sees_heading("the largest first")
+    await user.sees_heading("the newest first")
     await expect(page.get_by_text(f"This is an undo of transaction {transaction}")).to_have_count(1)
 
 

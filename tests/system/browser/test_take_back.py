@@ -72,7 +72,7 @@ async def test_an_administrator_undoes_a_mass_update_which_is_audited(running: R
     as_ada = "SELECT set_config('crm.user', id::text, true) FROM crm.users WHERE role = 'administrator'"
     by_ada = await commit(running.home.crm_conninfo(), f"{as_ada}; UPDATE crm.accounts SET city = 'Bath'")
     await page.get_by_role("link", name="Take back", exact=True).click()
-    await ada.sees_heading("largest")
+    await ada.sees_heading("the newest first")
     await ada.check_layout("take-back-changes")
     listed = page.get_by_role("listitem")
     await expect(listed.filter(has_text=f"Transaction {transaction} ")).to_contain_text("Direct database change")
@@ -127,7 +127,7 @@ async def test_a_stopped_service_is_explained_and_restarted(running: RunningHome
         up.resume()
     await running.wait_for_records()
     await page.get_by_role("link", name="Start again").click()
-    await running.ada.sees_heading("largest")
+    await running.ada.sees_heading("the newest first")
 
 
 async def test_only_administrators_have_access_and_see_how_to_set_it_up(crm: CrmServer, browser: Browser) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -17,6 +18,7 @@ from threefold.assembly.bootstrap.referenced_sets import live_sets
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.undo.audit_trail import AuditTrail
 from threefold.engine.undo.past.provider import Past
+from threefold.engine.undo.role_login import RoleLogin
 from threefold.engine.undo.service import RecordsService
 from threefold.engine.undo.session import LiveDatabase
 from threefold.engine.undo.write.transaction import Timeouts
@@ -28,15 +30,17 @@ _LARGE_TEMP: Final = "/var/tmp"  # noqa: S108 - /tmp is often in memory; past/fo
 
 
 @asynccontextmanager
-async def open_records(parts: Components, database: str | None = None) -> AsyncIterator[RecordsService]:
-    """The service. Its past copy is removed on exit."""
+async def open_records(
+    parts: Components, database: str | None = None, login: RoleLogin | None = None
+) -> AsyncIterator[RecordsService]:
+    """Open the service, whose past copy is removed on exit. ``login`` is for the questions that bring none."""
     settings, own = parts.settings, parts.settings.records
     past = Past(parts.stores, parts.keyring, parts.clock, parts.binaries, past_copies_folder(settings))
     await past.remove_abandoned()
     try:
         yield RecordsService(
             past,
-            lambda other: live_database(parts, other or database),
+            lambda other, typed: live_database(parts, other or database, typed or login),
             partial(rules_for, settings.path(settings.crm.erasures) if settings.crm else None),
             audit_trail(parts),
             Timeouts(own.lock_timeout, own.statement_timeout),
@@ -55,11 +59,11 @@ def audit_trail(parts: Components) -> AuditTrail:
     return AuditTrail(parts.settings.path(parts.settings.records.audit), parts.clock)
 
 
-async def live_database(parts: Components, database: str | None = None) -> LiveDatabase:
+async def live_database(parts: Components, database: str | None = None, login: RoleLogin | None = None) -> LiveDatabase:
     """The database at the active site: of [records], else the included CRM's, else of [system]. Raises BadInput."""
     settings, own = parts.settings, parts.settings.records
     if own.dsn is None and (crm := await _crm_database(settings, database)):
-        return crm
+        return replace(crm, login=login)
     try:
         dsn = checked_conninfo(own.dsn or settings.system.dsn)
     except BadInput as error:
@@ -70,7 +74,9 @@ async def live_database(parts: Components, database: str | None = None) -> LiveD
         active = await active_site_reader(parts)()
         if active.switch and active.primary:
             dsn = make_conninfo(dsn, **_address(active.primary.dsn))
-    return LiveDatabase(_conninfo(settings, dsn, password, database), bool(database or own.dsn), INTERNAL_TABLES)
+    # With a login, the role of the settings only finds the primary, and may not be admitted to another database.
+    conninfo = _conninfo(settings, dsn, password, None if login else database)
+    return LiveDatabase(conninfo, bool(database or own.dsn), INTERNAL_TABLES, login, database)
 
 
 async def _crm_database(settings: Settings, database: str | None) -> LiveDatabase | None:

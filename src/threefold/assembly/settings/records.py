@@ -16,7 +16,8 @@ class Records(Section):
     dsn: Dsn | None = Field(
         default=None,
         description="The connection string of the application's database, for the role that writes the old values. "
-        "With the address of [system], it follows a fail-over. Absent: that of [system].",
+        "With the address of [system], it follows a fail-over. Absent: that of [system]; an undo then asks for "
+        "the application's login.",
     )
     password: Reference | None = Field(
         default=None,

@@ -1,4 +1,4 @@
-"""`threefold records changes`: lists the largest transactions of a period."""
+"""`threefold records changes`: lists the newest and the largest transactions of a period."""
 
 from __future__ import annotations
 
@@ -32,9 +32,7 @@ def changes(given: ChangesOptions) -> None:
     keep_large_blocks()
     found = ask(given, partial(RecordsService.changes, since=start, until=end, table=given.table, limit=given.limit))
     options = command_options(given)
-    found = replace(
-        found, transactions=tuple(replace(each, command=each.command + options) for each in found.transactions)
-    )
+    found = found.with_each(lambda each: replace(each, command=each.command + options))
     given.output.result(asdict(found), *_lines(found, given.table))
 
 
@@ -48,14 +46,15 @@ def _utc_moment(text: str) -> datetime:
 def _lines(found: ChangeList, table: str | None) -> list[str]:
     period = f"from {_local(found.since)} to {'now' if found.until is None else _local(found.until)}"
     notes = [f"[yellow]note:[/] {escape(note)}" for note in found.notes]
-    if not found.transactions:
+    if not found.listed:
         subject = "" if table is None else f" of {escape(table)}"
         return [f"No changes{subject} {period}.", "For a longer period, use --since, such as --since 24h.", *notes]
     lines = [f"{plural(found.total, 'transaction')} {period}:", ""]
-    for transaction in found.transactions:
+    for transaction in found.listed:
         lines += [*_transaction_lines(transaction), ""]
-    if (hidden := found.total - len(found.transactions)) > 0:
-        lines.append(f"{plural(hidden, 'more transaction')}, none larger: use --table, --since or --limit.")
+    if (hidden := found.total - len(found.listed)) > 0:
+        lines.append("These are the newest and the largest." if len(found.listed) > 1 else "This is the newest.")
+        lines.append(f"For {plural(hidden, 'more transaction')}, use --table, --since, --until or --limit.")
     return [*lines, "`undo` shows a preview, and changes nothing without --apply.", *notes]
 
 

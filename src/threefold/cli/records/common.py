@@ -9,20 +9,25 @@ import signal
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import UTC, datetime, tzinfo
+from functools import cache
 from pathlib import Path
 from typing import TypeVar
 from zoneinfo import ZoneInfo
 
+from threefold.assembly.bootstrap.components import open_parts
 from threefold.assembly.bootstrap.undo import open_records
+from threefold.cli.records.login import LoginDialogue
 from threefold.cli.records.options import RecordsOptions
-from threefold.cli.shared.common import execute
+from threefold.cli.shared.common import ask_opener, execute, naming_stopped_stores
 from threefold.cli.shared.find_settings import find_settings
 from threefold.engine.undo.moments import parse_moment
 from threefold.engine.undo.results import AuditEntry
+from threefold.engine.undo.role_login import NeedsLogin, RoleLogin
 from threefold.engine.undo.service import RecordsService
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.progress import Progress
+from threefold.kernel.wrapped_keys import Opener
 from threefold.kernel.zones import check_not_repeated
 
 T = TypeVar("T")
@@ -35,18 +40,44 @@ class Interrupted(ThreefoldError):
 
 
 def ask(given: RecordsOptions, question: Callable[[RecordsService, Progress], Awaitable[T]]) -> T:
+    """Run a question, and repeat it with another login if it needs one. ``given.role`` is then that login's role.
+
+    The prompts run outside of the event loop, so that Ctrl-C and signals end them at once.
+    """
+    dialogue, ask_once = LoginDialogue(given.role, given.output), cache(ask_opener)
+    while isinstance(answer := _attempt(given, dialogue.login, ask_once, question), NeedsLogin):
+        try:
+            dialogue.answer(answer)
+        except KeyboardInterrupt:
+            raise _interrupted(None) from None
+    given.role = dialogue.login.role if dialogue.login else None
+    return answer
+
+
+def _attempt(
+    given: RecordsOptions,
+    login: RoleLogin | None,
+    ask_key: Callable[[], Opener | None],
+    question: Callable[[RecordsService, Progress], Awaitable[T]],
+) -> T | NeedsLogin:
     records: RecordsService | None = None
 
-    async def run(progress: Progress) -> T:
+    async def run(progress: Progress) -> T | NeedsLogin:
         nonlocal records
         for number in (signal.SIGTERM, signal.SIGHUP):  # like Ctrl-C, so that the past copy is removed
             if signal.getsignal(number) is not signal.SIG_IGN and (task := asyncio.current_task()):
                 asyncio.get_running_loop().add_signal_handler(number, task.cancel)
-        async with given.open("records") as parts, open_records(parts, given.database) as records:
-            return await question(records, progress)
+        async with (
+            open_parts(given.settings, opener=given.opener, ask=ask_key, verb="records") as parts,
+            open_records(parts, given.database, login) as records,
+        ):
+            try:
+                return await question(records, progress)
+            except NeedsLogin as error:
+                return error
 
     try:
-        with given.output.progress() as progress:
+        with naming_stopped_stores(given.settings), given.output.progress() as progress:
             return execute(run(progress), given.output)
     except (asyncio.CancelledError, KeyboardInterrupt):
         raise _interrupted(records.last_commit if records else None) from None
@@ -86,6 +117,8 @@ def _local_zone() -> tzinfo | None:
 def command_options(given: RecordsOptions) -> str:
     """The options that the next command needs again, each after a blank."""
     words = ["--database", given.database] if given.database else []
+    if given.role:
+        words += ["--role", given.role]
     if given.config != _default_config():
         words += ["--config", str(given.config)]
     if given.passphrase_file:

@@ -32,18 +32,36 @@ TableName = Annotated[str, typer.Argument(help="The table, such as public.custom
 Database = Annotated[
     str | None, typer.Option(help="The application's database. Default: the one in the settings.", metavar="NAME")
 ]
+Role = Annotated[
+    str | None,
+    typer.Option(
+        help="Log in with this database role, such as the application's. The password is read from PGPASSWORD or "
+        "~/.pgpass, or asked for, and is not stored. Default: the role in the settings.",
+        metavar="NAME",
+    ),
+]
+ServerRole = Annotated[
+    str | None,
+    typer.Option(
+        help="Log in with this database role, and the password in PGPASSWORD or ~/.pgpass. Default: the role in the "
+        "settings.",
+        metavar="NAME",
+    ),
+]
 
 
 class RecordsOptions(KeyOptions):
     """The options of a command that works on one database."""
 
     database: Database = None
+    role: Role = None
 
 
 class ChangesOptions(RecordsOptions, work="changes:changes"):
-    """List the transactions of the last hour, the largest first, each with the command that takes it back.
+    """List the transactions of the last hour, the newest first, each with the command that takes it back.
 
-    The counts come from the log in the stores, and the names of the tables from the live database. Nothing is changed.
+    If there are more than --limit, up to half of the places go to the largest ones. The counts come from the log in the
+    stores, and the names of the tables from the live database. Nothing is changed.
 
     [bold]Example:[/] threefold records changes --since 15m --table customers
     """
@@ -60,11 +78,14 @@ class UndoOptions(RecordsOptions, work="run:undo"):
     Updated columns get their old values unless they were changed since, and deleted rows return. A row that cannot
     return is skipped and reported. The write is one transaction, which can itself be taken back.
 
+    If the role in the settings cannot write the tables, the command asks for the application's login. Without a
+    terminal, add --role.
+
     [bold]Examples:[/]
 
     threefold records undo 7421
 
-    threefold records undo 7421 --table customers --key 17 --apply
+    threefold records undo 7421 --table customers --key 17 --role shop --apply
     """
 
     transaction: Annotated[int, typer.Argument(help="Its id, from `threefold records changes`.", metavar="TRANSACTION")]
@@ -142,6 +163,7 @@ class ServeOptions(RecordsOptions, work="serve:serve"):
         typer.Option(help="Listen at this loopback address instead of the configured one.", metavar="HOST:PORT"),
     ] = None
     database: Database = None
+    role: ServerRole = None
     api_only: Annotated[
         bool, typer.Option("--api-only", help="Serve only the API for the CRM, and print no access link.")
     ] = False
@@ -159,4 +181,5 @@ class WatchOptions(RecordsOptions, work="watch:watch"):
     """
 
     database: Database = None
+    role: ServerRole = None
     metrics_listen: MetricsListen = None

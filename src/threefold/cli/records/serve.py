@@ -17,8 +17,8 @@ from threefold.cli.records.options import (
     ServeOptions,
 )
 from threefold.cli.shared.common import ask_opener, execute
-from threefold.cli.shared.options import KeyOptions
 from threefold.cli.shared.output import Output
+from threefold.engine.undo.role_login import RoleLogin
 from threefold.engine.undo.service import RecordsService
 from threefold.engine.undo.web import access, app, jobs
 from threefold.engine.undo.web.on_demand import OnDemandService
@@ -59,14 +59,15 @@ async def _serve(given: ServeOptions) -> None:
             await service.close()
 
 
-def _service(given: KeyOptions, database: str | None) -> OnDemandService:
+def _service(given: ServeOptions, database: str | None) -> OnDemandService:
     opener, ask_once = given.opener, cache(ask_opener)
+    login = None if given.role is None else RoleLogin(given.role)
 
     @asynccontextmanager
     async def open_service() -> AsyncIterator[RecordsService]:
         async with (
             open_parts(load(given.config), opener=opener, ask=ask_once, verb="records") as parts,
-            open_records(parts, database=database) as records,
+            open_records(parts, database, login) as records,
         ):
             yield records
 

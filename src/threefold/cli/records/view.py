@@ -15,14 +15,17 @@ from rich.segment import Segment
 from rich.style import Style
 
 from threefold.engine.undo.command import with_options
+from threefold.engine.undo.log.table_counts import describe_counts
 from threefold.engine.undo.results import (
     FILE_LABELS,
     LABELS,
+    SKIPS,
     WRITES,
     ExampleRow,
     FilesReport,
     FileState,
     LeftOut,
+    LoggedChange,
     Outcome,
     RowHistory,
     SearchResult,
@@ -36,6 +39,7 @@ _WIDTH: Final = 80
 _VALUE_WIDTH: Final = 60
 _EXAMPLES: Final = 3
 _VALUES: Final = 6
+_TABLES: Final = 6
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +62,8 @@ def write_report(report: WriteReport, words: Sequence[str], options: str, limit:
     """``words``: the verb and its arguments. ``limit``: the value of --rows."""
     limit = limit or _EXAMPLES
     subject = f"Undo of transaction {report.transaction} of" if report.transaction else "Restore to"
-    yield from _text(f"{subject} {_time(report.at)}, database {report.database}", style="bold")
+    yield from _summary(report)
+    yield from _text(f"{subject} {_time(report.at)}, database {report.database}")
     if any(row.existed and row.exists for table in report.tables for row in table.examples):
         yield _Line("Values: was → is → becomes", "dim")
     for table in report.tables:
@@ -87,6 +92,32 @@ def write_report(report: WriteReport, words: Sequence[str], options: str, limit:
         rows += f" and {plural(restorable, 'file')}" if restorable else ""
         yield f"[yellow]This is a preview: nothing was changed.[/] To write {rows}:"
         yield _command(with_options(list(words), *["--restore-files"] * bool(restorable), "--apply"), options)
+
+
+def _summary(report: WriteReport) -> Lines:
+    yield from _text(f"{'Written' if report.applied else 'Preview'}: {report.summary or 'no rows'}", style="bold")
+    newer = sum(table.kept_newer for table in report.tables)
+    skipped = sum(getattr(table, outcome) for table in report.tables for outcome in SKIPS)
+    remarks = [f"Newer work is kept in {plural(newer, 'row')}."] * bool(newer)
+    remarks += [f"{plural(skipped, 'row')} cannot come back."] * bool(skipped)
+    yield from _text(" ".join(remarks), style="yellow")
+
+
+def known_change(change: LoggedChange) -> list[str]:
+    """What can be shown of an undo without privileges."""
+    shown, others = change.tables[:_TABLES], change.tables[_TABLES:]
+    return [
+        wrapped(f"Changed: {change.summary}"),
+        wrapped(f"Transaction {change.transaction} of {_time(change.at)}, database {change.database}"),
+        *(_printable(f"  {each.table}: {describe_counts(each)}") for each in shown),
+        *([f"  and {plural(len(others), 'more table')}"] if others else []),
+        "These counts come from the log. Only the preview shows which rows can return.",
+    ]
+
+
+def wrapped(text: str) -> str:
+    """A text in lines that fit the terminal, without control codes."""
+    return textwrap.fill(_printable(text), _WIDTH, break_on_hyphens=False)
 
 
 def _more_rows(report: WriteReport, limit: int) -> Lines:

@@ -18,6 +18,7 @@ from threefold.cli.records.options import (
 from threefold.cli.shared.common import ask_opener, execute, until_signal
 from threefold.engine.undo.alerts.rules import AlertRules
 from threefold.engine.undo.alerts.watcher import WatchHealth, WatchSetup, watch_log
+from threefold.engine.undo.role_login import RoleLogin
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.malloc import return_large_blocks
@@ -50,7 +51,7 @@ async def _watch(given: WatchOptions, health: WatchHealth) -> None:
     while True:
         try:
             async with open_parts(settings, opener=opener, ask=ask, verb="watch") as parts:
-                await watch_log(_setup(parts, given.database, command_options(given)), health)
+                await watch_log(_setup(parts, given), health)
         except Unavailable as error:
             log_event("cannot check for mass changes", level="warning", reason=error.message, hint=error.hint)
             await SystemClock().sleep(settings.alerts.interval.total_seconds())
@@ -58,7 +59,7 @@ async def _watch(given: WatchOptions, health: WatchHealth) -> None:
             settings = load(given.config)
 
 
-def _setup(parts: Components, database: str | None, options: str) -> WatchSetup:
+def _setup(parts: Components, given: WatchOptions) -> WatchSetup:
     check_secrets(parts.settings)
     alerts, channels = parts.settings.alerts, channels_of(parts.settings)
     return WatchSetup(
@@ -66,10 +67,10 @@ def _setup(parts: Components, database: str | None, options: str) -> WatchSetup:
         parts.keyring,
         parts.clock,
         log_event,
-        partial(live_database, parts, database),
+        partial(live_database, parts, given.database, None if given.role is None else RoleLogin(given.role)),
         AlertRules(alerts.rows, alerts.table_rows, alerts.table_percent, alerts.ignore),
         MassChangeSender(parts.settings.system.name, channels).send if channels else None,
         alerts.interval.total_seconds(),
         audit_trail(parts).readable_entries,
-        options,
+        command_options(given),
     )

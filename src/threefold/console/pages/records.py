@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 from typing import Final
 from urllib.parse import urlencode
@@ -43,7 +44,8 @@ def _host(visit: Visit) -> PageHost:
         return visit.page(template, status, **context, apply_entry=partial(_entry, visit))
 
     runner = site.of_operators if visit.is_operator else site.of_viewers
-    return PageHost(visit.base + _PATH, runner, {"name": visit.author}, render, read_only=not visit.is_operator)
+    host = PageHost(visit.base + _PATH, runner, {"name": visit.author}, render, read_only=not visit.is_operator)
+    return replace(host, logins=runner) if visit.is_operator else host
 
 
 async def _apply(visit: Visit, request: Request, host: PageHost, _: RecordsBackend) -> Response:
@@ -64,6 +66,7 @@ def _entry(visit: Visit, preview_id: str) -> Job:
         command_words(request),
         *["--restore-files"] * request.restore_files,
         f"--database={database}",
+        *([f"--role={preview.role}"] if preview.role else []),
         "--apply",
     )
     title = undo_action(request.transaction) if isinstance(request, UndoRequest) else f"restore in {request.table}"
@@ -81,5 +84,6 @@ def _entry(visit: Visit, preview_id: str) -> Job:
 
 
 ROUTES = [
-    route(SYSTEM + _PATH + path, partial(_answer, path, handler), method) for method, path, handler in routes.ROUTES
+    route(SYSTEM + _PATH + path, partial(_answer, path, handler), method)
+    for method, path, handler in routes.ROUTES_WITH_LOGIN
 ]

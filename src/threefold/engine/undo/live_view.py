@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import chain
@@ -10,11 +10,14 @@ from typing import Final
 
 from threefold.engine.undo.catalog import files_of
 from threefold.engine.undo.log.scanner import LoggedTransaction
+from threefold.engine.undo.log.table_counts import changed_rows
 from threefold.engine.undo.merge import DELETED, INSERTED, UPDATED
 from threefold.engine.undo.past.copy import Login
 from threefold.engine.undo.past.provider import Past, Stored
+from threefold.engine.undo.results import LoggedChange, TableCounts
 from threefold.engine.undo.rules import ApplicationRules
 from threefold.engine.undo.session import Session
+from threefold.engine.undo.summary import summary_of_counts
 from threefold.engine.undo.tables import Catalog, Heap, Table
 from threefold.kernel.errors import BadInput, NotFound, Refused
 from threefold.kernel.progress import Progress
@@ -29,6 +32,7 @@ _LOGIN: Final = """
     SELECT datname, oid, ARRAY(SELECT rolname::text FROM pg_roles WHERE rolsuper ORDER BY NOT rolcanlogin, oid),
            current_setting('TimeZone'), current_setting('IntervalStyle')
     FROM pg_database WHERE datname = current_database()"""
+_FILES_EXIST: Final = "SELECT $1::oid[] <@ ARRAY(SELECT pg_relation_filenode(oid) FROM pg_class)"
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,3 +141,28 @@ def changed_kinds(logged: LoggedTransaction, view: LiveView) -> dict[Table, set[
         if found := view.catalog.by_file.get(file):
             kinds[found[0]].add(kind)
     return kinds
+
+
+async def logged_change(number: int, logged: LoggedTransaction, view: LiveView) -> LoggedChange | None:
+    """Count a transaction's rows in the log, which needs no privileges on its tables.
+
+    None if the counts would be incomplete: the live catalog does not name the files that were replaced or dropped.
+    """
+    seen: dict[Table, Counter[str]] = defaultdict(Counter)
+    files: set[int] = set()
+    for row in logged.rows:
+        files.add(row.file)
+        if found := view.catalog.by_file.get(row.file):
+            counts = seen[found[0]]
+            counts[UPDATED if row.moved or (row.old and row.new) else DELETED if row.old else INSERTED] += 1
+            counts[INSERTED] -= row.moved  # the insert into the other partition is part of the update
+    tables = [
+        TableCounts(table.name, max(counts[INSERTED], 0), counts[UPDATED], counts[DELETED])
+        for table, counts in seen.items()
+        if view.rules.writes(table)
+    ]
+    if logged.commit.dropped or not tables or not await view.session.value(_FILES_EXIST, list(files)):
+        return None
+    tables.sort(key=lambda each: (-changed_rows(each), each.table))
+    summary = summary_of_counts(tables, view.catalog)
+    return LoggedChange(number, logged.commit.at, view.login.database, summary, tuple(tables))

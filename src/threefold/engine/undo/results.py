@@ -6,7 +6,8 @@ for a table without a key.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
 from typing import Final
@@ -59,6 +60,7 @@ class Outcome(StrEnum):
 
 
 WRITES: Final = (Outcome.UPDATED_BACK, Outcome.INSERTED_BACK, Outcome.REMOVED)
+SKIPS: Final = (Outcome.DELETED_SINCE, Outcome.KEY_TAKEN, Outcome.PARENT_GONE, Outcome.REJECTED, Outcome.ERASED)
 LABELS: Final = {
     Outcome.UPDATED_BACK: "set back",
     Outcome.INSERTED_BACK: "inserted again",
@@ -183,7 +185,7 @@ class FilesReport:
 
 @dataclass(frozen=True, slots=True)
 class WriteReport:
-    """The result of an undo or a restore, or its preview."""
+    """The result of an undo or a restore, or its preview. ``summary``: the written rows in a few words."""
 
     transaction: int | None  # the one that is taken back; None for a restore
     at: datetime  # its commit, or the moment that is restored
@@ -194,6 +196,7 @@ class WriteReport:
     notes: tuple[str, ...] = ()
     left_out: tuple[LeftOut, ...] = ()
     files: tuple[FilesReport, ...] = ()
+    summary: str = ""
 
     @property
     def rows_written(self) -> int:
@@ -264,13 +267,31 @@ class ChangeSummary:
 
 
 @dataclass(frozen=True, slots=True)
+class LoggedChange:
+    """What the log tells about one transaction, without the values of its rows."""
+
+    transaction: int
+    at: datetime
+    database: str
+    summary: str
+    tables: tuple[TableCounts, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class ChangeList:
+    """The transactions of a period. Programs rely on the order of ``transactions``; people are shown ``listed``."""
+
     since: datetime
     until: datetime | None
     transactions: tuple[ChangeSummary, ...]  # the largest first, up to the limit
     total: int  # the number of transactions that match
     bytes_read: int
     notes: tuple[str, ...] = ()
+    listed: tuple[ChangeSummary, ...] = ()  # the newest and the largest, up to the limit; the newest first
+
+    def with_each(self, change: Callable[[ChangeSummary], ChangeSummary]) -> ChangeList:
+        """A copy in which ``change`` has replaced each transaction of both lists."""
+        return replace(self, transactions=tuple(map(change, self.transactions)), listed=tuple(map(change, self.listed)))
 
 
 @dataclass(frozen=True, slots=True)

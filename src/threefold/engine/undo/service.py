@@ -37,6 +37,7 @@ from threefold.engine.undo.results import (
     UndoRequest,
     WriteReport,
 )
+from threefold.engine.undo.role_login import NeedsLogin, RoleLogin
 from threefold.engine.undo.rules import ApplicationRules
 from threefold.engine.undo.session import LiveDatabase, Session
 from threefold.engine.undo.tables import Catalog, Table, slow_search_notes
@@ -55,12 +56,15 @@ _CLOCK_SKEW: Final = timedelta(minutes=1)
 
 
 class RecordsService:
-    """All questions raise ThreefoldError. ``find_live`` and ``find_sets`` follow a fail-over."""
+    """All questions raise ThreefoldError. ``find_live`` and ``find_sets`` follow a fail-over.
+
+    A question that raises NeedsLogin can be repeated with a ``login``, which the service uses for this question only.
+    """
 
     def __init__(
         self,
         past: Past,
-        find_live: Callable[[str | None], Awaitable[LiveDatabase]],
+        find_live: Callable[[str | None, RoleLogin | None], Awaitable[LiveDatabase]],
         find_rules: Callable[[Session], Awaitable[ApplicationRules]],
         audit: AuditTrail,
         timeouts: Timeouts,
@@ -83,22 +87,29 @@ class RecordsService:
         until: datetime | None = None,
         table: str | None = None,
         limit: int = 20,
+        login: RoleLogin | None = None,
     ) -> ChangeList:
-        stored, live = await self._past.open(progress), await self._find_live(None)
+        stored, live = await self._past.open(progress), await self._find_live(None, login)
         too_old = partial(_before_first_snapshot, stored)
         found = await list_changes(
             stored.log, live, progress, since=since, until=until, table=table, limit=limit, too_old=too_old
         )
         marks = partial(audit_marks, self._audit.readable_entries())
-        marked = (replace(each, marks=marks(each.transaction, each.database, each.at)) for each in found.transactions)
+        found = found.with_each(lambda each: replace(each, marks=marks(each.transaction, each.database, each.at)))
         notes = () if stored.snapshots else ("an undo needs an earlier snapshot, and there is none yet",)
-        return replace(found, transactions=tuple(marked), notes=found.notes + notes)
+        return replace(found, notes=found.notes + notes)
 
     async def find(
-        self, progress: Progress, text: str, at: datetime, table: str | None = None, limit: int = 50
+        self,
+        progress: Progress,
+        text: str,
+        at: datetime,
+        table: str | None = None,
+        limit: int = 50,
+        login: RoleLogin | None = None,
     ) -> SearchResult:
         words = search_words(text)
-        async with self._lock, self._default_view() as view:
+        async with self._lock, self._default_view(login) as view:
 
             async def read(copy: PastCopy) -> tuple[list[Match], list[str]]:
                 async with copy.session(view.login) as past:
@@ -115,8 +126,10 @@ class RecordsService:
             rows, notes = await self._ask(read, view, await self._past.open(progress), at, expected, progress)
         return SearchResult(text, at, view.login.database, tuple(rows[:limit]), len(rows) > limit, tuple(notes))
 
-    async def history(self, progress: Progress, table: str, key: str, since: datetime | None = None) -> RowHistory:
-        async with self._lock, self._default_view() as view:
+    async def history(
+        self, progress: Progress, table: str, key: str, since: datetime | None = None, login: RoleLogin | None = None
+    ) -> RowHistory:
+        async with self._lock, self._default_view(login) as view:
             chosen = view.table(table)
             if not view.rules.shows(chosen):
                 raise Refused(f"the values of {chosen.name} are not shown", hint="name a table with records")
@@ -139,14 +152,20 @@ class RecordsService:
             notes.append(f"only the first {MAX_VERSIONS} versions are listed; name a later time with --since")
         return RowHistory(chosen.name, key, view.login.database, since, tuple(reader.versions), tuple(notes))
 
-    async def undo(self, progress: Progress, request: UndoRequest, author: Author) -> WriteReport:
+    async def undo(
+        self, progress: Progress, request: UndoRequest, author: Author, login: RoleLogin | None = None
+    ) -> WriteReport:
         if request.apply:
             self._audit.check()
         async with self._lock:
-            live = await self._find_live(None)
+            live = await self._find_live(None, login)
             stored, logged, database = await self._locate(live, request.transaction, progress)
-            async with self._view(await self._find_live(database)) as view:
-                table = await _check_undo(view, logged, request)
+            async with self._view(await self._find_live(database, login)) as view:
+                try:
+                    table = await _check_undo(view, logged, request)
+                except NeedsLogin as error:
+                    error.change = await live_view.logged_change(request.transaction, logged, view)
+                    raise
                 images = await self._images(view, stored, logged, progress)
                 scope = Scope(list(images.tables.values()), view.catalog, table, request.keys, request.remove_created)
                 action = undo_action(request.transaction)
@@ -156,10 +175,12 @@ class RecordsService:
                 )
                 return await self._write(view, order, request, progress)
 
-    async def restore(self, progress: Progress, request: RestoreRequest, author: Author) -> WriteReport:
+    async def restore(
+        self, progress: Progress, request: RestoreRequest, author: Author, login: RoleLogin | None = None
+    ) -> WriteReport:
         if request.apply:
             self._audit.check()
-        async with self._lock, self._default_view() as view:
+        async with self._lock, self._default_view(login) as view:
             table = await _check_restore(view, request)
             read = partial(_read_records, view, table, request.keys, progress)
             stored, expected = await self._past.open(progress), filter(view.rules.writes, _with_descendants(table))
@@ -185,15 +206,15 @@ class RecordsService:
             await self._past.release()
 
     @asynccontextmanager
-    async def _default_view(self) -> AsyncIterator[LiveView]:
+    async def _default_view(self, login: RoleLogin | None) -> AsyncIterator[LiveView]:
         """The server's only other database replaces a default one without tables."""
-        live = await self._find_live(None)
+        live = await self._find_live(None, login)
         async with self._view(live) as view:
             other = None if live.pinned or view.catalog.by_oid else await live_view.only_other_database(view)
             if other is None:
                 yield view
                 return
-        async with self._view(await self._find_live(other)) as view:
+        async with self._view(await self._find_live(other, login)) as view:
             yield view
 
     @asynccontextmanager

@@ -11,11 +11,14 @@ from typing import Any, Final
 import psycopg
 from psycopg.abc import Buffer
 from psycopg.adapt import Loader
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg.rows import scalar_row
 
-from threefold.kernel.errors import Unavailable
+from threefold.engine.undo.role_login import AccessDenied, LoginRejected, PasswordRequired, RoleLogin
+from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.postgres_versions import require_known
 from threefold.postgres import server_errors
+from threefold.postgres.conninfo import database_name
 from threefold.postgres.hosts import primary_dsn, sole_primary_dsn
 
 # With these settings, every value has a text that gives the same value again.
@@ -37,6 +40,10 @@ _CONNECTION_HINTS: Final = {
     r"database .* does not exist": f"check the name in --database, or in dsn {_OF_RECORDS}",
     r"permission denied for database": "on the primary: GRANT CONNECT ON DATABASE <database> TO <role>;",
 }
+_OWN_LOGIN: Final = frozenset({"user", "password", "passfile"})
+_NOT_ADMITTED: Final = re.compile(r"pg_hba\.conf|permission denied for database")
+_BAD_LOGIN: Final = re.compile(r"authentication failed|role .* does not exist|is not permitted to log in")
+_PASSWORD_HINT: Final = "set PGPASSWORD to the role's password, or add it to ~/.pgpass; a terminal is asked for it"  # noqa: S105
 
 
 class _LenientText(Loader):
@@ -120,29 +127,60 @@ class LiveDatabase:
 
     ``pinned``: the user has named the database. Otherwise it is only the default, and the server's other databases may
     be used. ``internal_tables``: a query for the OIDs of tables whose changes are neither listed nor reported.
+    ``login``: replaces the role of ``conninfo``, which then only finds the primary among several hosts.
+    ``database``: replaces the database of ``conninfo``.
     """
 
     conninfo: str
     pinned: bool = False
     internal_tables: str = "SELECT 0::oid"
+    login: RoleLogin | None = None
+    database: str | None = None
 
     @asynccontextmanager
     async def session(self, database: str | None = None) -> AsyncIterator[Session]:
-        """Connect to this database, or to another one of its server. Raises BadInput, Unavailable."""
+        """Connect to this database, or to another one of its server. Raises BadInput, Unavailable, NeedsLogin."""
         server = await primary_dsn(self.conninfo)
         try:
-            session = await Session.connect(server, **({"dbname": database} if database else {}))
+            session = await self._connect(server, database or self.database)
         except psycopg.Error as error:
-            cause = server_errors.of_connection(error)
-            raise type(cause)(cause.message, hint=_connection_hint(cause.message)) from None
+            raise _connection_error(error, self.login) from None
         session.chosen = self.conninfo, server
         try:
             require_known(session.connection.info.server_version // 10000, "the server")
             yield session
+        except psycopg.errors.InsufficientPrivilege as error:
+            raise AccessDenied(f"a query failed: {error_text(error)}") from error
         except psycopg.Error as error:
             raise Unavailable(f"a query failed: {error_text(error)}", hint="nothing was changed") from error
         finally:
             await session.close()
+
+    async def _connect(self, server: str, database: str | None) -> Session:
+        if self.login is None:
+            return await Session.connect(server, **({"dbname": database} if database else {}))
+        address = {name: str(value) for name, value in conninfo_to_dict(server).items() if name not in _OWN_LOGIN}
+        address["dbname"] = database or database_name(server)
+        return await Session.connect(make_conninfo(**address), **self.login.parameters())
+
+
+def _connection_error(error: psycopg.Error, login: RoleLogin | None) -> ThreefoldError:
+    """The error for a failed connection. It is a `NeedsLogin` if another role or password can help."""
+    cause, text = server_errors.of_connection(error), server_errors.one_line(str(error))
+    hint, kind = _connection_hint(cause.message), LoginRejected if isinstance(cause, BadInput) else AccessDenied
+    if login and "no password supplied" in text:
+        return PasswordRequired(f"role {login.role} needs a password", role=login.role, hint=_PASSWORD_HINT)
+    if login and "password authentication failed" in text:
+        message = f"wrong password for role {login.role}, or the role does not exist"
+        return LoginRejected(message, role=login.role, hint=f"check --role; {_PASSWORD_HINT}")
+    if _NOT_ADMITTED.search(text) and "password authentication failed" not in text:
+        return kind(cause.message, remedy=hint)
+    # A server with another language is recognised by its request for a password.
+    refused = cause.message.startswith("the primary refused")
+    if login and (refused or _BAD_LOGIN.search(text)):
+        message = f"cannot log in as role {login.role}: {text}"
+        return kind(message, role=login.role, hint=f"check --role and the primary's pg_hba.conf; {_PASSWORD_HINT}")
+    return type(cause)(cause.message, hint=hint)
 
 
 def _connection_hint(message: str) -> str:

@@ -19,6 +19,7 @@ from threefold.crm.request_context import RequestContext
 from threefold.crm.services import services_of
 from threefold.ui.web.undo.backend import Json
 from threefold.ui.web.undo.routes import PageHost, records_router
+from threefold.ui.web.undo.view import listed_changes
 
 _BASE: Final = "/admin/take-back"
 
@@ -43,7 +44,7 @@ async def _audit_and_name(ctx: RequestContext, job: Json) -> dict[str, str]:
     The entries leave out the search text, because a name in it would outlast the person's erasure.
     """
     if job["kind"] == "changes":
-        return await _authors(ctx, job["result"]["transactions"])
+        return await _authors(ctx, listed_changes(job["result"]))
     wanted: dict[str, set[UUID]] = {}
     for kind, record in {_record_of(table, key) for table, key in _shown_rows(job["kind"], job["result"])}:
         ctx.audit_action("records.view", kind, record, page=job["kind"])

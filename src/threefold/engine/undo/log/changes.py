@@ -1,4 +1,4 @@
-"""Lists the largest transactions of a period, from the log in the stores.
+"""Lists the newest and the largest transactions of a period, from the log in the stores.
 
 One pass is usually enough. A transaction in a file that no longer exists is deferred until the log has named the file.
 If too many are deferred, a second pass counts with all names known.
@@ -11,15 +11,14 @@ from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
 from heapq import heappush, heappushpop
-from typing import Final
+from typing import Final, TypeVar
 
 from threefold.engine.recover.log import OpenLog
 from threefold.engine.undo.log.name_search import search_names
 from threefold.engine.undo.log.scanner import LogScanner
 from threefold.engine.undo.log.server_names import ServerNames
-from threefold.engine.undo.log.table_counts import NamedCounts
 from threefold.engine.undo.names import choose_table
-from threefold.engine.undo.results import ChangeList
+from threefold.engine.undo.results import ChangeList, ChangeSummary
 from threefold.engine.undo.session import LiveDatabase
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.progress import Progress
@@ -28,6 +27,8 @@ from threefold.postgres.wal import readers as wal_readers
 from threefold.postgres.wal.heap_counts import CountedTransaction
 
 _MAX_DEFERRED: Final = 20_000
+
+_Entry = TypeVar("_Entry", tuple[int, CountedTransaction], tuple[int, int, CountedTransaction])
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +41,7 @@ class _Period:
 
 
 class _Ranking:
-    """The largest transactions of one pass. ``final``: all names that can be found are known."""
+    """The largest and the newest transactions of one pass. ``final``: all names that can be found are known."""
 
     def __init__(self, names: ServerNames, period: _Period, table: str | None, limit: int, *, final: bool) -> None:
         self.counter = wal_readers.ChangeCounter(period.first_commit)
@@ -51,14 +52,17 @@ class _Ranking:
         self._names, self._table, self._limit, self._final = names, table, limit, final
         self._deferred: list[CountedTransaction] = []
         self._unnamed: list[CountedTransaction] = []
-        self._heap: list[tuple[int, int, CountedTransaction]] = []
+        self._largest: list[tuple[int, int, CountedTransaction]] = []  # a heap by size
+        self._newest: list[tuple[int, CountedTransaction]] = []  # a heap by the position of the commit
 
     def take_batch(self) -> None:
         batch = self.counter.take()
         self._names.learn(batch, self.counter.magic)
         self.total += batch.matches
         for transaction in batch.largest(self._limit):
-            self._rank(transaction, transaction.rows)
+            _keep(self._largest, (transaction.rows, transaction.start, transaction), self._limit)
+        for transaction in batch.large[-self._limit :]:
+            _keep(self._newest, (transaction.start, transaction), self._limit)
         for transaction in batch.undecided:
             self._decide(transaction)
 
@@ -67,11 +71,13 @@ class _Ranking:
             self._unnamed.pop()
         return bool(self._unnamed)
 
-    def finish(self) -> list[tuple[CountedTransaction, NamedCounts]]:
+    def finish(self) -> tuple[list[CountedTransaction], list[CountedTransaction]]:
+        """The largest and the newest transactions, each in this order."""
         self._final = True
         for transaction in self._deferred:
             self._decide(transaction)
-        return [(each, self._names.counts(each, self.counter)) for _, _, each in sorted(self._heap, reverse=True)]
+        largest, newest = sorted(self._largest, reverse=True), sorted(self._newest, reverse=True)
+        return [each for _, _, each in largest], [each for _, each in newest]
 
     def _decide(self, transaction: CountedTransaction) -> None:
         known = self._names.assign_roles(transaction, self._table, final=self._final or self.overflowed)
@@ -83,7 +89,8 @@ class _Ranking:
             self.unnamed.add(self._names.of(transaction.database).database)
         if any(self._table in {None, each.table} for each in counts.tables):
             self.total += 1
-            self._rank(transaction, counts.rank)
+            _keep(self._largest, (counts.rank, transaction.start, transaction), self._limit)
+            _keep(self._newest, (transaction.start, transaction), self._limit)
 
     def _defer(self, transaction: CountedTransaction) -> None:
         self.overflowed = len(self._deferred) >= _MAX_DEFERRED
@@ -92,12 +99,25 @@ class _Ranking:
         if len(self._unnamed) < 2 * _MAX_DEFERRED:
             self._unnamed.append(transaction)
 
-    def _rank(self, transaction: CountedTransaction, rank: int) -> None:
-        if len(self._heap) < self._limit:
-            heappush(self._heap, (rank, transaction.start, transaction))
-        else:
-            heappushpop(self._heap, (rank, transaction.start, transaction))
-            self.counter.min_rows = self._heap[0][0]
+
+def _keep(heap: list[_Entry], entry: _Entry, limit: int) -> None:
+    """Add an entry to a heap that keeps the highest ones."""
+    if len(heap) < limit:
+        heappush(heap, entry)
+    else:
+        heappushpop(heap, entry)
+
+
+def _choose_listed(
+    largest: list[CountedTransaction], newest: list[CountedTransaction], limit: int, too_old: Callable[[int], bool]
+) -> list[CountedTransaction]:
+    """The transactions that people see, the newest first. Those that are too old for an undo are therefore last.
+
+    Up to half of the places go to the largest ones: on a busy server, newer work would soon hide a mass change.
+    """
+    large = [each for each in largest if not too_old(each.start)][: limit // 2]
+    chosen = list({each.start: each for each in [*large, *newest]}.values())[:limit]
+    return sorted(chosen, key=lambda each: -each.start)
 
 
 class _ChangeReader:
@@ -151,7 +171,7 @@ async def list_changes(
     limit: int,
     too_old: Callable[[int], bool] = lambda _commit_lsn: False,
 ) -> ChangeList:
-    """The largest transactions that commit after ``since`` and up to ``until``. Raises BadInput, Unavailable."""
+    """The transactions that commit after ``since`` and up to ``until``. Raises BadInput, Unavailable."""
     if until is not None and until <= since:
         raise BadInput("invalid period: it ends before it begins", hint="give a --since that is earlier than --until")
     if limit < 1:
@@ -162,14 +182,20 @@ async def list_changes(
     while ranking is None:
         with suppress(NotFound):  # the period begins in pruned WAL, which the scanner skips from now on
             ranking = await _ChangeReader(scanner, names, progress).rank(since, until, table, limit)
-    largest = tuple(
-        replace(names.summary(each, counts), too_old=too_old(each.start)) for each, counts in ranking.finish()
+    counter, (by_size, by_time) = ranking.counter, ranking.finish()
+
+    def summary(each: CountedTransaction) -> ChangeSummary:
+        return replace(names.summary(each, names.counts(each, counter)), too_old=too_old(each.start))
+
+    largest, listed = (
+        tuple(map(summary, by_size)),
+        tuple(map(summary, _choose_listed(by_size, by_time, limit, too_old))),
     )
-    unreadable = names.unreadable.keys() & {each.database for each in largest}
+    unreadable = names.unreadable.keys() & {each.database for each in largest + listed}
     notes = [_unnamed_note(database, names) for database in sorted(ranking.unnamed | unreadable)]
     if (first := await scanner.begins_after(since)) is not None:
         notes.insert(0, f"the log begins at {iso(first.replace(microsecond=0))}; earlier changes are not counted")
-    return ChangeList(since, until, largest, ranking.total, scanner.bytes_read, tuple(notes))
+    return ChangeList(since, until, largest, ranking.total, scanner.bytes_read, tuple(notes), listed)
 
 
 def _unnamed_note(database: str, names: ServerNames) -> str:

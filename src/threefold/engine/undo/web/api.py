@@ -7,7 +7,7 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from threefold.engine.undo.web.access import API_PREFIX
 from threefold.engine.undo.web.queries import JobKind
-from threefold.ui.web.undo.backend import Json, RecordsBackend
+from threefold.ui.web.undo.backend import Json, LoginBackend
 
 _OPTIONAL_UUID = r"^([0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12})?$"
 
@@ -26,13 +26,19 @@ class _Apply(_Body):
     author: _Author
 
 
+class _Login(_Body):
+    role: str = Field(max_length=500)
+    password: str = Field(repr=False)
+    author: _Author
+
+
 class _Start(_Body):
     kind: JobKind
     fields: dict[str, str] = Field(default_factory=dict)
     author: _Author
 
 
-def api_router(backend: RecordsBackend) -> APIRouter:
+def api_router(backend: LoginBackend) -> APIRouter:
     router = APIRouter(prefix=API_PREFIX)
 
     @router.post("/jobs")
@@ -46,6 +52,10 @@ def api_router(backend: RecordsBackend) -> APIRouter:
     @router.post("/jobs/{job_id}/apply")
     async def apply(job_id: str, body: _Apply) -> Json:
         return await backend.apply(job_id, body.author.model_dump())
+
+    @router.post("/jobs/{job_id}/login")
+    async def log_in(job_id: str, body: _Login) -> Json:
+        return await backend.log_in(job_id, body.role, body.password, body.author.model_dump())
 
     @router.post("/jobs/{job_id}/cancel")
     async def cancel(job_id: str) -> Json:

@@ -18,31 +18,31 @@ from threefold.engine.undo.web.job import error_json
 from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
 from threefold.ui.web import assets
 from threefold.ui.web.access import guarded
-from threefold.ui.web.undo.backend import Json, RecordsBackend
-from threefold.ui.web.undo.routes import PageHost, records_router, status_of
+from threefold.ui.web.undo.backend import Json, LoginBackend
+from threefold.ui.web.undo.routes import ROUTES_WITH_LOGIN, PageHost, records_router, status_of
 
 _API_HINT = "see docs/reference/records-api.md"
 
 
-def create_app(backend: RecordsBackend, secrets: AccessSecrets, *, system: str, operator: str) -> ASGIApp:
+def create_app(backend: LoginBackend, secrets: AccessSecrets, *, system: str, operator: str) -> ASGIApp:
     """``system``: the name in the header of the pages. ``operator``: the author of their applies, for the audit."""
     app = FastAPI(openapi_url=None)
     host = _page_host(f"/{secrets.page_path}", backend, system, operator)
     app.include_router(api_router(backend))
     if secrets.page_path:
-        app.include_router(records_router(host.base, lambda _request: host))
+        app.include_router(records_router(host.base, lambda _request: host, ROUTES_WITH_LOGIN))
         app.mount(f"{host.base}/static", StaticFiles(directory=assets.STATIC))
     _add_error_handlers(app, host)
     return guarded(app, partial(deny, secrets))
 
 
-def _page_host(base: str, backend: RecordsBackend, system: str, operator: str) -> PageHost:
+def _page_host(base: str, backend: LoginBackend, system: str, operator: str) -> PageHost:
     templates = assets.environment(Path(__file__).parent / "templates")
 
     def render(template: str, context: Json, status: int) -> Response:
         return HTMLResponse(templates.get_template(template).render(context, system=system), status)
 
-    return PageHost(base, backend, {"name": operator}, render)
+    return PageHost(base, backend, {"name": operator}, render, logins=backend)
 
 
 def _add_error_handlers(app: FastAPI, host: PageHost) -> None:

@@ -6,7 +6,8 @@ from dataclasses import asdict, dataclass, field
 from datetime import datetime
 from typing import Any, Literal
 
-from threefold.engine.undo.results import Author
+from threefold.engine.undo.results import Author, LoggedChange
+from threefold.engine.undo.role_login import NeedsLogin
 from threefold.engine.undo.web.queries import Query, QueryResult
 from threefold.kernel.errors import ThreefoldError
 from threefold.ui.web.undo.backend import Json
@@ -48,6 +49,8 @@ class Job:
     ended: float | None = None  # monotonic
     seconds: float = 0.0  # of its work, without the wait for earlier jobs
     apply_job: str | None = None  # the job that applies this preview
+    role: str | None = None  # of a typed login; held_logins.py has its password
+    change: LoggedChange | None = None  # from the job that asked for this login
 
     def as_json(self) -> Json:
         return {
@@ -58,14 +61,21 @@ class Job:
             "state": self.state,
             "applies": self.applies,
             "apply_job": self.apply_job,
+            "role": self.role,
             "progress": asdict(self.progress),
             "result": to_json(self.result) if self.result else None,
-            "error": error_json(self.error) if self.error else None,
+            "error": error_json(self.error) | _login_json(self.error) if self.error else None,
         }
 
 
 def error_json(error: ThreefoldError) -> Json:
     return {"kind": error.kind, "error": error.message, "hint": error.hint}
+
+
+def _login_json(error: ThreefoldError) -> Json:
+    if not isinstance(error, NeedsLogin):
+        return {}
+    return {"login": {"role": error.role, "remedy": error.remedy, "change": error.change and to_json(error.change)}}
 
 
 def to_json(result: Any) -> Json:

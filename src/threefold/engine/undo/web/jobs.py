@@ -1,7 +1,7 @@
 """Runs queries, previews and applies as background jobs, one at a time, and keeps their results in memory.
 
 Only `apply` writes. It takes its request from a finished preview, and marks that preview before its first await. So
-each preview is applied at most once. A restart drops all previews.
+each preview is applied at most once. A restart drops all previews, and all typed logins.
 """
 
 from __future__ import annotations
@@ -14,6 +14,8 @@ from functools import partial
 from typing import Final
 
 from threefold.engine.undo.results import Author, RestoreRequest, UndoRequest
+from threefold.engine.undo.role_login import LoginRejected, NeedsLogin, RoleLogin
+from threefold.engine.undo.web.held_logins import HeldLogins
 from threefold.engine.undo.web.job import Job, to_json
 from threefold.engine.undo.web.on_demand import OnDemandService
 from threefold.engine.undo.web.queries import Query, parse_query, run_query
@@ -31,6 +33,7 @@ _MAX_AUDIT_ENTRIES: Final = 200
 _CLEANUP_INTERVAL_S: Final = 10.0
 _QUICK_RESULT_S: Final = 0.5  # a job that ends within this time needs no progress page
 _APPLY_GRACE_S: Final = 5.0
+_WRITES: Final = (UndoRequest, RestoreRequest)
 
 _Around = Callable[[Job], AbstractContextManager[object]]
 
@@ -38,7 +41,7 @@ JOBS = Metric("threefold_records_jobs", "Searches, previews and undos that run o
 
 
 class JobRunner:
-    """Implements `RecordsBackend`. ``database`` limits the audit list, whose file all databases share."""
+    """Implements `LoginBackend`. ``database`` limits the audit list, whose file all databases share."""
 
     def __init__(self, service: OnDemandService, clock: Clock, report: Report, database: str | None = None) -> None:
         self._database = database
@@ -47,19 +50,39 @@ class JobRunner:
         self._report = report
         self._jobs: dict[str, Job] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}  # of the running jobs
+        self._logins = HeldLogins(clock)
         self._lock = asyncio.Lock()
         self._last_used = clock.monotonic()
 
-    async def start(self, kind: str, fields: Texts, author: Texts) -> Json:
+    async def start(self, kind: str, fields: Texts, author: Texts, after: str = "") -> Json:
         job = Job(self._clock.new_id(), kind, dict(fields), Author(**author), self._clock.now())
+        login = self._logins.use(after)
         for other in map(self._find, self._tasks):
-            if (other.kind, other.fields, other.author, other.applies) == (kind, job.fields, job.author, False):
+            same = (other.kind, other.fields, other.author, other.applies) == (kind, job.fields, job.author, False)
+            if same and self._logins.use(other.id) is login:
                 return other.as_json()  # a double click
+        if login:
+            job.role = login.role
+            self._logins.share(after, job.id)
         try:
             self._launch(job, parse_query(kind, fields, job.started))
         except BadInput as error:
             job.state, job.error, job.ended = "failed", error, self._clock.monotonic()
             self._jobs[job.id] = job
+        return await self._wait_briefly(job)
+
+    async def log_in(self, job_id: str, role: str, password: str, author: Texts) -> Json:
+        failed = self._find(job_id)
+        if not isinstance(failed.error, NeedsLogin) or failed.query is None:
+            raise Refused("this request needs no login", hint="start the request again")
+        login = RoleLogin(role.strip(), password)
+        query = replace(failed.query, apply=False) if isinstance(failed.query, _WRITES) else failed.query
+        job = Job(
+            self._clock.new_id(), failed.kind, failed.fields, Author(**author), self._clock.now(), role=login.role
+        )
+        job.change = failed.error.change
+        self._launch(job, query)
+        self._logins.add(job.id, login)
         return await self._wait_briefly(job)
 
     async def job(self, job_id: str) -> Json:
@@ -68,7 +91,7 @@ class JobRunner:
     def finished_preview(self, preview_id: str) -> tuple[Job, UndoRequest | RestoreRequest]:
         """Raises NotFound, Refused."""
         preview = self._find(preview_id)
-        if preview.applies or preview.state != "done" or not isinstance(preview.query, UndoRequest | RestoreRequest):
+        if preview.applies or preview.state != "done" or not isinstance(preview.query, _WRITES):
             raise Refused("only a finished preview can be applied", hint="preview the undo or the restore first")
         return preview, preview.query
 
@@ -79,7 +102,9 @@ class JobRunner:
             job = Job(
                 self._clock.new_id(), preview.kind, preview.fields, Author(**author), self._clock.now(), applies=True
             )
+            job.role = preview.role
             self._launch(job, replace(request, apply=True), around)
+            self._logins.share(preview.id, job.id)
             preview.apply_job = job.id
         return await self._wait_briefly(self._find(preview.apply_job))
 
@@ -103,6 +128,7 @@ class JobRunner:
         while True:
             await self._clock.sleep(_CLEANUP_INTERVAL_S)
             self._drop_old_results()
+            self._logins.drop_idle(set(self._tasks))
             if not self._tasks and self._clock.monotonic() - self._last_used >= IDLE_TIMEOUT_S:
                 async with self._lock:
                     await self._close_service()
@@ -146,9 +172,11 @@ class JobRunner:
     async def _run(self, job: Job, query: Query) -> None:
         async with self._lock:
             job.progress.step("start", "starting")
-            began = self._clock.monotonic()
+            began, login = self._clock.monotonic(), self._logins.use(job.id)
+            if job.role and login is None:
+                raise LoginRejected(f"the login of role {job.role} has expired", role=job.role, hint="log in again")
             try:
-                job.result = await run_query(await self._service.get(), query, job.progress, job.author)
+                job.result = await run_query(await self._service.get(), query, job.progress, job.author, login)
                 job.seconds = self._clock.monotonic() - began
             except (Damaged, asyncio.CancelledError):
                 await self._close_service()  # the key may have been rotated, or the past copy is incomplete
@@ -163,11 +191,17 @@ class JobRunner:
             job.state, job.error = "failed", self._explain(error)
         else:
             job.state = "done"
+        self._logins.use(job.id)
+        if isinstance(job.error, NeedsLogin):
+            job.error.change = job.error.change or job.change
+        if isinstance(job.error, NeedsLogin) or (job.applies and job.state == "done"):
+            self._logins.drop(job.id)
         self._report("job ended", kind=job.kind, applies=job.applies, state=job.state)
 
     def _explain(self, error: BaseException) -> ThreefoldError:
         if isinstance(error, ThreefoldError):
-            return error
+            error.__cause__ = error.__context__ = None  # their frames would keep a password as long as the job
+            return error.with_traceback(None)
         self._report("job failed unexpectedly", level="error", exc_info=error)
         return ThreefoldError("internal error", hint="the server's log has the details")
 

@@ -22,6 +22,7 @@ from threefold.engine.undo.results import (
     UndoRequest,
     WriteReport,
 )
+from threefold.engine.undo.role_login import RoleLogin
 from threefold.engine.undo.service import RecordsService
 from threefold.kernel.errors import BadInput
 from threefold.kernel.progress import Progress
@@ -97,18 +98,20 @@ def parse_query(kind: str, fields: Mapping[str, str], now: datetime) -> Query:
             )
 
 
-async def run_query(service: RecordsService, query: Query, progress: Progress, author: Author) -> QueryResult:
+async def run_query(
+    service: RecordsService, query: Query, progress: Progress, author: Author, login: RoleLogin | None
+) -> QueryResult:
     match query:
         case ChangesQuery():
-            return await service.changes(progress, since=query.since, until=query.until, table=query.table)
+            return await service.changes(progress, since=query.since, until=query.until, table=query.table, login=login)
         case FindQuery():
-            return await service.find(progress, query.text, query.at, table=query.table)
+            return await service.find(progress, query.text, query.at, table=query.table, login=login)
         case HistoryQuery():
-            return await service.history(progress, query.table, query.key, since=query.since)
+            return await service.history(progress, query.table, query.key, since=query.since, login=login)
         case UndoRequest():
-            return await service.undo(progress, query, author)
+            return await service.undo(progress, query, author, login)
         case RestoreRequest():
-            return await service.restore(progress, query, author)
+            return await service.restore(progress, query, author, login)
 
 
 def _check_fields(kind: str, fields: Mapping[str, str]) -> None:

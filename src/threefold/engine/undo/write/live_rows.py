@@ -13,6 +13,7 @@ from threefold.engine.undo.catalog import constraint_columns
 from threefold.engine.undo.merge import NO_COLUMNS, Columns, Obstacle
 from threefold.engine.undo.names import key_text
 from threefold.engine.undo.results import Outcome
+from threefold.engine.undo.role_login import NeedsLogin
 from threefold.engine.undo.session import Session, error_text
 from threefold.engine.undo.tables import shortened
 from threefold.engine.undo.write import statements
@@ -150,6 +151,8 @@ class LiveRows:
                 f"cannot write {await self.name(stage, row)}: another transaction holds a lock (lock timeout)",
                 hint="nothing was changed; try again when it has ended (see pg_stat_activity)",
             )
+        if not lenient and isinstance(error, errors.InsufficientPrivilege):  # of a trigger, for example
+            raise NeedsLogin(f"cannot write {await self.name(stage, row)}: {error_text(error)}")
         if not (lenient or _concerns_row(error)):
             raise ThreefoldError(
                 f"cannot write {await self.name(stage, row)}: {error_text(error)}",

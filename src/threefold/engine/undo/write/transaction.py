@@ -13,8 +13,10 @@ from psycopg import errors
 
 from threefold.engine.undo.merge import UPDATED
 from threefold.engine.undo.results import AuditEntry, Author, Outcome, WriteReport
+from threefold.engine.undo.role_login import NeedsLogin
 from threefold.engine.undo.rules import ApplicationRules
 from threefold.engine.undo.session import Session, error_text
+from threefold.engine.undo.summary import summary_of_write
 from threefold.engine.undo.write.application_notes import application_notes
 from threefold.engine.undo.write.apply import MergeResult, merge
 from threefold.engine.undo.write.audit import AuditFile
@@ -142,9 +144,10 @@ class WriteTransaction:
         shown = [stage for stage in prepared.stages if self.rules.shows(stage.table)]
         omitted = [each for stage in shown if (each := await left_out(live, stage, order.rows))]
         database = await self.session.value("SELECT current_database()")
-        return WriteReport(
+        report = WriteReport(
             order.transaction, order.at, database, order.apply, None, tuple(tables), tuple(notes), tuple(omitted)
         )
+        return replace(report, summary=summary_of_write(tables, order.scope.catalog))
 
     async def _commit(self, order: WriteOrder, report: WriteReport) -> WriteReport:
         number = int(await self.session.value("SELECT pg_current_xact_id()::text"))
@@ -182,6 +185,8 @@ class WriteTransaction:
 def _failure(scope: Scope, error: psycopg.Error) -> ThreefoldError:
     tables = error.diag.table_name or ", ".join(table.name for table in scope.live_tables.values())
     message = f"cannot write {tables}: {error_text(error)}"
+    if isinstance(error, errors.InsufficientPrivilege):
+        return NeedsLogin(message)
     if isinstance(error, psycopg.OperationalError):
         return Unavailable(message, hint="nothing was changed; try again, or raise the timeouts in [records]")
     return ThreefoldError(

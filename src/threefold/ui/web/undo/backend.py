@@ -28,3 +28,15 @@ class RecordsBackend(Protocol):
     async def cancel(self, job_id: str) -> Json: ...
 
     async def audit(self) -> list[Json]: ...
+
+
+class LoginBackend(RecordsBackend, Protocol):
+    """A backend that also accepts the login of a database role, for a job whose error has ``login``."""
+
+    async def start(self, kind: str, fields: Texts, author: Texts, after: str = "") -> Json:
+        """Start a query or a preview, with the login of the job ``after`` if that still has one."""
+        ...
+
+    async def log_in(self, job_id: str, role: str, password: str, author: Texts) -> Json:
+        """Repeat a failed job with this login. An apply is repeated as a preview."""
+        ...

@@ -17,7 +17,7 @@ from fastapi.responses import JSONResponse, RedirectResponse
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
 from threefold.kernel.words import sentence
 from threefold.ui.web.undo import view
-from threefold.ui.web.undo.backend import Json, RecordsBackend, Texts
+from threefold.ui.web.undo.backend import Json, LoginBackend, RecordsBackend, Texts
 
 _MAX_FIELDS: Final = 20
 _STATUSES: Final = {BadInput: 400, NotFound: 404, Refused: 409}
@@ -34,19 +34,22 @@ class PageHost:
     render: Callable[[str, Json, int], Response]  # template, context, status
     before_result: Callable[[Json], Awaitable[Texts]] | None = None  # audits the view; returns record titles by key
     read_only: bool = False  # hides the forms; the host denies their requests
+    logins: LoginBackend | None = None  # None: the pages ask for no password; the CRM has a role of its own
 
     def page(self, name: str, status: int = 200, **context: object) -> Response:
         shared = {"base": self.base, "view": view, "job": None, "fields": {}, "read_only": self.read_only}
+        shared["asks_login"] = self.logins is not None
         return self.render(f"undo/{name}.html", shared | context, status)
 
 
 Handler = Callable[[Request, PageHost, RecordsBackend], Awaitable[Response]]
+Routes = tuple[tuple[str, str, Handler], ...]
 
 
-def records_router(prefix: str, host_of: Callable[[Request], PageHost]) -> APIRouter:
+def records_router(prefix: str, host_of: Callable[[Request], PageHost], routes: Routes = ()) -> APIRouter:
     """``host_of`` runs first for every request, and raises an error to deny it."""
     router = APIRouter(prefix=prefix, include_in_schema=False)
-    for method, path, handler in ROUTES:
+    for method, path, handler in routes or ROUTES:
         router.add_api_route(path, _endpoint(handler, host_of), methods=[method])
     return router
 
@@ -80,7 +83,18 @@ async def _form_or_start(kind: str, request: Request, host: PageHost, backend: R
 async def _start(kind: str, request: Request, host: PageHost, backend: RecordsBackend) -> Response:
     sent = await request.form(max_files=0, max_fields=_MAX_FIELDS) if request.method == "POST" else request.query_params
     fields = {name: value.replace("\r\n", "\n") for name, value in sent.items() if isinstance(value, str)}
+    after = fields.pop("after", "")  # the job whose page sent the form
+    if after and host.logins and request.method == "POST":
+        return _redirect(request, host, await host.logins.start(kind, fields, host.author, after))
     return _redirect(request, host, await backend.start(kind, fields, host.author))
+
+
+async def _log_in(request: Request, host: PageHost, _backend: RecordsBackend) -> Response:
+    if host.logins is None:
+        raise Refused("these pages accept no login", hint="name a role in [records] dsn")
+    form = await request.form(max_files=0, max_fields=_MAX_FIELDS)
+    role, password = str(form.get("role", "")), str(form.get("password", ""))
+    return _redirect(request, host, await host.logins.log_in(request.path_params["job"], role, password, host.author))
 
 
 async def _show(request: Request, host: PageHost, backend: RecordsBackend) -> Response:
@@ -113,7 +127,7 @@ def _redirect(request: Request, host: PageHost, job: Json) -> Response:
     return RedirectResponse(target, 303)
 
 
-ROUTES: Final[tuple[tuple[str, str, Handler], ...]] = (
+ROUTES: Final[Routes] = (
     ("GET", "", partial(_start, "changes")),
     ("GET", "/find", partial(_form_or_start, "find")),
     ("GET", "/history", partial(_form_or_start, "history")),
@@ -125,3 +139,4 @@ ROUTES: Final[tuple[tuple[str, str, Handler], ...]] = (
     ("POST", "/jobs/{job}/cancel", _cancel),
     ("GET", "/applied", _audit),
 )
+ROUTES_WITH_LOGIN: Final[Routes] = (*ROUTES, ("POST", "/jobs/{job}/login", _log_in))

@@ -104,6 +104,11 @@ def with_more_rows(job: Json, shown: int) -> dict[str, str]:
     return {**job["fields"], **moment, "rows": str(_MORE_ROWS if shown < _MORE_ROWS else MAX_ROWS)}
 
 
+def listed_changes(found: Json) -> list[Json]:
+    """The transactions to show, the newest first. An earlier build of the service sends only the largest."""
+    return list(found.get("listed") or sorted(found["transactions"], key=lambda each: each["at"], reverse=True))
+
+
 def change_counts(table: Json) -> str:
     """``1,200 updated, 3 deleted``."""
     parts = [f"{table[action]:,} {action}" for action in ("updated", "deleted", "inserted") if table[action]]
