@@ -1,0 +1,172 @@
+"""Lists what a system needs before it can be left alone, for the end of `threefold up` and the console's overview.
+
+`setup_list` collects the facts from the settings, the status and this machine's units. `decide` is pure.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import socket
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from threefold.assembly.settings.sections import Settings, Store
+from threefold.kernel.loopback import is_loopback
+from threefold.operations.drill.reports.schedule import History, day_of
+from threefold.operations.status.system_status import ProtectionStatus
+
+_STARTED_AT_BOOT: Final = Path("/etc/systemd/system/multi-user.target.wants")
+_THIS_MACHINE: Final = "this machine"
+
+
+@dataclass(frozen=True, slots=True)
+class SetupItem:
+    """One entry of the list. ``key`` is reboot, alerts, stores or drill, and ``title`` is the goal.
+
+    ``done`` is None if it is unknown. ``text`` says what is true now. ``command`` completes the entry, after what
+    ``text`` asks for, and is empty when it is done. ``page`` is the manual's page about it.
+    """
+
+    key: str
+    title: str
+    done: bool | None
+    text: str
+    command: str
+    page: str
+
+    def record(self) -> dict[str, Any]:
+        return asdict(self)
+
+
+@dataclass(frozen=True, slots=True)
+class Host:
+    """What starts Threefold on this machine.
+
+    ``enabled``: the roles of the system's units that start at boot. ``leader_elsewhere``: the host of the DRaaS server,
+    if that is another one.
+    """
+
+    enabled: frozenset[str] = frozenset()
+    has_systemd: bool = True
+    is_container: bool = False
+    leader_elsewhere: str = ""
+
+
+def setup_list(settings: Settings, status: ProtectionStatus | None, config: Path | None = None) -> list[SetupItem]:
+    """Return the four entries, without a request. ``config``: the settings file, by default the folder's own."""
+    leader = status.leader.host if status and status.leader else ""
+    host = Host(
+        enabled=_enabled_roles(settings),
+        has_systemd=Path("/run/systemd/system").is_dir(),
+        is_container="THREEFOLD_IMAGE" in os.environ,  # set by the Containerfile
+        leader_elsewhere=leader if leader != socket.gethostname() else "",
+    )
+    drills = status.drills.history if status and status.drills else None
+    receivers = [*settings.alerts.email, *(["webhook"] if settings.alerts.webhook else [])]
+    return decide(settings, config or settings.folder / "threefold.toml", host, receivers, drills)
+
+
+def decide(
+    settings: Settings, config: Path, host: Host, receivers: Sequence[str], drills: History | None
+) -> list[SetupItem]:
+    """Decide each entry. ``drills`` is None if the stores did not answer."""
+    option = f"--config {shlex.quote(str(config))}"
+    return [
+        _reboot(settings, config, host),
+        _alerts(receivers, option),
+        _stores(settings.store, option),
+        _drill(drills, option),
+    ]
+
+
+def _enabled_roles(settings: Settings) -> frozenset[str]:
+    """Find the units that start at boot. A unit of the same name may belong to another folder."""
+    name, roles = settings.system.name, set()
+    for role in ("protect", "up", "guard"):
+        try:
+            text = (_STARTED_AT_BOOT / f"threefold-{role}@{name}.service").read_text(encoding="utf-8")
+        except (OSError, UnicodeError):
+            continue
+        if str(settings.folder.resolve()) in text or _is_system_of_host(settings):
+            roles.add(role)
+    if os.path.lexists(_STARTED_AT_BOOT / "threefold-protect-all.service") and _is_system_of_host(settings):
+        roles.add("protect")
+    return frozenset(roles)
+
+
+def _is_system_of_host(settings: Settings) -> bool:
+    file = Path(os.environ.get("THREEFOLD_SYSTEMS_DIR") or "/etc/threefold", f"{settings.system.name}.toml")
+    return os.path.lexists(file) and file.resolve().parent == settings.folder.resolve()
+
+
+def _reboot(settings: Settings, config: Path, host: Host) -> SetupItem:
+    target = str(config.parent) if config.name == "threefold.toml" else settings.system.name
+    command = f"threefold service install {shlex.quote(target)}"
+    done: bool | None = False
+    if host.enabled & {"protect", "up"}:
+        done, text = True, "systemd starts Threefold at boot."
+    elif host.is_container:
+        done, command, text = None, "", "Threefold runs in a container. Check that it has a restart policy."
+    elif host.leader_elsewhere:
+        done, text = None, f"The DRaaS server runs on {host.leader_elsewhere}. Check there that it is a service."
+        command = "threefold service list"
+    else:
+        text = "Nothing starts Threefold after a reboot or a closed terminal."
+        text += "" if host.has_systemd else " Its services need systemd, which does not run on this machine."
+    page = "docs/howto/run-as-a-service.md"
+    return SetupItem("reboot", "Survives a reboot", done, text, "" if done else command, page)
+
+
+def _alerts(receivers: Sequence[str], option: str) -> SetupItem:
+    text, command = f"Alerts go to: {', '.join(receivers)}.", ""
+    if not receivers:
+        text = "No alert is sent when something fails. Set email, webhook or heartbeat under [alerts] in the settings."
+        command = f"threefold alerts test {option}"
+    page = "docs/howto/monitor-the-protection.md"
+    return SetupItem("alerts", "Alerts have a receiver", bool(receivers), text, command, page)
+
+
+def _stores(stores: Sequence[Store], option: str) -> SetupItem:
+    """Stores are independent if no place has two of them, because any two must survive the loss of the third."""
+    replaced = {store.replaces for store in stores}
+    places: dict[str, list[str]] = {}
+    for store in (each for each in stores if each.name not in replaced):
+        places.setdefault(_place(store), []).append(store.name)
+    place, names = max(places.items(), key=lambda each: len(each[1]))
+    text, command = "No two stores share a machine, or a provider's region.", ""
+    if len(names) > 1:
+        where = f"on {place}" if place == _THIS_MACHINE else f"at {place}"
+        text = (
+            f"{', '.join(names[:-1])} and {names[-1]} are {where}, and can be lost together. "
+            f"Replace {'one' if len(names) == 2 else 'two'} of them by a bucket elsewhere."
+        )
+        command = f"threefold store replace {names[-1]} {option}"
+    page = "docs/howto/replace-a-store.md"
+    return SetupItem("stores", "Stores are independent", len(names) == 1, text, command, page)
+
+
+def _place(store: Store) -> str:
+    """The failure domain of a store: its server's host, or else its provider and region."""
+    endpoint = urlsplit(store.endpoint or "")
+    if store.endpoint and is_loopback(endpoint.netloc):
+        return _THIS_MACHINE
+    provider = store.provider or {"gs": "google", "az": "azure"}.get(store.url.partition(":")[0], "aws")
+    return endpoint.hostname or " ".join(filter(None, (provider, store.region)))
+
+
+def _drill(drills: History | None, option: str) -> SetupItem:
+    done: bool | None = False
+    if drills is None:
+        done, text = None, "The reports of the drills could not be read from the stores."
+    elif drills.failed is not None:
+        text = f"The drill of {day_of(drills.failed.began)} failed."
+    elif drills.passed is not None:
+        done, text = True, f"A test recovery passed on {day_of(drills.passed.began)}."
+    else:
+        text = "No recovery has been tested yet. The schedule runs the first drill at night."
+    command = "" if done else f"threefold drill run {option}"
+    return SetupItem("drill", "A drill has passed", done, text, command, "docs/howto/run-a-drill.md")

@@ -1,0 +1,58 @@
+"""The list of what a system needs before it is left alone."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from threefold.assembly.bootstrap.setup_list import Host, SetupItem, decide
+from threefold.assembly.settings.sections import load
+from threefold.operations.drill.reports.schedule import History
+
+CLOUDS = ('url = "s3://a"', 'url = "gs://b"', 'url = "az://c"')
+LOCAL = 'url = "s3://a"\nendpoint = "http://127.0.0.1:910{}"'
+
+
+def _items(folder: Path, host: Host, stores: tuple[str, ...] = CLOUDS, system: str = "") -> dict[str, SetupItem]:
+    text = f'[system]\nname = "crm"\ndsn = "host=db"\n{system}\n[keys]\nmaster = "file:key"\n'
+    text += "".join(f'[[store]]\nname = "S{number}"\n{each}\n' for number, each in enumerate(stores, 1))
+    (config := folder / "threefold.toml").write_text(text)
+    return {item.key: item for item in decide(load(config), config, host, [], History())}
+
+
+def test_a_new_system_has_a_command_for_each_open_entry(tmp_path: Path) -> None:
+    items = _items(tmp_path, Host())
+    assert {key: item.done for key, item in items.items()} == {
+        "reboot": False,
+        "alerts": False,
+        "stores": True,
+        "drill": False,
+    }
+    assert items["reboot"].command == f"threefold service install {tmp_path}"
+    assert all(bool(item.command) != item.done for item in items.values())
+
+
+@pytest.mark.parametrize(
+    ("host", "done"),
+    [
+        (Host(frozenset({"protect"})), True),
+        (Host(frozenset({"guard"})), False),
+        (Host(is_container=True), None),
+        (Host(leader_elsewhere="dr"), None),
+    ],
+)
+def test_the_start_at_boot_is_unknown_where_it_cannot_be_seen(tmp_path: Path, host: Host, done: bool | None) -> None:
+    assert _items(tmp_path, host)["reboot"].done is done
+
+
+@pytest.mark.parametrize(
+    ("stores", "text"),
+    [
+        ((LOCAL.format(1), LOCAL.format(2), CLOUDS[2]), "S1 and S2 are on this machine"),
+        (('url = "s3://a"', 'url = "s3://b"', 'url = "s3://c"'), "S1, S2 and S3 are at aws"),
+        (('url = "s3://a"\nregion = "eu-west-1"', CLOUDS[0], LOCAL.format(1)), "No two stores share"),
+    ],
+)
+def test_two_stores_in_one_place_are_not_independent(tmp_path: Path, stores: tuple[str, ...], text: str) -> None:
+    assert text in _items(tmp_path, Host(), stores)["stores"].text
