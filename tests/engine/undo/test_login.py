@@ -25,10 +25,11 @@ from tests.support.undo.application import (
     delete_five_customers,
     files_with_secret,
 )
-from tests.support.undo.server import ADA, finished
-from tests.support.undo.site import records_site
+from tests.support.undo.server import ADA, commit, finished
+from tests.support.undo.site import AUTHOR, SILENT, records_site
 from tests.support.waiting import HANG_S
 from threefold.assembly.bootstrap.undo import open_records
+from threefold.engine.undo.results import RestoreRequest, UndoRequest
 from threefold.engine.undo.role_login import NeedsLogin, RoleLogin
 from threefold.engine.undo.session import LiveDatabase
 from threefold.engine.undo.web.held_logins import LOGIN_LIFETIME_S
@@ -177,3 +178,21 @@ async def test_a_typed_login_serves_one_preview_and_its_apply_and_expires(here, 
         finally:
             cleanup.cancel()
             await service.close()
+
+
+@pytest.mark.extra
+async def test_a_role_that_is_admitted_only_to_its_own_database():
+    async def prepare(site):
+        await site.primary.sql(
+            "CREATE ROLE shop LOGIN PASSWORD 'shop'; REVOKE CONNECT ON DATABASE postgres FROM PUBLIC"
+        )
+        await site.primary.sql("CREATE DATABASE shop OWNER shop")
+        table = "SET ROLE shop; CREATE TABLE notes (id int PRIMARY KEY); INSERT INTO notes VALUES (1), (2)"
+        await commit(site.primary.dsn(dbname="shop"), table)
+
+    async with records_site(prepare=prepare) as own:
+        moment, wrong = await own.now(), await commit(own.site.primary.dsn(dbname="shop"), "DELETE FROM notes")
+        login = RoleLogin("shop", "shop")
+        undo = await own.records.undo(SILENT, UndoRequest(int(wrong)), AUTHOR, login)
+        restore = await own.records.restore(SILENT, RestoreRequest("notes", ("1",), moment), AUTHOR, login)
+        assert (undo.summary, restore.summary) == ("2 notes", "1 row of notes")

@@ -33,7 +33,7 @@ _LARGE_TEMP: Final = "/var/tmp"  # noqa: S108 - /tmp is often in memory; past/fo
 async def open_records(
     parts: Components, database: str | None = None, login: RoleLogin | None = None
 ) -> AsyncIterator[RecordsService]:
-    """Open the service, whose past copy is removed on exit. ``login`` is for the questions that bring none."""
+    """Open the service, whose past copy is removed on exit. ``login`` is the default for all requests."""
     settings, own = parts.settings, parts.settings.records
     past = Past(parts.stores, parts.keyring, parts.clock, parts.binaries, past_copies_folder(settings))
     await past.remove_abandoned()

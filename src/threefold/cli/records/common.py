@@ -42,7 +42,7 @@ class Interrupted(ThreefoldError):
 def ask(given: RecordsOptions, question: Callable[[RecordsService, Progress], Awaitable[T]]) -> T:
     """Run a question, and repeat it with another login if it needs one. ``given.role`` is then that login's role.
 
-    The prompts run outside of the event loop, so that Ctrl-C and signals end them at once.
+    The prompts run outside of the event loop, so that Ctrl-C and signals end them immediately.
     """
     dialogue, ask_once = LoginDialogue(given.role, given.output), cache(ask_opener)
     while isinstance(answer := _attempt(given, dialogue.login, ask_once, question), NeedsLogin):

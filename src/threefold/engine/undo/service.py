@@ -158,7 +158,7 @@ class RecordsService:
         if request.apply:
             self._audit.check()
         async with self._lock:
-            live = await self._find_live(None, login)
+            live = await _admitted(await self._find_live(None, login))
             stored, logged, database = await self._locate(live, request.transaction, progress)
             async with self._view(await self._find_live(database, login)) as view:
                 try:
@@ -209,9 +209,9 @@ class RecordsService:
     async def _default_view(self, login: RoleLogin | None) -> AsyncIterator[LiveView]:
         """The server's only other database replaces a default one without tables."""
         live = await self._find_live(None, login)
-        async with self._view(live) as view:
+        async with self._view(first := await _admitted(live)) as view:
             other = None if live.pinned or view.catalog.by_oid else await live_view.only_other_database(view)
-            if other is None:
+            if other is None and first is live:
                 yield view
                 return
         async with self._view(await self._find_live(other, login)) as view:
@@ -294,6 +294,22 @@ class RecordsService:
         order = replace(order, rows=request.rows, files=files)
         progress.step("write", "writing" if order.apply else "trying the write, and rolling it back")
         return await WriteTransaction(view.session, view.rules, self._audit, self._timeouts).run(order)
+
+
+async def _admitted(live: LiveDatabase) -> LiveDatabase:
+    """The default database, in which a question finds out which database it concerns.
+
+    An application's role is often admitted only to its own database. The role of the settings then does this step.
+    """
+    if live.login is None or live.pinned:
+        return live
+    try:
+        async with live.session():
+            return live
+    except NeedsLogin as error:
+        if not error.remedy:  # the role or the password is wrong
+            raise
+    return replace(live, login=None)
 
 
 async def _read_records(

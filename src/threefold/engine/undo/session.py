@@ -43,7 +43,7 @@ _CONNECTION_HINTS: Final = {
 _OWN_LOGIN: Final = frozenset({"user", "password", "passfile"})
 _NOT_ADMITTED: Final = re.compile(r"pg_hba\.conf|permission denied for database")
 _BAD_LOGIN: Final = re.compile(r"authentication failed|role .* does not exist|is not permitted to log in")
-_PASSWORD_HINT: Final = "set PGPASSWORD to the role's password, or add it to ~/.pgpass; a terminal is asked for it"  # noqa: S105
+_PASSWORD_HINT: Final = "put the role's password into PGPASSWORD or ~/.pgpass, or type it on a terminal"  # noqa: S105
 
 
 class _LenientText(Loader):
