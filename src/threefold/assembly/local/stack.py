@@ -125,9 +125,12 @@ class Stack:
             self._supervision = [asyncio.create_task(each) for each in work]
 
     def _log_files(self) -> list[Path]:
-        standby = self._standby_folder
-        beside = [standby.with_name(f"{standby.name}.log")] if standby else []
-        return [*(self.home.folder / "log").glob("*.log"), *beside]
+        """Those in log/, and those of the recovery site: its PostgreSQL, its agent and its files agents."""
+        found = list((self.home.folder / "log").glob("*.log"))
+        if standby := self._standby_folder:
+            found += [standby.with_name(standby.name + suffix) for suffix in (".log", ".agent.log")]
+        locks = switched_agents(*(place.folder for place in places_of(self.home)))
+        return [*found, *(lock.with_suffix(".log") for lock in locks)]
 
     async def _start_store_again(self, store: Store) -> Child:
         """Raises BadInput if the data is gone: the server would create an empty folder, which would hide the loss."""

@@ -112,7 +112,7 @@ def hint(manager: Manager | None, settings: Mapping[str, str], *, current: str =
     replaces = NAMES in settings and replaced_standbys(manager, current, settings[NAMES])
     first = f"add the pre_promote hook `{HOOK}`, which replaces a synchronous replica; then: " if replaces else ""
     if _needs_version(manager, settings):
-        upgrade = f"upgrade Patroni if it is older than {_MIN_PATRONI}, or it removes the value"
+        upgrade = f"upgrade a Patroni older than {_MIN_PATRONI}, which removes this value"
         if manager.version is PatroniVersion.BEFORE_3_2:
             upgrade = f"upgrade Patroni to {_MIN_PATRONI} or later: this one is older than 3.2"
         first = f"{upgrade}; {first or 'then: '}"
