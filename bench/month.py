@@ -180,7 +180,7 @@ def _show_day(day: int, sample: Sample) -> None:
 def show(month: Month, days: int) -> None:
     print(f"\n{'the median of each third':34}{'first':>9}{'second':>9}{'last':>9}{'a day':>8}")
     for each in month.trends:
-        verdict = "  GROWS" if each.grows else "  for good" if each.is_permanent else ""
+        verdict = "  GROWS" if each.grows else "  permanent" if each.is_permanent else ""
         thirds = "".join(f"{value:9.1f}" for value in each.thirds)
         print(f"{each.unit:13}{each.name:21}{thirds}{each.a_day:+8.2f}{verdict}")
     print(f"\n{month.commits} commits; " + ", ".join(f"{len(runs)} x {name}" for name, runs in month.jobs.items()))

@@ -50,8 +50,8 @@ class _Loaded:
 class ServerCertificate:
     """The certificate of a server, which follows its files. The server listens with ``context``, and runs `watch`.
 
-    The files are compared for each new connection, by their paths, so a changed link counts too. Files that cannot be
-    used change nothing: a renewal replaces the certificate and the key one after the other. Open connections continue.
+    The files are compared for each new connection, by their paths, so a changed link counts too. Unusable files
+    change nothing: a renewal replaces the certificate and the key one after the other. Open connections continue.
     """
 
     def __init__(self, files: tuple[Path, Path], hint: str, clock: Clock, report: Report = log_event) -> None:

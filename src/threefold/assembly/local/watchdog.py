@@ -95,5 +95,5 @@ class Watchdog:
 
 def _is_suspended(pid: int) -> bool:
     with suppress(psutil.Error):
-        return psutil.Process(pid).status() == psutil.STATUS_STOPPED
+        return bool(psutil.Process(pid).status() == psutil.STATUS_STOPPED)
     return False

@@ -41,7 +41,7 @@ _PATRONI_OPTIONS: Final = frozenset(
         "wal_log_hints",
     }
 )
-_OLD_SESSION: Final = "Patroni"  # later versions use this name too, besides their own
+_OLD_SESSION: Final = "Patroni"  # later versions also have sessions with other names
 _SITE_STANDBY: Final = "threefold_standby_"  # standby/upstream.py
 _OPERATOR_HASH: Final = "cnpg.config_sha256"
 _OPERATOR_ARCHIVER: Final = "/controller/manager "
