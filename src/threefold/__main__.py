@@ -1,5 +1,15 @@
-"""Runs the ``threefold`` command for ``python -m threefold``."""
+"""Runs the ``threefold`` command for ``python -m threefold``, or the small process that `threefold guard` becomes."""
 
-from threefold.cli.main import run
+import os
+import sys
 
-run()
+if flags := os.environ.pop("THREEFOLD_GUARD_RESIDENT", ""):
+    # asyncio and shutil work without these modules, which take 5 MB. PostgreSQL's driver has its own TLS.
+    sys.modules.update(dict.fromkeys(("ssl", "bz2", "lzma")))  # type: ignore[arg-type]
+    from threefold.cli.guard.resident import stay
+
+    stay(*map(int, flags.split()))
+else:
+    from threefold.cli.main import run
+
+    run()

@@ -24,13 +24,16 @@ _CONTROL_CHARACTER: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]")
 _READABLE_ERROR: Final = re.compile(r"\S+ \[error\] (.*) hint=(.*) kind=\S+ exit_code=\d+")
 
 
-def configure(*, quiet: bool = False, lazy: bool = False) -> None:
+def configure(*, quiet: bool = False, lazy: bool = False, formatter: logging.Formatter | None = None) -> None:
     """Send the log to stderr, in the format that THREEFOLD_LOG names. ``quiet``: only warnings and errors.
 
     ``lazy``: import the formatter for the first line. Not for a server, which by then may be unable to open a file.
+    ``formatter``: for a process that must not import structlog.
     """
     root = logging.getLogger()  # noqa: TID251
-    root.handlers = [LineHandler(sys.stderr, lazy=lazy)]
+    handler = LineHandler(sys.stderr, lazy=lazy or formatter is not None)
+    handler.formatter = formatter or handler.formatter
+    root.handlers = [handler]
     root.setLevel(logging.WARNING if quiet else logging.INFO)
 
 

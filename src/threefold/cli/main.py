@@ -32,8 +32,8 @@ _EPILOG = "Documentation: docs/tutorial/first-evening.md. Begin with: threefold 
 
 _HEADINGS: Final = {
     "Begin": "demo init up console down",
-    "Every day": "check protect files status snapshot prune drill cost sentinel service upgrade alerts source keys "
-    "storage store crm",
+    "Every day": "check protect files guard status snapshot prune drill cost sentinel service upgrade alerts source "
+    "keys storage store crm",
     "Disaster": "plan calls records list failover failback catch-up standby recover verify eject",
 }
 _VERBS: Final = {verb: heading for heading, verbs in _HEADINGS.items() for verb in verbs.split()}

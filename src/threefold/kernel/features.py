@@ -19,6 +19,7 @@ class Feature(StrEnum):
     CATCH_UP = "catch-up"  # slot 0 names heirs (quorum/heirs.py)
     IDLE_BEACONS = "idle-beacons"  # an idle process writes its beacon rarely
     WIDE_WINDOW = "wide-window"  # slot 0 declares more than eight slots in flight
+    LIMITED_WAIT = "limited-wait"  # a guard may confirm commits without the stores (quorum/degraded.py)
 
 
 # Returns why the feature must not be used now; "" if it may be used.

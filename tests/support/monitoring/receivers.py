@@ -91,6 +91,7 @@ class Hook:
     answer: bytes = b""
     accepted: list[dict] = field(default_factory=list)
     rejected: list[dict] = field(default_factory=list)
+    heartbeats: int = 0
 
 
 @contextmanager
@@ -98,6 +99,11 @@ def webhook() -> Iterator[Hook]:
     hook = Hook()
 
     class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            hook.heartbeats += 1
+            self.send_response_only(hook.status)
+            self.end_headers()
+
         def do_POST(self) -> None:
             status, body = hook.status, self.rfile.read(int(self.headers["Content-Length"]))
             (hook.accepted if status == 204 else hook.rejected).append(json.loads(body))

@@ -32,8 +32,22 @@ def channels_of(settings: Settings) -> dict[str, Channel]:
     return channels
 
 
+def receivers_of(settings: Settings) -> list[str]:
+    """Name the receivers that learn of a fault, without their secrets."""
+    alerts = settings.alerts
+    messages = [*alerts.email, *(["webhook"] if alerts.webhook else [])] if alerts.faults else []
+    return [*messages, *(["heartbeat"] if alerts.heartbeat else [])]
+
+
+def heartbeat_url(settings: Settings) -> str | None:
+    """The URL of [alerts] heartbeat. Raises BadInput or Refused if its secret cannot be read."""
+    address = settings.alerts.heartbeat
+    return address and _url(settings, "heartbeat", address)
+
+
 def check_secrets(settings: Settings) -> None:
     """Raises BadInput or Refused if a secret of [alerts] cannot be read."""
+    heartbeat_url(settings)
     if settings.alerts.webhook is not None:
         _webhook(settings, settings.alerts.webhook)
     if settings.alerts.email:
@@ -42,12 +56,16 @@ def check_secrets(settings: Settings) -> None:
         credentials_of(settings, settings.alerts.oauth, None)
 
 
-def _webhook(settings: Settings, address: str) -> Webhook:
+def _url(settings: Settings, key: str, address: str) -> str:
     try:
-        url = is_address(settings.secret(address).strip()) if address.startswith(REFERENCE_PREFIXES) else address
+        return is_address(settings.secret(address).strip()) if address.startswith(REFERENCE_PREFIXES) else address
     except ValueError:
         hint = "store a URL like https://chat.example/hooks/abc there"
-        raise BadInput(f"invalid [alerts] webhook: {address} is not an http or https URL", hint=hint) from None
+        raise BadInput(f"invalid [alerts] {key}: {address} is not an http or https URL", hint=hint) from None
+
+
+def _webhook(settings: Settings, address: str) -> Webhook:
+    url = _url(settings, "webhook", address)
     secret = settings.secret(settings.alerts.secret) if settings.alerts.secret else None
     return Webhook(url, secret, settings.alerts.webhook_format)
 

@@ -18,7 +18,7 @@ from threefold.assembly.settings.sections import Settings, Site
 from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.stale_switch import StaleSwitchMonitor
 from threefold.engine.failover.switching.steps import StepKind
-from threefold.engine.health.active_site import ActiveSite, PrimaryAddress, ReadActiveSite
+from threefold.engine.health.active_site import ActiveSite, PrimaryAddress, ReadActiveSite, slot_name
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.features import FeatureGate
@@ -204,7 +204,7 @@ def primary_of(settings: Settings, dsn: str | None = None) -> PrimaryAddress:
 
     ``dsn``: the active site's, without the password; by default that of [system].
     """
-    slot = f"threefold_{settings.system.name}".replace("-", "_")
+    slot = slot_name(settings.system.name)
     return PrimaryAddress(
         dsn=conninfo_of(settings, dsn or settings.system.dsn), slot=slot, agents=settings.files_standbys
     )

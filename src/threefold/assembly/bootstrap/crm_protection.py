@@ -21,8 +21,7 @@ from threefold.assembly.bootstrap.status import read_again
 from threefold.assembly.bootstrap.status_memory import KeptLinks, StatusMemory
 from threefold.crm.model.protection import Drills, Fault, Level, MassChange, ProtectionState, WaitCause
 from threefold.engine.failover.deficiency import Deficiency
-from threefold.engine.health.commit_wait import Effect
-from threefold.engine.health.protection import Protection, Reason
+from threefold.engine.health.protection import Reason
 from threefold.engine.undo.alerts.beacon import read_state
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
@@ -146,7 +145,7 @@ def _state_of(status: ProtectionStatus) -> ProtectionState:
     return ProtectionState(
         Level(status.assessment.protection),
         _faults(status.assessment.reasons),
-        waiting=cause if _commits_wait(status) else None,
+        waiting=cause if status.assessment.nobody_can_save else None,
         drills=Drills(drills.history.passed_at, _faults(drills.faults)) if drills else None,
         likely_cause=cause,
     )
@@ -158,17 +157,6 @@ def _faults(found: Iterable[Reason | Finding]) -> tuple[Fault, ...]:
     for each in found:
         faults.setdefault((each.text.partition(":")[0], each.hint), Fault(each.text, each.hint))
     return tuple(faults.values())
-
-
-def _commits_wait(status: ProtectionStatus) -> bool:
-    """Whether the status says so, and neither the primary nor a spool confirms commits without the stores."""
-    problems = status.commits.problems if status.commits else None
-    if problems is None or any(each.effect is Effect.UNCONFIRMED for each in problems):
-        return False
-    if (status.leader and status.leader.state == "spooling") or status.source:
-        return False
-    ended = (each for each in status.assessment.reasons if each.protection is Protection.UNPROTECTED)
-    return any("commits wait" in each.text for each in ended)
 
 
 def _cause(status: ProtectionStatus) -> WaitCause:

@@ -6,13 +6,13 @@ import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 
-from threefold.assembly.bootstrap.alerts import channels_of, check_secrets
+from threefold.assembly.bootstrap.alerts import channels_of, check_secrets, heartbeat_url, receivers_of
 from threefold.assembly.bootstrap.components import Components, primary_of, warm_site
 from threefold.assembly.bootstrap.file_sets import wanted_sets
+from threefold.assembly.bootstrap.health import forecast_of, setup_of
 from threefold.assembly.bootstrap.reports import schedule_of
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.health.leader_feed import LeaderFeed
-from threefold.engine.health.protection import Reason
 from threefold.engine.protect.background import background_tasks
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
@@ -20,6 +20,7 @@ from threefold.kernel.report import log_event
 from threefold.operations.monitoring.condition import WorkFailure
 from threefold.operations.monitoring.endpoint import Endpoint, serve_metrics
 from threefold.operations.monitoring.files_faults import FilesFaults
+from threefold.operations.monitoring.heartbeat import Heartbeat
 from threefold.operations.monitoring.notifier import Notifier
 from threefold.operations.monitoring.site_faults import SiteFaults
 from threefold.operations.monitoring.source_fault import SourceFault
@@ -115,17 +116,16 @@ def _source_fault(settings: Settings) -> SourceFault | None:
         return None
     from threefold.assembly.bootstrap.source import copy_condition  # noqa: PLC0415 - only with [source]
 
-    async def measure(site: str) -> tuple[Reason, ...]:
-        return (await copy_condition(settings, _dsn(settings, site), timeout_s=15)).faults
-
-    return SourceFault(measure, 3 * settings.source.interval.total_seconds())
+    interval_s = 3 * settings.source.interval.total_seconds()
+    return SourceFault(lambda site: copy_condition(settings, _dsn(settings, site), timeout_s=15), interval_s)
 
 
 def _site_faults(settings: Settings) -> SiteFaults:
     names = [site.name for site in settings.sites()]
-    interval_s = settings.alerts.refresh.total_seconds()
+    interval_s, warm = settings.alerts.refresh.total_seconds(), warm_site(settings)
+    agents = bool(warm or receivers_of(settings))
     return SiteFaults(
-        names, lambda site: primary_of(settings, _dsn(settings, site)).dsn, warm_site(settings), interval_s
+        names, lambda site: primary_of(settings, _dsn(settings, site)).dsn, warm, interval_s, agents=agents
     )
 
 
@@ -140,8 +140,9 @@ def _configure(monitor: SystemMonitor, settings: Settings) -> None:
     delay_s, refresh_s = alerts.delay.total_seconds(), alerts.refresh.total_seconds()
     monitor.limits = MonitorLimits(delay_s, refresh_s, max_ages_s, schedule_of(settings))
     monitor.notifier.channels = channels_of(settings) if alerts.faults else {}
-    monitor.source = _source_fault(settings) if monitor.notifier.channels else None
-    monitor.sites = _site_faults(settings) if monitor.notifier.channels else None
+    monitor.source, monitor.sites, monitor.setup = _source_fault(settings), _site_faults(settings), setup_of(settings)
+    monitor.heartbeat = Heartbeat(lambda: heartbeat_url(settings), delay_s) if alerts.heartbeat else None
+    monitor.read_forecast = lambda site: forecast_of(settings, _dsn(settings, site), SystemClock(), timeout_s=5)
     monitor.files = FilesFaults(wanted_sets(settings), SystemClock(), refresh_s, alerts.max_files_lag.total_seconds())
     try:
         if alerts.faults:

@@ -20,6 +20,7 @@ from threefold.assembly.bootstrap.components import (
     warm_site,
 )
 from threefold.assembly.bootstrap.file_sets import wanted_sets, with_holds
+from threefold.assembly.bootstrap.health import forecast_of, setup_of
 from threefold.assembly.bootstrap.idle_leader import wake_for_status
 from threefold.assembly.bootstrap.keys import load_keyring
 from threefold.assembly.bootstrap.reports import schedule_of
@@ -32,9 +33,11 @@ from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.health.applications import Application, lacking_files, may_lack_files
 from threefold.engine.health.beacon import LEADER, LeaderStatus, decode_each
 from threefold.engine.health.files_beacon import find_agent
-from threefold.engine.health.files_condition import BeaconSeen, SetCondition, assess_files, with_files
-from threefold.engine.health.loss import Loss, loss_reasons
-from threefold.engine.health.protection import GRAVEST, Assessment, Commits, Protection, Reason, assess
+from threefold.engine.health.files_condition import BeaconSeen, SetCondition, assess_files
+from threefold.engine.health.forecast import Forecast
+from threefold.engine.health.judgement import Core, Surroundings, judge
+from threefold.engine.health.loss import Loss
+from threefold.engine.health.protection import GRAVEST, Assessment, Commits, Protection, Reason
 from threefold.engine.health.recognition import recognise
 from threefold.engine.health.stored_losses import StoredLosses
 from threefold.engine.protect.primary_watch import PrimaryAnswer, PrimaryLink
@@ -44,17 +47,16 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.cost.traffic_recorder import TrafficRecorder
-from threefold.operations.monitoring.condition import with_reasons
-from threefold.operations.monitoring.faults import Finding
+from threefold.operations.monitoring.faults import Finding, damage_reasons, reasons_of
 from threefold.operations.monitoring.site_faults import ask_archiver, of_standbys
 from threefold.operations.monitoring.stored_facts import StoreAccess, read_drills
-from threefold.operations.monitoring.writable_servers import ask_hosts, conflict_reasons
+from threefold.operations.monitoring.writable_servers import ask_hosts
 from threefold.operations.status.drills import DrillStatus, drill_status
 from threefold.operations.status.prompt_answers import GRACE_S, prompt_answers
 from threefold.operations.status.recent import RecentAnswers
 from threefold.operations.status.recovery_points import RecoveryPoints, read_recovery_points
 from threefold.operations.status.seen import commits_seen, leader_seen, stores_seen
-from threefold.operations.status.system_status import ProtectionStatus, Sites, SystemStatus, damage_reasons, degraded
+from threefold.operations.status.system_status import ProtectionStatus, Sites, SystemStatus
 from threefold.operations.status.watcher import WatchSeen, watcher_of
 from threefold.postgres.host_choice import HostState
 from threefold.postgres.hosts import has_several
@@ -78,11 +80,7 @@ _RECOGNISE_TIMEOUT_S: Final = 1.0
 _JOURNAL_TIMEOUT_S: Final = 5.0  # for the journal of switches, if two stores answer
 _LOG_TIMEOUT_S: Final = 10.0  # for a long log, if all stores answer
 _NO_BEACONS: Final[Mapping[str, BeaconSeen]] = {}
-_UNKNOWN_LOSSES: Final = Reason(
-    Protection.UNKNOWN,
-    "unknown whether the primary lacks confirmed commits: cannot read the earlier parts of the log",
-    "threefold list",
-)
+_NO_FORECAST: Final[Forecast] = {}
 _AT_ONCE: Final = 20  # systems; more would use up each other's time limits
 
 T = TypeVar("T")
@@ -203,35 +201,30 @@ class _Queries:
             source.cancel()
             query, source, hosts = self._ask_site(dsn)
         primary = await query
+        forecast = asyncio.create_task(self._read_forecast(dsn, primary))
         applications = asyncio.create_task(self._recognise(dsn, primary)) if recognises else None
         archiver = await self._before_deadline(self._query_archiver(dsn, primary), list[Finding]())
         seen = leader_seen(leader, primary, self._clock.now(), asked=asked)
         stores = stores_seen(voters, answers, beacons, leader, seen.age_s if seen else None)
         commits = commits_seen(primary, leader, seen, sync=self._settings.system.durability == "sync")
-        upgrading = await self._before_deadline(upgrade, None)
-        assessment = assess(
-            commits,
-            seen,
-            stores,
-            snapshots=await snapshots,
-            snapshot_pending=leader is not None and leader.snapshot_pending,
-            upgrade=upgrading or "",
-        )
-        copy = await source
+        upgrading, pending = await self._before_deadline(upgrade, None), leader is not None and leader.snapshot_pending
+        core, copy = Core(commits, seen, stores, await snapshots, pending, upgrading or ""), await source
         leaderless = seen is not None and (not seen.lives or seen.state == "between-epochs")
-        could_lead = leaderless and sites.active is not None and isinstance(primary, PrimaryAnswer)
-        if could_lead and (held_back := await self._before_deadline(self._held_back(dsn), None)):
-            assessment = Assessment(Protection.UNPROTECTED, False, (held_back, *assessment.reasons))
+        if leaderless and sites.active is not None and isinstance(primary, PrimaryAnswer):
+            core = replace(core, held_back=await self._before_deadline(self._held_back(dsn), None))
         drilled = await self._before_deadline(drills, None) if drills else None
         damaged, now = await self._before_deadline(damage, None), self._clock.now()
-        assessment = degraded(assessment, damage_reasons(damaged, now) + self._site_reasons(sites, archiver))
-        assessment, system = copy.added_to(assessment) if copy else assessment, self._settings.system
+        faults = damage_reasons(damaged, now) + self._site_reasons(sites, archiver)
+        faults += filter(None, (await self._before_deadline(forecast, _NO_FORECAST)).values())
         files = await self._assess_files(await self._before_deadline(agents, _NO_BEACONS), commits, leader, now)
-        whole, known = with_files(assessment, files), await applications if applications else ()
-        status = ProtectionStatus(system.name, system.site, now, whole, sites, stores, leader, seen, copy, drilled)
-        status = replace(status, damage=damaged, files=files, database=assessment, applications=known, commits=commits)
-        lost = await self._before_deadline(losses, None)
-        return _with_cluster_faults(replace(status, losses=lost, hosts=await hosts, manager=commits.manager))
+        known, lost = await applications if applications else (), await self._before_deadline(losses, None)
+        around = Surroundings(setup_of(self._settings), faults, files, lost if leader else (), await hosts, copy)
+        health, system = judge(core, around), self._settings.system
+        status = ProtectionStatus(
+            system.name, system.site, now, health.whole, sites, stores, leader, seen, copy, drilled
+        )
+        status = replace(status, damage=damaged, files=files, database=health.database, applications=known)
+        return replace(status, commits=commits, losses=lost, hosts=await hosts, manager=commits.manager)
 
     async def recovery_points(self, *, extend_deadline: bool) -> RecoveryPoints | ThreefoldError:
         """``extend_deadline``: allow more time for a long log, as all stores answer."""
@@ -414,7 +407,14 @@ class _Queries:
         if sites.active is not None:
             warm = warm_site(self._settings)
             faults = [*of_standbys(sites.agents, self._clock.now(), active=sites.active.site, warm=warm), *archiver]
-        return [Reason(Protection.DEGRADED, each.text, each.hint) for each in faults if each.present]
+        return reasons_of(faults)
+
+    async def _read_forecast(self, dsn: str, primary: PrimaryAnswer | ThreefoldError) -> Forecast:
+        if isinstance(primary, Unavailable):  # further logins would only take time
+            return {}
+        return await self._memory.recent.get(
+            "forecast", partial(forecast_of, self._settings, dsn, self._clock, _COPY_TIMEOUT_S)
+        )
 
     async def _query_archiver(self, dsn: str, primary: PrimaryAnswer | ThreefoldError) -> list[Finding]:
         if isinstance(primary, ThreefoldError) or primary.archiver == "off":
@@ -463,11 +463,3 @@ def _are_decided(losses: tuple[Loss, ...] | None) -> bool:
 def _silent_stores(voters: tuple[str, ...], answers: Mapping[str, object]) -> list[str]:
     silent = {name: answer for name, answer in answers.items() if name in voters and isinstance(answer, Unknown)}
     return [f"{name}: {answer.reason or 'no answer'}" for name, answer in silent.items()]
-
-
-def _with_cluster_faults(status: ProtectionStatus) -> ProtectionStatus:
-    """Add a second writable server, and the losses."""
-    unknown = status.losses is None and status.leader is not None
-    added = conflict_reasons(status.hosts) + ([_UNKNOWN_LOSSES] if unknown else loss_reasons(status.losses or ()))
-    database = status.database and with_reasons(status.database, added)
-    return replace(status, assessment=with_reasons(status.assessment, added), database=database)

@@ -40,10 +40,13 @@ Mailbox = Annotated[str, AfterValidator(_is_mailbox), BeforeValidator(clean)]
 MailServerAddress = Annotated[str, AfterValidator(_is_mail_server), BeforeValidator(clean)]
 
 
+Receiver = Annotated[str, AfterValidator(_is_webhook), BeforeValidator(clean)]
+
+
 class Alerts(Section):
     """Messages about faults of the protection, and about mass changes (`threefold records watch`)."""
 
-    webhook: Annotated[str, AfterValidator(_is_webhook), BeforeValidator(clean)] | None = Field(
+    webhook: Receiver | None = Field(
         default=None,
         description="The URL that receives each alert as a POST with JSON. Give a URL that contains a secret by "
         "reference. Absent: no webhook.",
@@ -76,6 +79,11 @@ class Alerts(Section):
     smtp_user: str | None = Field(default=None, description="The user at the mail server. Absent: no login.")
     smtp_password: Reference | None = Field(default=None, description="The user's password, by reference.")
     oauth: OAuth | None = Field(default=None, description="OAuth 2 instead of a password.")
+    heartbeat: Receiver | None = Field(
+        default=None,
+        description="A URL that the DRaaS server calls with GET while the system is protected, as Healthchecks and "
+        "Uptime Kuma expect. It may be given by reference. Absent: no heartbeat.",
+    )
     faults: bool = Field(default=True, description="Whether faults are reported. false: only mass changes are.")
     delay: Duration = Field(
         default=timedelta(seconds=30),

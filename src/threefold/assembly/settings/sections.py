@@ -45,6 +45,7 @@ from threefold.assembly.settings.values import (
     Name,
     Reference,
     Section,
+    WaitLimit,
     clean,
     is_place,
     public_url_warnings,
@@ -92,6 +93,14 @@ class System(Section):
         default=timedelta(seconds=1),
         description="Only for async: the longest time until a change is on two stores. Beyond it, commits wait. A "
         "duration.",
+    )
+    max_wait: WaitLimit = Field(
+        default=None,
+        description="How long a commit waits for the stores before `threefold guard` lets work go on unprotected: a "
+        'duration of at least 5s. Absent, or "forever": without a limit.',
+    )
+    guard_dir: Path = Field(
+        default=Path("guard"), description="The folder in which `threefold guard` keeps what it must know at a restart."
     )
 
 
@@ -312,6 +321,22 @@ class Settings(_File):
                 )
         return self
 
+    @model_validator(mode="after")
+    def _limit_keeps_the_fence(self) -> Settings:
+        if self.system.max_wait is not None and (obstacle := self.needs_unlimited_wait):
+            raise ValueError(f'[system] max_wait cannot be used with {obstacle}; remove one, or write "forever"')
+        return self
+
+    @property
+    def needs_unlimited_wait(self) -> str:
+        """The setting that is safe only while no guard confirms commits, with the reason; "" if there is none."""
+        fence = "a former primary is stopped only by its waiting commits"
+        if self.failover.policy == "automatic":
+            return f'[failover] policy = "automatic", because {fence}'
+        if self.catch_up.token is not None:
+            return f"[catch_up], because {fence}"
+        return "[source], because the source would delete changes that the stores lack" if self.source else ""
+
     @property
     def locked_stores(self) -> tuple[str, ...]:
         """The names of the stores that have retention locks."""
@@ -379,6 +404,11 @@ def load(path: Path) -> Settings:
     return _load(Settings, path)
 
 
+def load_tables(path: Path, tables: dict[str, Any]) -> Settings:
+    """As `load`, for the tables that were read from that file earlier."""
+    return _load(Settings, path, tables)
+
+
 def load_without_invalid(path: Path, sections: Collection[str]) -> tuple[Settings, list[BadInput]]:
     """As `load`, but each of ``sections`` that is invalid has its defaults. Also returns the errors of those."""
     data = read_tables(path)
@@ -411,9 +441,8 @@ def read_tables(path: Path) -> dict[str, Any]:
     return parse_toml(text, str(path), hint="text values need quotes")
 
 
-def _load(model: type[_SettingsT], path: Path) -> _SettingsT:
-    data = read_tables(path)
-    data["folder"] = path.resolve().parent
+def _load(model: type[_SettingsT], path: Path, tables: dict[str, Any] | None = None) -> _SettingsT:
+    data = (tables or read_tables(path)) | {"folder": path.resolve().parent}
     try:
         return model(**data)
     except ValidationError as error:

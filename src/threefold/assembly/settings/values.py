@@ -17,6 +17,7 @@ from threefold.kernel.report import log_event
 from threefold.kernel.text_file import plain_blanks, stripped
 
 _SCHEMES = ("s3", "gs", "az")
+_MIN_WAIT: Final = timedelta(seconds=5)
 _QUOTES: Final = ('""', "''", "\u201c\u201d", "\u201e\u201c", "\u2018\u2019", "\u201d\u201d")
 
 
@@ -95,7 +96,21 @@ def has_no_password(dsn: str) -> str:
     return dsn
 
 
+def wait_limit(text: object) -> timedelta | None:
+    """Read a limit on the wait of commits; None for "forever". Raises ValueError."""
+    if text is None or (isinstance(text, str) and plain_blanks(text).strip().lower() == "forever"):
+        return None
+    try:
+        limit = duration(text)
+    except ValueError:
+        raise ValueError(f'not a duration: {text!r}; write a number and a unit, such as 30s, or "forever"') from None
+    if limit < _MIN_WAIT:
+        raise ValueError('it must be at least 5s, or "forever": a shorter wait is part of a normal take-over')
+    return limit
+
+
 Duration = Annotated[timedelta, BeforeValidator(duration)]
+WaitLimit = Annotated[timedelta | None, BeforeValidator(wait_limit)]
 Reference = Annotated[str, AfterValidator(is_reference)]
 Label = Annotated[str, BeforeValidator(clean)]
 Name = Annotated[str, Field(pattern=r"^[a-z0-9][a-z0-9-]{0,62}$"), BeforeValidator(clean)]

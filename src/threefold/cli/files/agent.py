@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from threefold.assembly.bootstrap.components import Components, site_of
 from threefold.assembly.bootstrap.files import agent_of, sets_of_agent
+from threefold.assembly.bootstrap.last_alert import LastAlert
 from threefold.cli.files.options import RunOptions
 from threefold.cli.files.reopening import run_reopening
 from threefold.cli.shared.common import execute, until_signal
+from threefold.engine.files.agent import Agent
 from threefold.kernel.malloc import return_large_blocks
 
 _SWITCH_INTERVAL_S: Final = 0.0005  # how long a confirmation waits for a thread that scans
@@ -20,5 +24,12 @@ def run_agent(given: RunOptions) -> None:
     return_large_blocks()
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     agent = partial(agent_of, standby=given.standby, site=given.site, store_all=given.store_all)
-    execute(until_signal(run_reopening(given, agent)), given.output, logs=True)
+    execute(_run(given, standby, agent), given.output, logs=True)
     given.output.result({"stopped": True, "standby": standby}, f"the agent {standby} has stopped")
+
+
+async def _run(given: RunOptions, standby: str, agent: Callable[[Components], Agent]) -> None:
+    stopped, settings = False, given.settings
+    async with LastAlert(settings, standby, lambda: stopped, site_of(settings, given.site).dsn if given.site else None):
+        await until_signal(run_reopening(given, agent), hangup=True)
+        stopped = True

@@ -20,12 +20,15 @@ from threefold.assembly.bootstrap.components import (
     write_requests,
 )
 from threefold.assembly.bootstrap.failover import overdue_of
+from threefold.assembly.bootstrap.guard_upkeep import GuardUpkeep
 from threefold.assembly.bootstrap.keys import wrapped_key_if_needed
+from threefold.assembly.bootstrap.last_alert import LastAlert
 from threefold.assembly.bootstrap.monitoring import Monitors
 from threefold.assembly.bootstrap.upkeep import renewal_of
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.protect.options import ProtectOptions
 from threefold.cli.shared.systems import serve_systems
+from threefold.engine.health.active_site import APPLICATION_NAME
 from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.protect.agent_process import AgentProgram, keep_agent
 from threefold.engine.protect.background import StartTask, background_tasks
@@ -112,12 +115,16 @@ async def _protect(
     clock, report = SystemClock(), log_event
     agents: dict[str, StartTask] = {"the agent": partial(keep_agent, agent, clock, report)} if agent else {}
     reopened = False
-    async with background_tasks(agents, clock, report):
+    async with LastAlert(found, APPLICATION_NAME, stop.is_set) as last, background_tasks(agents, clock, report):
         while not stop.is_set():
             try:
                 async with monitors.observing(found, open_parts(found, verb="protect")) as (parts, feed):
                     renewal = renewal_of(parts)
                     tasks: dict[str, StartTask] = {"the versions": partial(parts.registry.review, report)}
+                    guard = GuardUpkeep(
+                        parts, feed, last.following(active_site_reader(parts, overdue_of(parts, log_event)))
+                    )
+                    tasks["the guard's records"] = guard.run
                     if renewal:
                         tasks["the locks"] = partial(keep_locked, renewal, parts.clock, report, found.locks.period)
                     deployment = _deployment(found, parts, feed, lag, snapshot)
@@ -126,7 +133,7 @@ async def _protect(
                     async with background_tasks(tasks, parts.clock, report):
                         await protect_until(
                             deployment,
-                            active_site_reader(parts, overdue_of(parts, log_event)),
+                            guard.read_active_site,
                             wrapped_key=await wrapped_key_if_needed(found, parts.stores),
                             take_over=take_over,
                             reopened=reopened,

@@ -147,10 +147,15 @@ def on_signal(*numbers: signal.Signals) -> asyncio.Event:
     return received
 
 
-async def until_signal(work: Coroutine[Any, Any, object]) -> None:
-    """Run ``work`` until it ends, or until SIGTERM or Ctrl-C cancels it."""
+def with_hangup() -> tuple[signal.Signals, ...]:
+    """The signals that stop a process in order, with that of a closed terminal. nohup makes a process ignore it."""
+    return (*_STOP_SIGNALS, *([] if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN else [signal.SIGHUP]))
+
+
+async def until_signal(work: Coroutine[Any, Any, object], *, hangup: bool = False) -> None:
+    """Run ``work`` until it ends, or until SIGTERM or Ctrl-C cancels it. ``hangup``: or a closed terminal."""
     task = asyncio.create_task(work)
-    for number in _STOP_SIGNALS:
+    for number in with_hangup() if hangup else _STOP_SIGNALS:
         asyncio.get_running_loop().add_signal_handler(number, task.cancel)
     with suppress(asyncio.CancelledError):
         await task

@@ -14,6 +14,7 @@ LOG_MODE: Final = ContextVar("log_mode", default=False)
 SERVERS: Final = frozenset(
     {
         "protect",
+        "guard",
         "standby",
         "sentinel",
         "storage serve",
@@ -32,7 +33,7 @@ def log_mode(arguments: Sequence[str]) -> AbstractContextManager[None]:
     """It applies to a server without a terminal or with THREEFOLD_LOG, and to a job that writes to the journal."""
     words = [each for each in arguments if not each.startswith("-")]
     names = {" ".join(words[:1]), " ".join(words[:2])}
-    only_prints = {"-h", "--help", "--link", "--replace-link"} & {each.partition("=")[0] for each in arguments}
+    only_prints = {"-h", "--help", "--link", "--replace-link", "--now"} & {each.partition("=")[0] for each in arguments}
     if not names & (SERVERS | JOBS) or only_prints or not _has_own_streams():
         return nullcontext()
 

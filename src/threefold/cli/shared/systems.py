@@ -13,7 +13,7 @@ from typing import Final
 from threefold.assembly.bootstrap.monitoring import Monitors, monitoring
 from threefold.assembly.bootstrap.systems import Supervisor
 from threefold.assembly.settings.sections import Settings
-from threefold.cli.shared.common import execute, on_signal
+from threefold.cli.shared.common import execute, on_signal, with_hangup
 from threefold.cli.shared.find_settings import all_systems
 from threefold.cli.shared.options import ServerOptions
 from threefold.kernel.clock import SystemClock
@@ -39,7 +39,7 @@ def serve_systems(verb: str, work: MonitoredWork, given: ServerOptions) -> None:
 
 async def _serve_one(verb: str, work: MonitoredWork, found: Settings, config: Path, listen: str | None) -> None:
     async with monitoring(verb, found.system.name, listen) as monitors:
-        await work(monitors, found, config, on_signal())
+        await work(monitors, found, config, on_signal(*with_hangup()))
 
 
 async def _serve_all(verb: str, work: MonitoredWork, listen: str | None) -> None:

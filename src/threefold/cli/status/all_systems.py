@@ -28,7 +28,7 @@ def systems_lines(rows: list[ProtectionStatus]) -> list[RenderableType]:
         stores = f"{sum(each.answers for each in row.stores)} of {len(row.stores)}" if row.stores else "unknown"
         shown.add_row(
             escape(row.system),
-            coloured(row.assessment.protection),
+            "[bold red]nobody can save[/]" if row.assessment.nobody_can_save else coloured(row.assessment.protection),
             stores,
             escape(row.sites.active.site if row.sites.active else "unknown"),
             *([coloured(files) if files else "not set" if row.stores else "unknown"] if has_files else []),
@@ -45,6 +45,8 @@ def _reasons(rows: list[ProtectionStatus]) -> list[str]:
         reasons = row.assessment.reasons
         serious = [each for each in reasons if each.protection is not Protection.DEGRADED] or reasons[:1]
         shown: list[Reason | Finding] = [*serious, *row.drill_faults]
+        if row.assessment.way_out:
+            shown.append(Reason(Protection.UNPROTECTED, "commits wait for Threefold", row.assessment.way_out))
         for reason in shown:
             systems.setdefault((reason.text, reason.hint), []).append(row.system)
     lines = []

@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from threefold.engine.health.judgement import degraded
 from threefold.engine.health.loss import LossState, remedy
 from threefold.engine.health.protection import Protection, Reason
-from threefold.operations.status.system_status import ProtectionStatus, degraded
-from threefold.operations.status.wording import protected_text, with_start
+from threefold.operations.status.system_status import ProtectionStatus
+from threefold.operations.status.wording import protected_text, state_text, with_start
 
 _NAMED_SYSTEMS: Final = 10
 _CODES: Final = {
@@ -32,6 +33,8 @@ def of_one(status: ProtectionStatus) -> tuple[str, int]:
     assessment = degraded(status.assessment, drills)
     code, word = _CODES[Protection.UNPROTECTED if status.has_open_loss else assessment.protection]
     text = "; ".join(with_start(reason, status.at) for reason in assessment.reasons) or protected_text(status)
+    text = "nobody can save: " * assessment.nobody_can_save + text
+    text += "".join(f"; {each}" for each in assessment.way_out.splitlines())
     text += "".join(f"; {remedy(each, ' ; ')}" for each in status.losses or () if each.state is LossState.OPEN)
     return f"THREEFOLD {word} - {_one_line(f'{status.system}: {text}')} | {_performance_data(status)}", code
 
@@ -40,7 +43,7 @@ def of_all(systems: Sequence[ProtectionStatus]) -> tuple[str, int]:
     """The line and the exit code for many systems, which are given with the worst first."""
     states = [each.assessment.protection for each in systems]
     with_drill_fault = [each.system for each in systems if each.drill_faults]
-    others = [f"{each.system} {each.assessment.protection}" for each in systems if each.assessment.reasons]
+    others = [f"{each.system} {state_text(each.assessment)}" for each in systems if each.assessment.reasons]
     others += [f"{name} has an overdue or failed drill" for name in with_drill_fault]
     with_loss = [f"{each.system} has lost commits" for each in systems if each.has_open_loss]
     others = with_loss + others

@@ -64,7 +64,8 @@ def _markup(lines: list[Line]) -> list[str]:
 def _headline(name: str, status: ProtectionStatus) -> str:
     first = wording.headline(status)
     since = f" since {first.since}" if first.since else ""
-    return f"{name}: [{COLOURS[first.tone]}]{first.state}[/]{since}: {escape(first.text)}"
+    alarm = f"[bold red]{first.alarm}.[/] " if first.alarm else ""
+    return f"{alarm}{name}: [{COLOURS[first.tone]}]{first.state}[/]{since}: {escape(first.text)}"
 
 
 def _reasons(assessment: Assessment, now: datetime) -> list[str]:
@@ -75,6 +76,7 @@ def _reasons(assessment: Assessment, now: datetime) -> list[str]:
             lines.append(f"  {escape(wording.with_start(reason, now))}")
         if reason.hint:
             lines.append(f"  [bold]hint:[/] {indented(reason.hint)}")
+    lines += [f"  [bold]way out:[/] {escape(each)}" for each in assessment.way_out.splitlines()]
     return list(dict.fromkeys(lines))
 
 

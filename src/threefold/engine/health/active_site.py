@@ -12,6 +12,14 @@ from dataclasses import dataclass
 from typing import Final
 
 APPLICATION_NAME: Final = "threefold"
+# The application_name of the guard's session: while it would end a wait, and while it is not allowed to.
+GUARD_SESSION: Final = "threefold guard"
+HELD_GUARD_SESSION: Final = "threefold guard (held back)"
+
+
+def slot_name(system: str) -> str:
+    """The name of a system's replication slot."""
+    return f"threefold_{system}".replace("-", "_")
 
 
 @dataclass(frozen=True, slots=True)

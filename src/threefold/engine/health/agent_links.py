@@ -4,6 +4,7 @@ An agent is a standby whose name begins with `threefold_files`. PostgreSQL count
 and after its first confirmation, and it counts connections, not names.
 
 An agent that cannot write to the stores cannot say so in its beacon. It reports `CUT_OFF` as its replay position.
+The guard connects under the same names, and reports `STAND_IN` there.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from typing import Final
 from threefold.engine.health.commit_rules import FILES_STANDBY, listed_standbys, our_ack_is_required
 
 CUT_OFF: Final = 1  # before every record, so it releases no commit
+STAND_IN: Final = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +30,13 @@ class WalSender:
     ours: bool
     flushed: int | None = None
     replayed: int | None = None
+    written: int | None = None
+    pid: int = 0
+
+    @property
+    def stands_in(self) -> bool:
+        """Whether this is a connection of the guard, which confirms WAL without storing it."""
+        return self.replayed == STAND_IN
 
     @property
     def name(self) -> str:

@@ -55,6 +55,12 @@ def our_ack_is_required(names: str, us: str) -> bool:
     return us.lower() in listed and "*" not in listed and count >= len(set(listed))
 
 
+def our_standbys(names: str, us: str = APPLICATION_NAME) -> tuple[str, ...]:
+    """The names of the DRaaS server and the files agents that every commit waits for, in the order of the setting."""
+    listed = (name for name in dict.fromkeys(listed_standbys(names)) if our_ack_is_required(names, name))
+    return tuple(name for name in listed if name == us or name.startswith(FILES_STANDBY))
+
+
 def wanted_standby_names(agents: Iterable[str] = (), *, current: str = "", us: str = APPLICATION_NAME) -> str:
     """The value with which every commit waits for the DRaaS server and for each of the files ``agents``.
 

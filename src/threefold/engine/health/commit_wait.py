@@ -6,7 +6,7 @@ see a `SET synchronous_commit` within another session; this is a documented limi
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 from typing import Any, Final
@@ -28,6 +28,9 @@ from threefold.engine.health.primary_facts import Override
 from threefold.kernel.sql_text import identifier
 
 _SYNC: Final = 'where no confirmed change may be lost: durability = "sync" in [system]'
+WAIT: Final = "commits wait: "  # begins each text that says so, also in the beacons of earlier releases
+GOES_ON: Final = "work goes on unprotected: the guard confirms commits, and a loss of the site would lose them"
+START_OTHER: Final = "start the other standby"
 _STALLED_S: Final = 10.0  # an agent with this lag counts as stalled
 
 
@@ -68,6 +71,7 @@ class CommitReport:
     wal_end_at: str = ""  # at this time by the primary's clock, its WAL ended at ``wal_end``, which the slot has passed
     wal_end: int = 0
     agents: tuple[AgentLink, ...] | None = None  # the connected files agents; None: unknown
+    guard: str | None = None  # see `PrimaryState`; None: not reported
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +81,8 @@ class PrimaryState:
     ``synchronous_commit`` is the server's own value, or None if an override for our role hides it. ``overrides`` are
     the values that ALTER ROLE and ALTER DATABASE set for it. ``sees_standbys``: our role may read pg_stat_replication.
     ``agents``: the files agents that commits are meant to wait for. ``lags_s``: theirs, as the leader measures them.
-    ``manager``: the tool that owns its settings.
+    ``manager``: the tool that owns its settings. ``guard``: the name of a guard's session, or "". ``stand_in``: a guard
+    is connected as a standby; ``senders`` are the others. ``waiting_s``: the age of the oldest statement that waits.
     """
 
     in_recovery: bool
@@ -93,6 +98,9 @@ class PrimaryState:
     agents: tuple[str, ...] = ()
     lags_s: Mapping[str, float] = field(default_factory=dict)
     manager: Manager | None = None
+    guard: str = ""
+    stand_in: bool = False
+    waiting_s: float = 0.0
 
     @property
     def agent_links(self) -> tuple[AgentLink, ...] | None:
@@ -128,7 +136,26 @@ def problems(
         return (CommitWaitProblem(Effect.BLOCKED, text, advice),)
     if not our_ack_is_required(state.standby_names, us):
         return (_not_required(state, us), *_settings(state, sync=sync))
-    return (*_settings(state, sync=sync), *_standbys(state, us))
+    found = (*_settings(state, sync=sync), *_standbys(state, us))
+    return _while_guard_stands_in(found) if state.stand_in else found
+
+
+def guard_stands_in(found: Iterable[CommitWaitProblem] | None) -> bool:
+    return any(each.text == GOES_ON for each in found or ())
+
+
+def _while_guard_stands_in(found: Iterable[CommitWaitProblem]) -> tuple[CommitWaitProblem, ...]:
+    """What would make commits wait is then only the cause of the period."""
+    causes = (
+        CommitWaitProblem(Effect.UNCONFIRMED, each.text.removeprefix(WAIT), each.hint.partition("; or to go on")[0])
+        if each.text.startswith(WAIT) and not each.hint.startswith(START_OTHER)
+        else each
+        for each in found
+    )
+    return (
+        CommitWaitProblem(Effect.UNCONFIRMED, GOES_ON, "the protection returns by itself when the cause ends"),
+        *causes,
+    )
 
 
 def _not_required(state: PrimaryState, us: str) -> CommitWaitProblem:
@@ -207,15 +234,16 @@ def _standbys(state: PrimaryState, us: str) -> Iterator[CommitWaitProblem]:
         text = "commits do not always wait for the stores: several other standbys share an application_name"
         yield CommitWaitProblem(Effect.UNCONFIRMED, text, "give each standby its own application_name")
         return
-    yield from _draas_server(next((each for each in named if each.ours), None), slot_lost=state.slot_lost)
+    ours = next((each for each in named if each.ours), None)
+    yield from _draas_server(ours, state)
     if len(others) + 1 < count:
         missing = [name for name in dict.fromkeys(listed) if name not in {us.lower(), *others}]
         yield from (_missing_agent(state, name, us) for name in missing if name.startswith(FILES_STANDBY))
         if not missing or not all(name.startswith(FILES_STANDBY) for name in missing):
             text = f"commits wait: {state.standby_names!r} needs {count} standbys, and {len(others) + 1} are connected"
-            advice = "start the other standby, or take it out of synchronous_standby_names"
+            advice = f"{START_OTHER}, or take it out of synchronous_standby_names"
             if state.manager is not None:
-                advice = "start the other standby; `threefold check` shows a value that holds after a fail-over"
+                advice = f"{START_OTHER}; `threefold check` shows a value that holds after a fail-over"
             yield CommitWaitProblem(Effect.BLOCKED, text, advice)
     for link in state.agent_links or ():
         if link.awaited and link.lag_s >= _STALLED_S:
@@ -223,16 +251,16 @@ def _standbys(state: PrimaryState, us: str) -> Iterator[CommitWaitProblem]:
             yield CommitWaitProblem(Effect.BLOCKED, text, "see the log of `threefold files run`")
 
 
-def _draas_server(ours: WalSender | None, *, slot_lost: bool) -> Iterator[CommitWaitProblem]:
+def _draas_server(ours: WalSender | None, state: PrimaryState) -> Iterator[CommitWaitProblem]:
     if ours is None:
-        if not slot_lost:
+        if not state.slot_lost:
             text = "commits wait: no DRaaS server is connected to the primary"
             yield CommitWaitProblem(Effect.BLOCKED, text, "threefold protect")
     elif ours.state != "streaming":
         yield CommitWaitProblem(Effect.BLOCKED, f"commits wait: the DRaaS server is not streaming yet ({ours.state})")
     elif ours.sync_state == "async" and ours.flushed is None:  # PostgreSQL shows this until the first confirmation
         yield CommitWaitProblem(Effect.BLOCKED, "commits wait: the DRaaS server has not confirmed yet")
-    elif ours.sync_state not in {"sync", "quorum"}:
+    elif ours.sync_state not in {"sync", "quorum"} and not state.stand_in:  # a guard may have its place
         text = f"commits do not wait for the stores: the primary counts the DRaaS server as {ours.sync_state}"
         yield CommitWaitProblem(Effect.UNCONFIRMED, text, "threefold check")
 

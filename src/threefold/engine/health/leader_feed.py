@@ -22,6 +22,7 @@ class LeaderFeed:
         self.commit_wait = Histogram()
         self.behind_bytes: Mapping[str, int] = {}  # by voting store; known only to the leader
         self.read_at = -inf  # the last attempt to read the beacon
+        self.archives = True  # false once the leader has seen that archive_mode is off
         self._own = False
         self._idle_since = inf
         self._slot_bytes: float | None = None

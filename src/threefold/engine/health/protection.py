@@ -48,6 +48,7 @@ class Commits:
     ``since_s``: how long the problems have been the same, or how long the primary has not answered.
     ``agents``: the connected files agents; None: unknown. ``wanted_names``: see `PrimaryState`; empty: unknown.
     ``manager``: the tool that owns the primary's settings, if the primary has answered this process.
+    ``guard``, ``waiting_s``: see `PrimaryState`; None and 0: unknown.
     """
 
     problems: tuple[CommitWaitProblem, ...] | None
@@ -56,6 +57,8 @@ class Commits:
     agents: tuple[AgentLink, ...] | None = None
     wanted_names: str = ""
     manager: Manager | None = None
+    guard: str | None = None
+    waiting_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,11 +114,23 @@ class StoreSeen:
 
 @dataclass(frozen=True, slots=True)
 class Assessment:
-    """``protected`` is true only if it was measured. ``reasons``: the most severe first."""
+    """``protected`` is true only if it was measured. ``reasons``: the most severe first.
+
+    judgement.py sets the rest. ``nobody_can_save``: no commit returns. ``goes_on``: the guard confirms commits.
+    ``way_out``: how work can go on without protection, if commits wait for Threefold.
+    """
 
     protection: Protection
     protected: bool
     reasons: tuple[Reason, ...]
+    nobody_can_save: bool = False
+    goes_on: bool = False
+    way_out: str = ""
+
+    @property
+    def holds(self) -> bool:
+        """Whether the system is as protected as its settings allow, although it may have a fault."""
+        return self.protection in {Protection.PROTECTED, Protection.DEGRADED}
 
 
 def assess(

@@ -32,6 +32,8 @@ from threefold.postgres.wal.timeline import parse_history
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.claim import CATCH_UP
 from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.declarations import list_declarations
+from threefold.storage.quorum.degraded import epoch_of
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.entry_cache import EntryCache
 from threefold.storage.quorum.heirs import Heir, ready_heirs, with_heir
@@ -44,7 +46,6 @@ from threefold.storage.quorum.recovery_reader import (
     READ_TIMEOUT_S,
     Extent,
     agreed_format,
-    read_declarations,
     read_histories,
     read_wal,
 )
@@ -54,6 +55,10 @@ from threefold.storage.quorum.store_status import Format, read_store_statuses
 from threefold.storage.stores.reads import Reader
 from threefold.storage.stores.store import ObjectStore
 
+_LIMITED: Final = (
+    "the wait has a limit, so the former primary can confirm commits that this replica lacks: "
+    'set [system] max_wait = "forever"'
+)
 _TRY_AGAIN: Final = "try again"
 
 
@@ -103,20 +108,27 @@ class _Fence:
         self._driver = Driver(deps.stores, deps.clock)
 
     async def run(self) -> FencedLog:
-        (scope, incarnations, before), switch, held, declarations = await asyncio.gather(
+        (scope, incarnations, before), switch, held, declared = await asyncio.gather(
             self._look(),
             self._switch(),
             self._deps.gate(Feature.CATCH_UP),
-            read_declarations(self._deps.stores, self._deps.keyring, wait_for_all=False, needed=QUORUM),
+            list_declarations(self._deps.stores, self._deps.keyring),
         )
+        if not declared.complete:
+            raise Unavailable(
+                "too few stores answer to know whether a spool holds changes", hint="threefold store status"
+            )
         if held and not before.found.heirs:
             raise HeldBack(f"the log cannot be fenced for a catch-up: {held}", hint="threefold upgrade check")
-        for epoch, sentence in declarations:
-            if epoch >= _last_appending_epoch(before.found):
+        declarations = await declared.sentences(before.system_identifier, before.timeline)
+        for key, sentence in declarations.items():
+            if epoch_of(key) >= _last_appending_epoch(before.found):
                 raise Unavailable(sentence, hint="the DRaaS server writes them to the stores as soon as two answer")
         fenced = await self._fence(scope, before, switch)
         await check_stores_kept_data(self._deps.stores, incarnations)
-        return replace(fenced, extent=replace(fenced.extent, notes=tuple(sentence for _, sentence in declarations)))
+        return replace(
+            fenced, extent=replace(fenced.extent, notes=(*declarations.values(), *[_LIMITED] * declared.limited))
+        )
 
     async def _switch(self) -> int:
         """The number of the switch that made our site active. Raises Refused if it is not active."""

@@ -41,7 +41,7 @@ class Continuation:
 class NewPart:
     """The primary cannot continue the log. ``reason`` completes a sentence that ends with "because".
 
-    ``lacks``: the primary lacks confirmed changes that the log holds. ``successor``: its system identifier, if that is
+    ``lacks``: the primary lacks WAL that the log holds. ``successor``: its system identifier, if that is
     another one than the log's.
     """
 

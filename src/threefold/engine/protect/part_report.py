@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final, Protocol
+from typing import Protocol
 
 from threefold.engine.protect.continuity import NewPart
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.keys import Keyring
-from threefold.kernel.report import Level, Report
+from threefold.kernel.report import Report
 from threefold.storage.quorum.history import EarlierPart
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.revisions import original
-
-_WARNING: Final[Level] = "warning"
-_ERROR: Final[Level] = "error"
 
 
 class ReportDeps(Protocol):
@@ -34,20 +31,20 @@ class ReportDeps(Protocol):
 
 
 async def report_new_part(why: NewPart, before: EarlierPart, deps: ReportDeps) -> None:
-    """Log an error if the primary lacks confirmed changes, otherwise a warning."""
+    """Log a warning. WAL that the primary lacks may be only rolled-back work, so no loss is claimed here.
+
+    The commits in it are counted later, and logged as an error if there are any (monitoring/loss_watch.py).
+    """
     try:
         summaries: Sequence[Summary] = (await Vault(deps.stores, deps.keyring, deps.clock).catalogue()).summaries
     except ThreefoldError:
         recoverable, command = f"up to {before.end}; the snapshots cannot be listed now", "threefold list"
     else:
         recoverable, command = recoverable_range(before, summaries)
-    event, level = "a new part of the log began: the primary cannot continue the one before", _WARNING
+    event = "a new part of the log began: the primary cannot continue the one before"
     if why.lacks:
-        event, level = (
-            "the primary lacks confirmed changes: the stores keep them, and a new part of the log began",
-            _ERROR,
-        )
-    deps.report(event, level=level, reason=why.reason, recoverable=recoverable, hint=command)
+        event = "the primary lacks WAL that the stores keep: a new part of the log began"
+    deps.report(event, level="warning", reason=why.reason, recoverable=recoverable, hint=command)
 
 
 def recoverable_range(part: EarlierPart, summaries: Sequence[Summary]) -> tuple[str, str]:

@@ -18,7 +18,7 @@ from typing import Any, Final, Protocol, TypeVar
 import psycopg
 from psycopg.rows import dict_row
 
-from threefold.engine.health.active_site import APPLICATION_NAME, PrimaryAddress
+from threefold.engine.health.active_site import APPLICATION_NAME, GUARD_SESSION, PrimaryAddress
 from threefold.engine.health.agent_links import AgentLags, AgentLink, WalSender
 from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem, Effect, PrimaryState, problems
 from threefold.engine.health.leader_feed import LeaderFeed
@@ -64,7 +64,7 @@ SELECT clock_timestamp() AS clock, pg_is_in_recovery() AS in_recovery, current_u
        (SELECT (pg_current_wal_lsn() - restart_lsn)::float8 FROM pg_replication_slots
          WHERE slot_name = %(slot)s AND NOT pg_is_in_recovery()) AS slot_bytes,
        (SELECT (pg_current_wal_lsn() - '0/0')::int8 WHERE NOT pg_is_in_recovery()) AS wal_end,
-       EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE application_name = ANY(%(waking)s)) AS asked,
+       a.asked, a.guard, a.waiting_s,
        (SELECT coalesce(json_agg(json_build_array(d.datname, r.rolname, c.setting)), '[]')
           FROM pg_db_role_setting o CROSS JOIN unnest(o.setconfig) AS c(setting)
           LEFT JOIN pg_database d ON d.oid = o.setdatabase LEFT JOIN pg_roles r ON r.oid = o.setrole
@@ -75,6 +75,11 @@ SELECT clock_timestamp() AS clock, pg_is_in_recovery() AS in_recovery, current_u
           FROM pg_stat_replication w
           LEFT JOIN pg_replication_slots l ON l.active_pid = w.pid AND l.slot_name = %(slot)s
          WHERE w.state IS NOT NULL) AS senders
+  FROM (SELECT coalesce(bool_or(application_name = ANY(%(waking)s)), false) AS asked,
+               min(application_name) FILTER (WHERE starts_with(application_name, %(guard)s)) AS guard,
+               extract(epoch FROM clock_timestamp() - min(query_start) FILTER (WHERE wait_event = 'SyncRep'))::float8
+               AS waiting_s
+          FROM pg_stat_get_activity(NULL)) a
 """
 # Once for each session, because pg_settings is slow, and a hiding source applies until the session ends.
 _SOURCE_QUERY: Final = "SELECT source FROM pg_settings WHERE name = 'synchronous_commit'"
@@ -166,7 +171,8 @@ class PrimaryLink:
     async def _rows(self, connection: psycopg.AsyncConnection[dict[str, Any]]) -> list[dict[str, Any]]:
         if self._source is None:
             self._source = (await (await connection.execute(_SOURCE_QUERY)).fetchall())[0]["source"]
-        cursor = await connection.execute(_QUERY, {"slot": self._primary.slot, "waking": list(SESSIONS)})
+        parameters = {"slot": self._primary.slot, "waking": list(SESSIONS), "guard": GUARD_SESSION}
+        cursor = await connection.execute(_QUERY, parameters)
         rows = await cursor.fetchall()
         key = rows[0]["loaded"], sorted((each[0] or "", each[1], each[5] is None) for each in rows[0]["senders"])
         if key != self._signs_of:  # pg_settings is slow: read it only after a reload, or when the standbys change
@@ -209,12 +215,13 @@ def _shut_down(connection: psycopg.AsyncConnection[Any]) -> None:
 
 def _state(row: dict[str, Any], primary: PrimaryAddress, manager: Manager | None) -> PrimaryState:
     overrides = (Override(database, role, *setting.split("=", 1)) for database, role, setting in row["overrides"])
+    senders = [WalSender(name or "", state, sync or "", *more) for name, state, sync, *more in row["senders"]]
     return PrimaryState(
         in_recovery=row["in_recovery"],
         standby_names=row["standby_names"],
         synchronous_commit=row["setting"],
         overrides=tuple(overrides),
-        senders=tuple(WalSender(name or "", state, sync or "", *more) for name, state, sync, *more in row["senders"]),
+        senders=tuple(each for each in senders if not each.stands_in),
         sees_standbys=row["sees_standbys"],
         role=row["role"],
         slot=primary.slot,
@@ -222,6 +229,9 @@ def _state(row: dict[str, Any], primary: PrimaryAddress, manager: Manager | None
         slot_lost=row["slot_lost"],
         system_identifier=row["system_identifier"],
         manager=manager,
+        guard=row["guard"] or "",
+        stand_in=any(each.stands_in for each in senders),
+        waiting_s=row["waiting_s"] or 0.0,
     )
 
 
@@ -285,6 +295,7 @@ class PrimaryWatch:
         self._problems: tuple[CommitWaitProblem, ...] = ()
         self._lags = AgentLags()
         self._agents: tuple[AgentLink, ...] | None = None
+        self._guard: str | None = None
         self._answered_at: float | None = None
         self._since: float | None = None  # since when the problems are the same
         self._clock_ahead_s = 0.0
@@ -324,7 +335,7 @@ class PrimaryWatch:
         now = self._deps.clock.monotonic()
         state = replace(answer.state, lags_s=self._lags.observe(answer.state.senders, now))
         found = problems(state, sync=self._sync, us=self._us, expected=self._system_identifier)
-        self._agents = state.agent_links
+        self._agents, self._guard = state.agent_links, state.guard
         if self._since is None or found != self._problems:
             self._since = now
         self._problems, self._answered_at, self._error = found, now, ""
@@ -332,6 +343,7 @@ class PrimaryWatch:
         if not answer.state.in_recovery:
             self._settings.saw(answer.loaded)
         self._deps.feed.slot_measured(answer.slot_bytes, now)
+        self._deps.feed.archives = answer.archiver != "off"
         self._deps.commit_log.observe(found, self._deps.report)
         self._note_wal_end(answer)
         if answer.asked:
@@ -362,4 +374,5 @@ class PrimaryWatch:
             wal_end_at=self._passed[0],
             wal_end=self._passed[1],
             agents=self._agents,
+            guard=self._guard,
         )

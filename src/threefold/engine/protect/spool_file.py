@@ -20,7 +20,6 @@ import json
 import os
 import struct
 import zlib
-from dataclasses import asdict
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -60,7 +59,7 @@ class SpoolFile:
     def begin(cls, path: Path, log: int, declaration: Declaration) -> SpoolFile:
         """Create an empty spool. Raises OSError."""
         path.parent.mkdir(parents=True, exist_ok=True)
-        head = json.dumps({"log": log, "declaration": asdict(declaration)}).encode() + b"\n"
+        head = json.dumps({"log": log, "declaration": declaration.record()}).encode() + b"\n"
         file = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o600)
         try:
             os.write(file, head)

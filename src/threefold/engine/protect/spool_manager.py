@@ -30,13 +30,12 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.report import Report
-from threefold.kernel.sealed_document import nonce_from
 from threefold.storage.quorum import degraded
 from threefold.storage.quorum.appender import Appender
+from threefold.storage.quorum.declarations import declare
 from threefold.storage.quorum.degraded import Declaration
 from threefold.storage.quorum.log_writer import LogWriter
-from threefold.storage.stores.fan_out import answers_before_deadline
-from threefold.storage.stores.store import CreateResult, ObjectStore
+from threefold.storage.stores.store import ObjectStore
 
 # No entry has settled for this long although some are waiting: fewer than two stores answer.
 STALLED_S: Final = 4.0
@@ -238,15 +237,7 @@ class SpoolManager:
                 self._report("the spool is drained: nothing is missing", start=str(over.start), end=str(over.end))
 
     async def _create(self, declaration: Declaration, on: set[str]) -> set[str]:
-        if not on:
-            return set()
-        body = degraded.encode(declaration, self._keyring, nonce_from(self._clock.new_id()))
-        answers = await answers_before_deadline(
-            {n: self._stores[n] for n in sorted(on)},
-            lambda store: store.create(declaration.key, body),
-            wait_for_all=True,
-        )
-        return {name for name, answer in answers.items() if isinstance(answer, CreateResult)}
+        return await declare(declaration, {n: self._stores[n] for n in sorted(on)}, self._keyring, self._clock)
 
 
 async def _finish_if_cancelled(work: Coroutine[Any, Any, None]) -> None:

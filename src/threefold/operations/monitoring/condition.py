@@ -1,15 +1,15 @@
-"""Derives the condition of a system from its leader's status, by the rules of `threefold status`. No I/O."""
+"""Prepares the leader's status for the judgement of health (engine/health/judgement.py). No I/O."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
 from typing import Final
 
 from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.judgement import Core, Health, Surroundings, judge
 from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.health.protection import (
-    GRAVEST,
     LEADER_SILENT_S,
     Assessment,
     Commits,
@@ -17,7 +17,6 @@ from threefold.engine.health.protection import (
     Protection,
     Reason,
     StoreSeen,
-    assess,
 )
 
 _NOT_MEMBERS: Final = frozenset({"learner", "joining"})
@@ -27,14 +26,17 @@ _NOT_MEMBERS: Final = frozenset({"learner", "joining"})
 class Condition:
     """``store_problems``: for each store, why it does not count for commits, or "". None: unknown."""
 
-    assessment: Assessment
+    health: Health
     store_problems: Mapping[str, str] | None = None
 
     @property
+    def assessment(self) -> Assessment:
+        return self.health.whole
+
+    @property
     def problem(self) -> Reason | None:
-        """Why the system is unprotected, or why its protection is unknown."""
-        faulty = self.assessment.protection in {Protection.UNPROTECTED, Protection.UNKNOWN}
-        return self.assessment.reasons[0] if faulty else None
+        """Why commits are unprotected, or why that is unknown. Faults with an alert of their own are left out."""
+        return None if self.health.commits.holds else self.health.commits.reasons[0]
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,24 +49,21 @@ class WorkFailure:
 
 
 def condition_of(
-    feed: LeaderFeed, now: float, snapshots: int | None, upgrade: str = "", failure: WorkFailure | None = None
+    feed: LeaderFeed,
+    now: float,
+    snapshots: int | None,
+    upgrade: str = "",
+    failure: WorkFailure | None = None,
+    around: Surroundings | None = None,
 ) -> Condition:
     """``snapshots``: their number; None: unknown. ``upgrade``: see `assess`.
 
     ``failure`` replaces a reason and never changes the state, because another DRaaS server may lead.
     """
-    if not feed.observes(now):
-        text = "cannot read the DRaaS server's status from the stores"
-        return _only(Protection.UNKNOWN, text, "threefold status", failure)
-    cause = failure if failure and failure.protects else None
-    if feed.status is not None and feed.status.state == "stopped":
-        return _only(Protection.UNPROTECTED, "the DRaaS server was stopped", "threefold protect", cause)
-    if feed.is_silent(now):
-        return _only(Protection.UNPROTECTED, "the DRaaS server does not report", "threefold protect", cause)
-    status = feed.current(now)
-    if status is None or _precedes_first_write(status):
-        text = "the DRaaS server has not reported a measurement yet"
-        return _only(Protection.UNKNOWN, text, "threefold status", cause)
+    around, status = around or Surroundings(), feed.current(now)
+    if (only := _without_leader(feed, now, failure)) is not None or status is None:
+        last = commits_of(feed.status) if feed.status else Commits(None)
+        return Condition(judge(Core(replace(last, guard=None), only=only), replace(around, files=())))
     wrote_s = {name: age - status.paused_s for name, age in status.accepted_s.items()}
     stores = tuple(
         StoreSeen(line.name, line.state, line.state != "silent", wrote_s.get(line.name), line.reason)
@@ -72,29 +71,29 @@ def condition_of(
         if line.state not in _NOT_MEMBERS
     )
     leader = LeaderSeen(status.state, status.reason, feed.age_s(now))
-    assessment = assess(
-        commits_of(status),
-        leader,
-        stores,
-        snapshots=snapshots,
-        snapshot_pending=status.snapshot_pending,
-        upgrade=upgrade,
-    )
-    return Condition(assessment, {store.name: _store_problem(store) for store in stores})
+    core = Core(commits_of(status), leader, stores, snapshots, status.snapshot_pending, upgrade)
+    return Condition(judge(core, around), {store.name: _store_problem(store) for store in stores})
 
 
-def with_reasons(assessment: Assessment, reasons: Sequence[Reason]) -> Assessment:
-    """Add reasons of any severity. Each precedes the others of its severity."""
-    if not reasons:
-        return assessment
-    every = tuple(sorted((*reasons, *assessment.reasons), key=lambda each: GRAVEST.index(each.protection)))
-    state = every[0].protection
-    return Assessment(state, assessment.protected and state is Protection.DEGRADED, every)
+def _without_leader(feed: LeaderFeed, now: float, failure: WorkFailure | None) -> Reason | None:
+    """Why the leader's status cannot be judged; None if it can."""
+    if not feed.observes(now):
+        text = "cannot read the DRaaS server's status from the stores"
+        return _reason(Protection.UNKNOWN, text, "threefold status", failure)
+    cause, status = failure if failure and failure.protects else None, feed.current(now)
+    if feed.status is not None and feed.status.state == "stopped":
+        return _reason(Protection.UNPROTECTED, "the DRaaS server was stopped", "threefold protect", cause)
+    if feed.is_silent(now):
+        return _reason(Protection.UNPROTECTED, "the DRaaS server does not report", "threefold protect", cause)
+    if status is None or _precedes_first_write(status):
+        return _reason(
+            Protection.UNKNOWN, "the DRaaS server has not reported a measurement yet", "threefold status", cause
+        )
+    return None
 
 
-def _only(protection: Protection, text: str, hint: str, cause: WorkFailure | None) -> Condition:
-    reason = Reason(protection, cause.text, cause.hint) if cause else Reason(protection, text, hint)
-    return Condition(Assessment(protection, False, (reason,)))
+def _reason(protection: Protection, text: str, hint: str, cause: WorkFailure | None) -> Reason:
+    return Reason(protection, cause.text, cause.hint) if cause else Reason(protection, text, hint)
 
 
 def _precedes_first_write(status: LeaderStatus) -> bool:
@@ -105,7 +104,7 @@ def commits_of(status: LeaderStatus) -> Commits:
     report = status.commits
     if report is None or report.error or report.answered_s is None or report.answered_s > LEADER_SILENT_S:
         return Commits(None, (report.error if report else "") or "no answer")
-    return Commits(report.problems, agents=report.agents)
+    return Commits(report.problems, agents=report.agents, guard=report.guard)
 
 
 def _store_problem(store: StoreSeen) -> str:

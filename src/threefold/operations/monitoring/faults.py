@@ -7,17 +7,24 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from datetime import datetime
 from math import isinf
 from typing import Final
 
-from threefold.engine.health.protection import Protection
+from threefold.engine.health.active_site import APPLICATION_NAME, GUARD_SESSION
+from threefold.engine.health.agent_links import agent_command
+from threefold.engine.health.commit_wait import PrimaryState
+from threefold.engine.health.forecast import Forecast
+from threefold.engine.health.judgement import Setup, missing_guard
+from threefold.engine.health.protection import Commits, Protection, Reason
 from threefold.engine.snapshot.damaged_pages import KnownDamage
-from threefold.kernel.words import duration
+from threefold.kernel.words import duration, exact_duration
 from threefold.operations.monitoring.condition import Condition
 from threefold.operations.monitoring.stored_facts import Drills
 
 _STORE: Final = "store/"
 _FIRST_TASK_GRACE_S: Final = 3600.0
+_GUARD_GRACE_S: Final = 15.0  # it may be starting
 _TASK_HINTS: Final = {
     "snapshot": "threefold snapshot",
     "scrub": "threefold store scrub",
@@ -42,8 +49,51 @@ def of_protection(condition: Condition) -> Finding:
     if problem is None:
         return Finding("protection", False, "the database is protected again")
     measured = problem.protection is Protection.UNPROTECTED
-    text = f"{'the database is not protected' if measured else 'the protection is unknown'}: {problem.text}"
-    return Finding("protection", True, text, problem.hint or "threefold status", measured)
+    commits, state = (
+        condition.health.commits,
+        "the database is not protected" if measured else "the protection is unknown",
+    )
+    text = f"{'nobody can save, and ' * commits.nobody_can_save}{state}: {problem.text}"
+    hint = "\n".join(filter(None, [problem.hint or "threefold status", commits.way_out]))
+    return Finding("protection", True, text, hint, measured)
+
+
+def of_ended_standby(standby: str, primary: PrimaryState, setup: Setup) -> Finding:
+    """The last message of a DRaaS server or a files agent. It has the name under which the leader ends that fault."""
+    is_server = standby == APPLICATION_NAME
+    subject = "the DRaaS server" if is_server else f"the files agent {standby}"
+    start = setup.protect or "threefold protect" if is_server else setup.files or agent_command(standby)
+    if setup.limit_s is not None and primary.guard == GUARD_SESSION:
+        text = f"{subject} has ended: commits wait for {exact_duration(setup.limit_s)}, then work goes on unprotected"
+    else:
+        text = f"nobody can save: {subject} has ended, and commits wait until it runs again"
+    fault = "protection" if is_server else f"files-agent/{standby}"
+    return Finding(fault, True, text, f"start it again: {start}\n{setup.way_out}")
+
+
+def of_forecast(forecast: Forecast) -> Iterator[Finding]:
+    for subject, reason in forecast.items():
+        ended = f"the warning about the {subject.replace('/', ' of ')} no longer applies"
+        yield Finding(subject, reason is not None, reason.text if reason else ended, reason.hint if reason else "")
+
+
+def of_guard(commits: Commits, setup: Setup) -> Iterator[Finding]:
+    """A limit on the wait that no guard would keep."""
+    if (reason := missing_guard(commits, setup)) is not None:
+        yield Finding("guard-absent", True, reason.text, reason.hint, min_delay_s=_GUARD_GRACE_S)
+    elif commits.guard is not None:
+        yield Finding("guard-absent", False, "the wait of commits is as the settings say")
+
+
+def reasons_of(findings: Iterable[Finding]) -> list[Reason]:
+    """The faults that are present, as reasons that degrade the protection."""
+    return [Reason(Protection.DEGRADED, each.text, each.hint) for each in findings if each.present]
+
+
+def damage_reasons(damage: KnownDamage | None, now: datetime) -> list[Reason]:
+    """The damaged pages that snapshots have found on the primary or the standby."""
+    ages = ((each, now - datetime.fromisoformat(each.since)) for each in (damage.servers if damage else ()))
+    return [Reason(Protection.DEGRADED, each.text, each.hint, max(age.total_seconds(), 0)) for each, age in ages]
 
 
 def of_stores(condition: Condition, open_faults: Iterable[str]) -> Iterator[Finding]:

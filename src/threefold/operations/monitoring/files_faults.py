@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from math import inf
 from typing import Final
 
 from threefold.engine.health.files_beacon import FilesProblemKind, find_agent
@@ -18,6 +18,7 @@ from threefold.operations.monitoring.slow_facts import Cached
 from threefold.operations.monitoring.stored_facts import StoreAccess
 
 _MAX_INTERVAL_S: Final = 20.0
+_STARTING_S: Final = 2.0
 _LAG: Final = "lag"
 _ENDED: Final[dict[str, str]] = {
     _LAG: "their lag is within max_files_lag again",
@@ -53,12 +54,17 @@ class FilesFaults:
             return seen if seen[1] else None
 
         while True:
-            due = self._beacons.items() if leads() else ()
-            await asyncio.gather(*(cached.refresh(partial(read, name), self._interval_s) for name, cached in due))
+            for name, cached in self._beacons.items() if leads() else ():
+                await cached.refresh(partial(read, name), _STARTING_S if self._is_starting(name) else self._interval_s)
             await self._clock.sleep(1.0)
 
+    def _is_starting(self, standby: str) -> bool:
+        """An agent's start takes seconds, and the state should not stay "degraded" for a whole interval."""
+        starts = (self._starting_since.get(each.name, -inf) for each in self.sets if each.standby == standby)
+        return any(self._clock.monotonic() - start < _MAX_INTERVAL_S for start in starts)
+
     def findings(self, commits: Commits, open_faults: Iterable[str]) -> Iterator[Finding]:
-        conditions = self._conditions(commits)
+        conditions = self.conditions(commits)
         for standby, each in {each.wanted.standby: each for each in conditions}.items():
             if absent := each.faults.get(Cause.NO_AGENT):
                 yield Finding(f"files-agent/{standby}", True, absent.text, absent.hint)
@@ -75,7 +81,7 @@ class FilesFaults:
                 yield Finding(fault, False, f"{subject.partition('/')[2]} is no longer in [[files]]")
 
     def samples(self, commits: Commits) -> Iterator[Sample]:
-        conditions = self._conditions(commits)
+        conditions = self.conditions(commits)
         for standby, runs in {each.wanted.standby: each.runs for each in conditions}.items():
             yield AGENT_UP.of(runs, standby=standby)
         for each in conditions:
@@ -86,7 +92,7 @@ class FilesFaults:
             for kind, reason in self._faults(each).items():
                 yield FAULT.of(reason is not None, set=name, kind=str(kind))
 
-    def _conditions(self, commits: Commits) -> tuple[SetCondition, ...]:
+    def conditions(self, commits: Commits) -> tuple[SetCondition, ...]:
         beacons = {name: seen for name, cached in self._beacons.items() if (seen := cached.value)}
         conditions, now = assess_files(self.sets, beacons, commits, self._clock.now()), self._clock.monotonic()
         starting = (each.wanted.name for each in conditions if Cause.STARTING in each.faults)

@@ -64,6 +64,10 @@ class LossWatch:
                     self._failed("cannot count yet which commits the primary lacks", error)
             pause_s = min(2 * pause_s, _MAX_RETRY_PAUSE_S) if failed else _POLL_S
 
+    @property
+    def losses(self) -> list[Loss]:
+        return list(self._losses.values())
+
     def samples(self, leader: LeaderStatus | None) -> Iterator[Sample]:
         undecided = [each for each in self._losses.values() if each.undecided]
         if leader is not None and leader.part == self._part:

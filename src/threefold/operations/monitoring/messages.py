@@ -10,7 +10,9 @@ from typing import Any, Final
 from threefold.engine.undo.alerts.beacon import Alert
 from threefold.operations.monitoring.fault_log import FaultEntry
 
-_CRITICAL: Final = frozenset({"protection", "source", "files-agent", "loss", "loss-unknown", "writable-servers"})
+_CRITICAL: Final = frozenset(
+    {"protection", "source", "files-agent", "loss", "loss-unknown", "writable-servers", "guard", "guard-not-acting"}
+)
 
 
 @dataclass(frozen=True, slots=True)

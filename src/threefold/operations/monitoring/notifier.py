@@ -48,6 +48,7 @@ class Notifier:
         self._read_due = self._retry_due = -inf
         self._pause_s = 1.0
         self._wake = asyncio.Event()
+        self._delivering = asyncio.Lock()
 
     def observe(self, findings: Mapping[Finding, float]) -> None:
         """``findings``: as `Debouncer.lasting` returns them."""
@@ -57,6 +58,15 @@ class Notifier:
         if self.channels and (self._clock.monotonic() >= self._read_due or self._has_work()):
             self._wake.set()
 
+    async def announce(self, finding: Finding) -> None:
+        """Send a message at once, without the sender's lock: for news that only this process has. It can repeat one."""
+        if self.channels and finding.present != (finding.fault in self.log.open_faults()):
+            self.log.add(
+                finding, self._clock.new_id(), self._clock.now().timestamp(), self._sender, tuple(self.channels)
+            )
+            await self._deliver()
+            await self._save()
+
     async def run(self) -> None:
         while True:
             await self._wake.wait()
@@ -64,10 +74,10 @@ class Notifier:
             self._wake.clear()
 
     async def _round(self) -> None:
-        await self._read()
+        await self.read_log()
         if not self._has_work() or (self.access and not await self._lock.acquire(self.access)):
             return
-        await self._read()
+        await self.read_log()
         if news := self._news():
             offset = self._clock.now().timestamp() - self._clock.monotonic()
             for each in news:
@@ -76,7 +86,7 @@ class Notifier:
             self._pause_s = 1.0
             self._mark_announced()
             await self._save()
-        await asyncio.gather(*(self._deliver_pending(name, channel) for name, channel in self.channels.items()))
+        await self._deliver()
         await self._save()
         if self.access:
             await self._lock.release(self.access)
@@ -105,7 +115,8 @@ class Notifier:
         open_faults = self.log.open_faults()
         self._announced |= {each.fault: start for each, start in self._findings.items() if each.fault in open_faults}
 
-    async def _read(self) -> None:
+    async def read_log(self) -> None:
+        """Learn which faults the other processes have reported."""
         if self.access is None:
             return
         self._read_due = self._clock.monotonic() + _READ_INTERVAL_S
@@ -120,6 +131,10 @@ class Notifier:
 
     async def _save(self) -> None:
         self._unsaved = self.access is None or not await write_entries(self.access, self.log.entries)
+
+    async def _deliver(self) -> None:
+        async with self._delivering:
+            await asyncio.gather(*(self._deliver_pending(name, channel) for name, channel in self.channels.items()))
 
     async def _deliver_pending(self, name: str, channel: Channel) -> None:
         """The messages of one fault stay in order. One that is rejected does not block those of other faults."""

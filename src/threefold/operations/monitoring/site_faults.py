@@ -18,6 +18,7 @@ from threefold.postgres.sql import read_only_session
 _MAX_INTERVAL_S: Final = 20.0
 _MAX_BEACON_AGE_S: Final = 5 * SILENCE_S  # by the clocks of two machines
 _MAX_ARCHIVE_WAIT_S: Final = 300
+_ARCHIVES: Final = Finding("archiver", False, "the primary's archiver no longer fails")
 _ARCHIVER: Final = """
 SELECT current_setting('archive_mode') <> 'off' AND NOT pg_is_in_recovery() AS archives, last_failed_wal,
        coalesce(last_failed_time > coalesce(last_archived_time, '-infinity'), false) AS failed,
@@ -71,19 +72,23 @@ async def ask_archiver(dsn: str, timeout_s: float) -> Archiver:
     except ThreefoldError:
         return Archiver([])
     if not why:
-        return Archiver([Finding("archiver", False, "the primary's archiver no longer fails")], idle=not files)
+        return Archiver([_ARCHIVES], idle=not files)
     text = f"the primary cannot archive its WAL, so pg_wal grows: {why}"
     hint = "PostgreSQL's log has the error; correct archive_command or its folder"
     return Archiver([Finding("archiver", True, text, hint)])
 
 
 class SiteFaults:
-    """Measures these faults for the alerts.
+    """Measures these faults for the alerts and the metrics.
 
-    ``sites``: the primary's first. ``conninfo``: returns that of a site's PostgreSQL.
+    ``sites``: the primary's first. ``conninfo``: returns that of a site's PostgreSQL. ``agents``: read their
+    beacons, which costs requests.
     """
 
-    def __init__(self, sites: Sequence[str], conninfo: Callable[[str], str], warm: str, interval_s: float) -> None:
+    def __init__(
+        self, sites: Sequence[str], conninfo: Callable[[str], str], warm: str, interval_s: float, *, agents: bool = True
+    ) -> None:
+        self._reads_agents = agents
         self.findings: list[Finding] = []
         self._sites = sites
         self._warm = warm
@@ -93,24 +98,30 @@ class SiteFaults:
         self._read_at = -inf
 
     async def run(
-        self, led_site: Callable[[], str | None], access: StoreAccess, idle_since: Callable[[], float] = lambda: inf
+        self,
+        led_site: Callable[[], str | None],
+        access: StoreAccess,
+        idle_since: Callable[[], float] = lambda: inf,
+        archives: Callable[[], bool] = lambda: True,
     ) -> None:
         """``led_site``: the active site; None while this process does not lead. An agent wakes an idle leader."""
         try:
             while True:
                 site, findings = led_site(), []
                 with suppress(ThreefoldError):
-                    findings = [] if site is None else await self._measure(site, access, idle_since())
+                    findings = [] if site is None else await self._measure(site, access, idle_since(), archives())
                 # One measurement may fall into a restart.
                 self.findings = [replace(each, min_delay_s=1.5 * self._interval_s * each.present) for each in findings]
                 await access.clock.sleep(self._interval_s)
         finally:
             self.findings = []
 
-    async def _measure(self, site: str, access: StoreAccess, idle_since: float) -> list[Finding]:
-        if self._read_at < idle_since:
+    async def _measure(self, site: str, access: StoreAccess, idle_since: float, archives: bool) -> list[Finding]:
+        if self._reads_agents and self._read_at < idle_since:
             self._read = {name: await read_agent(access.stores, name, access.keyring) for name in self._sites}
             self._read_at = access.clock.monotonic()
         agents = {name: agent for name, agent in self._read.items() if agent is not None}
         standbys = list(of_standbys(agents, access.clock.now(), active=site or self._sites[0], warm=self._warm))
-        return standbys + (await ask_archiver(self._conninfo(site), timeout_s=5)).findings
+        return standbys + (
+            (await ask_archiver(self._conninfo(site), timeout_s=5)).findings if archives else [_ARCHIVES]
+        )

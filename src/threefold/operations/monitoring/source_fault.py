@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from threefold.engine.health.protection import Protection, Reason
 from threefold.kernel.clock import Clock
 from threefold.operations.monitoring.faults import Finding
 
+if TYPE_CHECKING:  # loaded only with [source]
+    from threefold.engine.source.assessment import CopyCondition
+
 _FAULT: Final = "source"
 
 
 class SourceFault:
-    """``measure``: returns the faults of the copy at a site, the most severe first."""
+    """``measure``: returns the condition of the copy at a site."""
 
-    def __init__(self, measure: Callable[[str], Awaitable[tuple[Reason, ...]]], interval_s: float) -> None:
+    def __init__(self, measure: Callable[[str], Awaitable[CopyCondition]], interval_s: float) -> None:
         self.findings: list[Finding] = []
+        self.copy: CopyCondition | None = None
         self._measure = measure
         self._interval_s = interval_s
 
@@ -25,10 +29,11 @@ class SourceFault:
         try:
             while True:
                 site = led_site()
-                self.findings = [] if site is None else [self._finding(await self._measure(site))]
+                self.copy = None if site is None else await self._measure(site)
+                self.findings = [self._finding(self.copy.faults)] if self.copy else []
                 await clock.sleep(self._interval_s)
         finally:
-            self.findings = []
+            self.findings, self.copy = [], None
 
     def _finding(self, faults: tuple[Reason, ...]) -> Finding:
         if not faults:

@@ -6,15 +6,17 @@ error.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from typing import Final
 
 from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.health.beacon import find_leader
+from threefold.engine.health.forecast import Forecast
+from threefold.engine.health.judgement import Setup, Surroundings
 from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.health.wake_up import may_wake, request_wake_up
 from threefold.engine.protect.background import background_tasks
@@ -24,16 +26,17 @@ from threefold.kernel.metrics import Sample
 from threefold.kernel.report import Report
 from threefold.kernel.start_order import after_starts
 from threefold.operations.drill.reports.schedule import DrillSchedule
-from threefold.operations.monitoring import faults, system_metrics
-from threefold.operations.monitoring.condition import Condition, WorkFailure, commits_of, condition_of, with_reasons
+from threefold.operations.monitoring import faults, guard_faults, system_metrics
+from threefold.operations.monitoring.condition import Condition, WorkFailure, commits_of, condition_of
 from threefold.operations.monitoring.files_faults import FilesFaults
+from threefold.operations.monitoring.heartbeat import Heartbeat
 from threefold.operations.monitoring.loss_watch import LossWatch
 from threefold.operations.monitoring.notifier import Notifier
 from threefold.operations.monitoring.site_faults import SiteFaults
-from threefold.operations.monitoring.slow_facts import SHORT_INTERVAL_S, SlowFacts, read_slot_bytes
+from threefold.operations.monitoring.slow_facts import SHORT_INTERVAL_S, Cached, SlowFacts, read_slot_bytes
 from threefold.operations.monitoring.source_fault import SourceFault
 from threefold.operations.monitoring.stored_facts import StoreAccess
-from threefold.operations.monitoring.writable_servers import WritableServers, conflict_reasons
+from threefold.operations.monitoring.writable_servers import WritableServers
 
 _MAX_INTERVAL_S: Final = 5.0
 _MIN_INTERVAL_S: Final = 0.5
@@ -59,6 +62,10 @@ class SystemMonitor:
         self.source: SourceFault | None = None
         self.sites: SiteFaults | None = None
         self.files = FilesFaults((), clock, SHORT_INTERVAL_S, 0.0)
+        self.setup = Setup()
+        self.heartbeat: Heartbeat | None = None
+        self.read_forecast: Callable[[str], Awaitable[Forecast]] | None = None  # for a site
+        self._forecast = Cached[Forecast](clock)
         self._clock = clock
         self._report = report
         self._access: StoreAccess | None = None
@@ -89,7 +96,11 @@ class SystemMonitor:
         if self.source is not None:
             refresh["the state of the copy"] = partial(self.source.run, self._led_site, self._clock)
         if self.sites is not None:
-            refresh["the state of the sites"] = partial(self.sites.run, self._led_site, access, self._idle_since)
+            refresh["the state of the sites"] = partial(
+                self.sites.run, self._led_site, access, self._idle_since, lambda: self.feed.archives
+            )
+        if self.heartbeat is not None:
+            refresh["the heartbeat"] = partial(self.heartbeat.run, self._is_protected, self._clock, self._report)
         if self.files.sets:
             refresh["the state of the files"] = partial(self.files.run, self._leads, access)
         try:
@@ -127,7 +138,8 @@ class SystemMonitor:
             yield from self.files.samples(commits_of(self.feed.status))
         yield from self._losses.samples(self.feed.status)
         yield from self._servers.samples()
-        yield system_metrics.FAILING_CHANNELS.of(len(self.notifier.failures.keys() & self.notifier.channels))
+        failing = len(self.notifier.failures.keys() & self.notifier.channels)
+        yield system_metrics.FAILING_CHANNELS.of(failing + bool(self.heartbeat and self.heartbeat.failure))
 
     def not_protecting(self) -> str:
         """Why this process does not protect the system; empty if it does."""
@@ -149,14 +161,26 @@ class SystemMonitor:
         if running_s > _RECOVERED_AFTER_S or (self.feed.leads(now) and self.feed.age_s(now) <= running_s):
             self._failure = None
         count = len(snapshots.times) if snapshots else None
-        condition = condition_of(self.feed, now, count, self._facts.upgrade, self._failure)
-        condition = replace(
-            condition, assessment=with_reasons(condition.assessment, conflict_reasons(self._servers.hosts))
-        )
+        condition = condition_of(self.feed, now, count, self._facts.upgrade, self._failure, self._surroundings())
         elapsed, self._evaluated_at = now - self._evaluated_at, now
-        self._unprotected_s += elapsed if condition.problem else 0.0
-        self._unprotected_for_s = self._unprotected_for_s + elapsed if condition.problem else 0.0
+        self._unprotected_s += 0.0 if condition.assessment.holds else elapsed
+        self._unprotected_for_s = 0.0 if condition.assessment.holds else self._unprotected_for_s + elapsed
         return condition
+
+    def _surroundings(self) -> Surroundings:
+        """Only the leader measures the files, the sites, the copy, the hosts and the forecast."""
+        status = self.feed.status if self._leads() else None
+        found = faults.damage_reasons(self._facts.damage.value, self._clock.now())
+        found += faults.reasons_of(self.sites.findings if self.sites else ())
+        found += filter(None, (self._forecast.value or {}).values() if status else ())
+        files = self.files.conditions(commits_of(status)) if status else ()
+        copy = self.source.copy if self.source else None
+        return Surroundings(self.setup, found, files, self._losses.losses, self._servers.hosts, copy)
+
+    def _is_protected(self) -> bool:
+        """Whether this process leads, and a disaster would lose no more than the settings allow."""
+        snapshots = self._facts.snapshots.value
+        return self._leads() and self._evaluate().assessment.holds and (snapshots is None or bool(snapshots.times))
 
     def _findings(self, condition: Condition) -> Iterator[faults.Finding]:
         yield faults.of_protection(condition)
@@ -170,6 +194,9 @@ class SystemMonitor:
             yield from faults.of_upgrade(self._facts.upgrade_age_s(), self.limits.max_ages_s.get("upgrade", 0.0))
             yield from self._losses.findings(self.notifier.log.open_faults())
             yield from self._servers.findings()
+            yield from faults.of_forecast(self._forecast.value or {})
+            yield from faults.of_guard(commits_of(self.feed.status), self.setup)
+            yield from guard_faults.left_open(self.notifier.log.open_faults(), protected=condition.problem is None)
             yield from self.source.findings if self.source else ()
             yield from self.sites.findings if self.sites else ()
 
@@ -214,4 +241,7 @@ class SystemMonitor:
         await after_starts(self._clock)
         while True:
             await self._facts.refresh(access, read_slot, self.limits.refresh_s, self._idle_since())
+            if self.read_forecast is not None and (site := self._led_site()) is not None:
+                interval_s = min(self.limits.refresh_s, SHORT_INTERVAL_S)
+                await self._forecast.refresh(partial(self.read_forecast, site), interval_s)
             await self._clock.sleep(min(self.limits.refresh_s, SHORT_INTERVAL_S))

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final
 
-from threefold.engine.health.protection import Protection, Reason
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.metrics import Metric, Sample
@@ -30,12 +29,6 @@ async def ask_hosts(dsn: str, timeout_s: float = SURVEY_S, grace_s: float = SURV
             async with asyncio.timeout(grace_s):
                 await watch.until(lambda: watch.complete)
         return tuple(watch.states)
-
-
-def conflict_reasons(hosts: Sequence[HostState]) -> list[Reason]:
-    """The log follows one server, so the commits of another one wait, or are confirmed without the stores."""
-    several = conflict(hosts)
-    return [Reason(Protection.UNPROTECTED, several.message, several.hint)] if several else []
 
 
 class WritableServers:

@@ -69,6 +69,9 @@ def _protection_facts(status: ProtectionStatus) -> dict[str, Any]:
     return {
         "protected": assessment.protected,
         "protection": assessment.protection.value,
+        "nobody_can_save": assessment.nobody_can_save,
+        "guard_stands_in": assessment.goes_on,
+        "way_out": assessment.way_out,
         "reasons": [
             {
                 "protection": reason.protection.value,

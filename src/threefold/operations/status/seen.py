@@ -60,14 +60,15 @@ def commits_seen(
         state = _with_lags(primary.state, leader, seen)
         current = problems(state, sync=sync, expected=leader.system_identifier if leader else 0)
         unchanged = last_report is not None and current == last_report.problems
-        return Commits(
+        found = Commits(
             current, "", since if unchanged else None, state.agent_links, state.wanted_names(), state.manager
         )
+        return replace(found, guard=state.guard, waiting_s=state.waiting_s)
     if last_report is None or last_report.answered_s is None or age is None:
         return Commits(None, primary.message)
     answered_s = last_report.answered_s + age
     if answered_s <= _MAX_ANSWER_AGE_S and (last_report.problems or isinstance(primary, BadInput)):
-        return Commits(last_report.problems, primary.message, since, last_report.agents)
+        return Commits(last_report.problems, primary.message, since, last_report.agents, guard=last_report.guard)
     return Commits(None, primary.message, answered_s)
 
 

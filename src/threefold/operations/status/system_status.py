@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Mapping
+from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
@@ -14,7 +14,7 @@ from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.files_condition import SetCondition
 from threefold.engine.health.loss import Loss, LossState
 from threefold.engine.health.manager import Manager
-from threefold.engine.health.protection import Assessment, Commits, LeaderSeen, Protection, Reason, StoreSeen
+from threefold.engine.health.protection import Assessment, Commits, LeaderSeen, StoreSeen
 from threefold.engine.snapshot.damaged_pages import KnownDamage
 from threefold.kernel.errors import ThreefoldError
 from threefold.operations.monitoring.faults import Finding
@@ -89,15 +89,3 @@ class SystemStatus:
     protection: ProtectionStatus
     points: RecoveryPoints | ThreefoldError
     watcher: Watcher
-
-
-def degraded(assessment: Assessment, reasons: Sequence[Reason]) -> Assessment:
-    """Add faults despite which commits wait for the stores. They only turn "protected" into "degraded"."""
-    state = Protection.DEGRADED if reasons and assessment.protection is Protection.PROTECTED else assessment.protection
-    return replace(assessment, protection=state, reasons=(*assessment.reasons, *reasons))
-
-
-def damage_reasons(damage: KnownDamage | None, now: datetime) -> list[Reason]:
-    """The damaged pages that snapshots have found on the primary or the standby."""
-    ages = ((each, now - datetime.fromisoformat(each.since)) for each in (damage.servers if damage else ()))
-    return [Reason(Protection.DEGRADED, each.text, each.hint, max(age.total_seconds(), 0)) for each, age in ages]

@@ -11,7 +11,7 @@ from typing import Final
 
 from threefold.engine.health.beacon import StoreLine
 from threefold.engine.health.files_condition import Cause, SetCondition
-from threefold.engine.health.protection import Protection, Reason, StoreSeen
+from threefold.engine.health.protection import Assessment, Protection, Reason, StoreSeen
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.words import duration, moment, plural, size
 from threefold.operations.drill.reports.schedule import day_of
@@ -45,13 +45,18 @@ _STORE_TONES: Final = {"voting": Tone.GOOD, "silent": Tone.BAD, "lost": Tone.BAD
 
 @dataclass(frozen=True, slots=True)
 class Headline:
-    """The state of the protection and its most severe reason. ``since`` is empty if it is unknown."""
+    """The state of the protection and its most severe reason. ``since`` is empty if it is unknown.
+
+    ``alarm`` precedes the state: "Nobody can save", or "". ``way_out``: see `Assessment`.
+    """
 
     state: str
     tone: Tone
     text: str
     since: str = ""
     hint: str = ""
+    alarm: str = ""
+    way_out: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +81,13 @@ def headline(status: ProtectionStatus) -> Headline:
     first, state = assessment.reasons[0], assessment.protection
     holds = state is Protection.DEGRADED and assessment.protected
     text = f"{PROTECTED_TEXT}, but " if holds and not status.applications and not status.has_open_loss else ""
-    return Headline(state.value, TONES[state], text + first.text, since(first, status.at), first.hint)
+    alarm, began = "Nobody can save" * assessment.nobody_can_save, since(first, status.at)
+    return Headline(state.value, TONES[state], text + first.text, began, first.hint, alarm, assessment.way_out)
+
+
+def state_text(assessment: Assessment) -> str:
+    """The state in a list of systems."""
+    return f"{assessment.protection}{' (nobody can save)' * assessment.nobody_can_save}"
 
 
 def protected_text(status: ProtectionStatus) -> str:
@@ -115,6 +126,8 @@ def rpo_text(status: ProtectionStatus) -> str:
     """What a disaster would lose now."""
     if status.assessment.protected and not status.applications:
         return "0: no confirmed change would be lost"
+    if status.assessment.goes_on:
+        return "all that was saved since work went on unprotected"
     rpo = database_rpo_text(status)
     if rpo == UNKNOWN_RPO:
         return rpo

@@ -134,6 +134,11 @@ class ReplicationLink:
         await self._wire.close()
 
     @property
+    def pid(self) -> int:
+        """The process id of the WAL sender."""
+        return self._pg.backend_pid
+
+    @property
     def overdue(self) -> bool:
         """Whether the stream is silent for longer than that of an idle server. The connection may still recover."""
         return self._wire.silence.overdue

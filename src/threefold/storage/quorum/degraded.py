@@ -1,31 +1,37 @@
 """Declarations of reduced durability: from an LSN on, confirmed changes may exist on a single disk only. Pure.
 
-    degraded/{epoch:08x}/{lsn:016x}           written before any WAL beyond that LSN is confirmed to the primary
-    degraded/{epoch:08x}/{lsn:016x}.drained   written when all WAL up to ``end`` is in the log again
+    degraded/{epoch:08x}/{lsn:016x}     the spool; written before any WAL beyond that LSN is confirmed to the primary
+    degraded/guard/{system:016x}-{timeline:08x}-{lsn:016x}-{id}
+                                        a period in which the guard confirmed commits; written when a store answers
+    degraded/limit/{id}                 the wait has a limit, so a period may exist that no store knows of yet
+    {any of these}.drained              its end: the log has all WAL up to ``end`` again, or the limit is withdrawn
 
 Each is created once on every store that answers, encrypted, with its object key as associated data. A reader of the log
 reports a declaration that it finds on any store. While no store answers, the declaration is only in the spool
-(protect/spool_file.py); it is the first object written when a store is back.
+(protect/spool_file.py) or in the guard's folder; it is the first object written when a store is back.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass
+from datetime import datetime
 from typing import Any, Final
 
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.sealed_document import DocumentFormat
+from threefold.storage.quorum.period_keys import PERIODS, place_of
 
 DEGRADED: Final = "degraded"
+LIMITS: Final = f"{DEGRADED}/limit/"
 DRAINED: Final = ".drained"
 _FORMAT: Final = DocumentFormat(DEGRADED)
 
 
 @dataclass(frozen=True, slots=True)
 class Declaration:
-    """``end``: None until all WAL is in the log again."""
+    """``end``: None until all WAL is in the log again. The record of the guard's end has the time of that end."""
 
     epoch: int
     timeline: int
@@ -34,36 +40,57 @@ class Declaration:
     host: str
     switch: int  # the number of the newest switch when the DRaaS server became the leader
     end: Lsn | None = None
+    name: str = ""  # the key of a period or a limit; not part of the document, whose fields earlier releases fix
 
     @property
     def key(self) -> str:
-        declared = f"{DEGRADED}/{self.epoch:08x}/{self.start:016x}"
+        declared = self.name or f"{DEGRADED}/{self.epoch:08x}/{self.start:016x}"
         return declared if self.end is None else declared + DRAINED
 
     @property
     def sentence(self) -> str:
+        if self.name.startswith(PERIODS):
+            return (
+                f"commits that returned since {self.moment} may be missing, or lack their files: the guard on "
+                f"{self.host} let work go on unprotected from {self.start}, and the stores have not caught up"
+            )
         return (
             f"changes from {self.start} on may be missing: fewer than two stores answered at {self.at}, and the "
             f"changes confirmed since then are on the disk of {self.host}"
         )
 
+    @property
+    def moment(self) -> str:
+        return f"{datetime.fromisoformat(self.at):%Y-%m-%d %H:%M:%S} UTC"
+
+    def record(self) -> dict[str, Any]:
+        """The fields that are stored."""
+        return {name: value for name, value in asdict(self).items() if name != "name"}
+
 
 def encode(declaration: Declaration, keyring: Keyring, nonce: bytes) -> bytes:
-    return _FORMAT.seal(asdict(declaration), declaration.key, keyring, nonce)
+    return _FORMAT.seal(declaration.record(), declaration.key, keyring, nonce)
 
 
 def decode(body: bytes, key: str, keyring: Keyring) -> Declaration:
     """Raises Damaged."""
-    return _FORMAT.open(body, key, keyring, _declaration_from)
+    name = key.removesuffix(DRAINED) if key.startswith((PERIODS, LIMITS)) else ""
+    return _FORMAT.open(body, key, keyring, lambda record: _declaration_from(record, name))
 
 
-def _declaration_from(record: dict[str, Any]) -> Declaration:
+def _declaration_from(record: dict[str, Any], name: str) -> Declaration:
     start, end = Lsn(record.pop("start")), record.pop("end")
-    return Declaration(**record, start=start, end=None if end is None else Lsn(end))
+    return Declaration(**record, start=start, end=None if end is None else Lsn(end), name=name)
+
+
+def concerns(key: str, system: int, timeline: int) -> bool:
+    """Whether the end of a log on this timeline can be inside the declaration. A later timeline has left a period."""
+    place = place_of(key)
+    return not key.startswith(LIMITS) and (place is None or (place.system == system and place.timeline >= timeline))
 
 
 def epoch_of(key: str) -> int:
-    """The epoch that the key of a declaration names; 0 for another key."""
+    """The epoch that the key of a spool's declaration names; 0 for another key."""
     try:
         return int(key.split("/")[1], 16)
     except (IndexError, ValueError):

@@ -17,9 +17,10 @@ from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, Unavai
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.tasks import cancel_and_wait
-from threefold.storage.quorum import degraded, object_keys
+from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.builder import SettledWal, effective_wal
 from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.declarations import list_declarations
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.entry_cache import EntryCache
 from threefold.storage.quorum.history import EarlierPart, Piece, Span, pieces, systems_of
@@ -31,12 +32,10 @@ from threefold.storage.quorum.read_procedure import read_log, read_part
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.store_status import Format, StoreStatuses, read_store_statuses
 from threefold.storage.quorum.timelines import open_history
-from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.reads import Reader
-from threefold.storage.stores.store import ObjectStore, list_keys
+from threefold.storage.stores.store import ObjectStore
 
 READ_TIMEOUT_S = 60.0
-_DEGRADED_TIMEOUT_S = 2.0
 _FORMAT_TIMEOUT_S = 2.0  # short, because a store that refuses connections usually continues to do so
 _FORMAT_RETRY_PAUSE_S = 0.1
 _MAX_PREFETCHED_SEGMENTS = 4
@@ -57,6 +56,7 @@ class Extent:
     history_files: Mapping[int, bytes]
     notes: Sequence[str]
     system: int = 0  # the part's system identifier, where slot 0 is lost
+    limited: bool = False  # the wait has a limit, or that is unknown: a guard may have confirmed later commits
 
     @property
     def system_identifier(self) -> int:
@@ -162,11 +162,16 @@ async def read_extent(
     for sentence in _damage(found):
         notes.append(sentence)
         note(sentence)
-    for _, sentence in await read_declarations(stores, keyring, wait_for_all=not hurried):
+    declared = await list_declarations(stores, keyring, wait_for_all=not hurried)
+    system = systems_of(found_format.log, found.earlier)[-1]
+    for sentence in (await declared.sentences(system, timeline_of(found.timeline))).values():
         notes.append(sentence)
         note(sentence)
     reader = Reader({name: stores[name] for name in members}, clock, note)
-    return Extent(found_format, members, found, await read_histories(reader, keyring, found), tuple(notes))
+    histories = await read_histories(reader, keyring, found)
+    return Extent(
+        found_format, members, found, histories, tuple(notes), limited=declared.limited or not declared.complete
+    )
 
 
 async def read_histories(reader: Reader, keyring: Keyring, found: LogState) -> dict[int, bytes]:
@@ -225,33 +230,6 @@ def _moved(scope: Scope, named: tuple[str, ...], now: Membership) -> Scope:
             hint="wait until the stores answer",
         )
     return replace(scope, stores=members, membership=now)
-
-
-async def read_declarations(
-    stores: Mapping[str, ObjectStore], keyring: Keyring, *, wait_for_all: bool, needed: int = 0
-) -> list[tuple[int, str]]:
-    """The epoch and the message of each declaration of reduced durability that is in force (degraded.py).
-
-    Raises Unavailable if fewer than ``needed`` stores list theirs.
-    """
-    timeout_s = _DEGRADED_TIMEOUT_S
-    listings = await answers_before_deadline(
-        stores, lambda store: list_keys(store, degraded.DEGRADED), timeout_s, wait_for_all=wait_for_all
-    )
-    if sum(keys is not None for keys in listings.values()) < needed:
-        raise Unavailable("too few stores answer to know whether a spool holds changes", hint="threefold store status")
-    listed = {key: name for name, keys in listings.items() for key in keys or ()}
-    found = []
-    for key in degraded.active_declarations(listed):
-        body = await stores[listed[key]].read(key)
-        sentence = f"changes may be missing: {key} declares it, but {listed[key]} did not return it"
-        try:
-            if isinstance(body, bytes):
-                sentence = degraded.decode(body, key, keyring).sentence
-        except Damaged:
-            sentence = f"changes may be missing: {key} declares it, but is damaged on {listed[key]}"
-        found.append((degraded.epoch_of(key), sentence))
-    return found
 
 
 def _damage(found: LogState) -> list[str]:

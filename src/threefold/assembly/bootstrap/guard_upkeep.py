@@ -1,0 +1,112 @@
+"""What the DRaaS server does for the guard, as it reads the stores anyway.
+
+It records that the wait has a limit, or withdraws that record. It ends periods whose guard has gone. And it tells a
+guard that shares its folder which primary the log follows, so that this guard knows it without a request of its own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from contextlib import aclosing, suppress
+from dataclasses import replace
+from math import inf
+from typing import Final
+
+from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.bootstrap.guard import guard_files
+from threefold.engine.guard.primary import Session
+from threefold.engine.guard.process_lock import is_running
+from threefold.engine.guard.records import GuardRecords, standing_of
+from threefold.engine.guard.standing import Standing
+from threefold.engine.health.active_site import ActiveSite, PrimaryAddress, ReadActiveSite
+from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.commit_wait import guard_stands_in
+from threefold.engine.health.leader_feed import LeaderFeed
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.report import log_event
+from threefold.storage.quorum.declarations import Declared
+from threefold.storage.quorum.degraded import concerns
+from threefold.storage.quorum.period_keys import PERIODS
+
+_POLL_S: Final = 1.0  # of the leader's status in memory
+_RETRY_S: Final = (2.0, 60.0)
+
+
+class GuardUpkeep:
+    """Sends one listing to each store when the server begins to lead, and after a guard has stood in."""
+
+    def __init__(self, parts: Components, feed: LeaderFeed, read_active_site: ReadActiveSite) -> None:
+        self._active: ActiveSite | None = None  # as last read
+        self._parts = parts
+        self._feed = feed
+        self._read = read_active_site
+        self._records = GuardRecords(parts.stores, parts.keyring, parts.clock, socket.gethostname())
+        self._limited = parts.settings.system.max_wait is not None
+        self._obstacle: str | None = None  # why the stores lack the record of the limit; None: not tried yet
+        self._told: tuple[Standing, str | None] | None = None
+
+    async def read_active_site(self) -> ActiveSite:
+        """A `ReadActiveSite` that remembers its answer."""
+        self._active = await self._read()
+        return self._active
+
+    async def run(self) -> None:
+        clock, due, pause_s = self._parts.clock, 0.0, _RETRY_S[0]
+        while True:
+            await self._tell_guard()
+            status = self._feed.status if self._feed.leads(clock.monotonic()) else None
+            if status is None or status.commits is None or status.commits.answered_s is None:
+                due = min(due, clock.monotonic())
+            elif guard_stands_in(status.commits.problems):
+                due, pause_s = 0.0, _RETRY_S[0]
+            elif clock.monotonic() >= due:
+                due, pause_s = clock.monotonic() + pause_s, min(2 * pause_s, _RETRY_S[1])
+                with suppress(ThreefoldError):
+                    due = inf if await self._settle(status) else due
+                continue
+            await clock.sleep(_POLL_S)
+
+    async def _settle(self, leader: LeaderStatus) -> bool:
+        """Returns whether nothing is left to do."""
+        declared = await self._records.listed()
+        if not declared.complete or self._active is None or self._active.primary is None:
+            return False
+        done = await self._settle_limit(declared, leader)
+        keys = [key for key in declared.active(PERIODS) if concerns(key, leader.system_identifier, leader.timeline)]
+        if keys and not leader.snapshot_pending:
+            keys = sorted(set(keys) - await self._end(keys, self._active.primary))
+        return done and not keys
+
+    async def _settle_limit(self, declared: Declared, leader: LeaderStatus) -> bool:
+        if self._limited:
+            obstacle = await self._records.allow_limit(declared, self._parts.registry.gate)
+            if obstacle and obstacle != self._obstacle:
+                log_event("max_wait does not apply yet", level="error", reason=obstacle, hint="threefold upgrade check")
+            self._obstacle = obstacle
+            return not obstacle
+        if not declared.limited:
+            return True
+        self._obstacle = "the settings of the DRaaS server have no max_wait"
+        await self._tell_guard()
+        return not (leader.commits and leader.commits.guard) and await self._records.withdraw_limit(declared)
+
+    async def _end(self, keys: list[str], primary: PrimaryAddress) -> set[str]:
+        async with aclosing(await Session.open(primary.dsn, primary.slot, "threefold recorder")) as session:
+            return await self._records.end_periods(keys, session.read)
+
+    async def _tell_guard(self) -> None:
+        if (
+            self._active is not None
+            and (told := (standing_of(self._active, self._feed.status), self._obstacle)) != self._told
+        ):
+            self._told = told
+            with suppress(OSError):  # the guard then reads the stores itself
+                await asyncio.to_thread(self._write_standing, *told)
+
+    def _write_standing(self, news: Standing, obstacle: str | None) -> None:
+        files = guard_files(self._parts.settings)
+        if self._limited or files.path.is_dir():
+            known = files.standing() or Standing()
+            allowed = known.allowed if obstacle is None or (not self._limited and is_running(files)) else not obstacle
+            files.learn(replace(news, allowed=allowed, obstacle=known.obstacle if obstacle is None else obstacle))

@@ -1,0 +1,67 @@
+"""The guard's child processes: ``plan FILE`` prints the plan for changed settings, and ``record`` is the recorder."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import sys
+from contextlib import suppress
+from dataclasses import asdict
+from pathlib import Path
+
+from threefold.assembly import telemetry
+from threefold.assembly.bootstrap.guard import plan_of
+from threefold.assembly.settings.sections import load, load_tables
+from threefold.engine.guard.folder import Period
+from threefold.engine.guard.plan import GuardPlan
+from threefold.engine.guard.standing import Standing
+from threefold.engine.guard.watch import Order
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.report import log_event
+from threefold.kernel.tasks import cancel_and_wait
+
+
+def print_plan(config: Path) -> None:
+    try:
+        os.write(1, plan_of(load(config), config).encode())
+    except ThreefoldError as error:
+        log_event("the guard keeps its settings", level="error", reason=error.message, hint=error.hint)
+
+
+async def record() -> None:
+    """Read the plan and then orders from stdin, until it ends."""
+    from threefold.assembly.bootstrap.guard_recorder import GuardRecorder  # noqa: PLC0415 - a slow import
+    from threefold.cli.shared.common import on_signal  # noqa: PLC0415
+
+    lines, stop = asyncio.StreamReader(limit=2**24), on_signal()
+    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
+    plan = GuardPlan.decode(await lines.readline())
+    recorder = GuardRecorder(load_tables(Path(plan.config), plan.tables), SystemClock(), _tell)
+
+    async def take_orders() -> None:
+        while line := await lines.readline():
+            order = json.loads(line)
+            periods = tuple(Period(**each) for each in order["periods"])
+            recorder.set_order(Order(periods, order["confirms"], order["refusal"]))
+        stop.set()
+
+    orders = asyncio.create_task(take_orders())
+    try:
+        await recorder.run(stop)
+    finally:
+        await cancel_and_wait(orders)
+
+
+def _tell(standing: Standing | None, ended: set[str]) -> None:
+    with suppress(OSError):  # the guard has died, and the end of stdin follows
+        os.write(1, json.dumps({"standing": standing and asdict(standing), "ended": sorted(ended)}).encode() + b"\n")
+
+
+if __name__ == "__main__":
+    telemetry.configure(lazy=True)
+    if sys.argv[1] == "plan":
+        print_plan(Path(sys.argv[2]))
+    else:
+        asyncio.run(record())

@@ -1,0 +1,117 @@
+"""`threefold guard --now`: records a person's decision to go on without protection, and waits until commits return."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from contextlib import aclosing, suppress
+from typing import Final
+
+from rich.markup import escape
+
+from threefold.assembly.bootstrap.alerts import receivers_of
+from threefold.assembly.bootstrap.components import primary_of
+from threefold.assembly.bootstrap.guard import guard_files, guard_is_frozen, guard_pid, start_guard
+from threefold.assembly.bootstrap.guard_recorder import read_standing
+from threefold.assembly.bootstrap.health import setup_of
+from threefold.assembly.bootstrap.status import open_for_status, read_protection
+from threefold.assembly.settings.sections import Settings
+from threefold.cli.guard.options import GuardOptions
+from threefold.engine.guard.folder import GuardFolder
+from threefold.engine.guard.policy import Reading
+from threefold.engine.guard.primary import Session
+from threefold.engine.guard.process_lock import is_running
+from threefold.engine.guard.standing import Standing
+from threefold.engine.health.active_site import GUARD_SESSION
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
+from threefold.kernel.tasks import cancel_and_wait
+
+_TIMEOUT_S: Final = 40.0
+_POLL_S: Final = 0.2
+_UNRECORDED: Final = (
+    "The stores do not answer. Until one does, a recovery cannot warn of this period, and it is unknown whether "
+    "another site has taken over."
+)
+
+
+async def go_on_now(given: GuardOptions) -> None:
+    settings, output = given.settings, given.output
+    if obstacle := settings.needs_unlimited_wait:
+        raise Refused(f"the guard cannot be used with {obstacle}", hint=setup_of(settings).way_out)
+    output.note("asking the stores and the primary")
+    standing, answers, works = await _look(settings)
+    primary = primary_of(settings, standing.dsn)
+    async with aclosing(await Session.open(primary.dsn, primary.slot, "threefold decision")) as session:
+        reading = await session.read()
+        if deposed := standing.deposed(reading.system, reading.timeline):
+            hint = "its commits would be lost: stop this PostgreSQL, and see `threefold status`"
+            raise Refused(f"this primary must not confirm commits: {deposed}", hint=hint)
+        if not reading.ours or works:
+            text = "The protection works, and commits return" if reading.ours else "Commits do not wait for Threefold"
+            output.result({"going_on": False, "pid": guard_pid(settings)}, f"{text}: nothing was changed.")
+            return
+        await _hand_over(given, session, reading)
+    told = "" if receivers_of(settings) else " No alert is sent: [alerts] has no receiver."
+    output.result(
+        {"going_on": True, "pid": guard_pid(settings), "stores_answer": answers, "log": guard_files(settings).log},
+        "[yellow]Work goes on unprotected.[/] A loss of this site would lose what is saved from now on.",
+        f"The protection returns by itself when its cause is repaired: see `threefold status`.{escape(told)}",
+        *([] if answers else [_UNRECORDED]),
+    )
+    while os.getpid() == 1 and is_running(guard_files(settings)):  # the end of a container would end the guard
+        await SystemClock().sleep(1.0)
+
+
+async def _look(settings: Settings) -> tuple[Standing, bool, bool]:
+    """What is known of the primary, whether the stores answer, and whether commits return with their protection."""
+    files = guard_files(settings)
+    known = files.standing() or Standing()
+    with suppress(ThreefoldError):
+        async with open_for_status(settings, None) as parts:
+            measuring = asyncio.create_task(read_protection(parts))
+            try:
+                news, _ = await read_standing(parts)
+                assessment = (await measuring).assessment
+            finally:
+                await cancel_and_wait(measuring)
+            return known.updated(news), True, assessment.holds
+    return known, False, False
+
+
+async def _hand_over(given: GuardOptions, session: Session, first: Reading) -> None:
+    """Tell the guard, start one if necessary, and wait until it has taken the decision. Raises Unavailable."""
+    settings, clock = given.settings, SystemClock()
+    files = guard_files(settings)
+    _decide(files)
+    if not is_running(files) or guard_is_frozen(settings):
+        start_guard(settings, given.config)
+    given.output.note("waiting until commits return")
+    deadline = clock.monotonic() + _TIMEOUT_S
+    while clock.monotonic() < deadline:
+        reading = await session.read()
+        returns = _has_moved(reading, first) if reading.waiting else await session.shows(GUARD_SESSION)
+        if returns or not files.going_on(clock.now()):  # the latter: the protection is back
+            return
+        await clock.sleep(_POLL_S)
+    raise Unavailable(
+        f"commits still wait after {_TIMEOUT_S:g} s",
+        hint=f"see the guard's log, {files.log} or the journal; otherwise {setup_of(settings).release}",
+    )
+
+
+def _has_moved(reading: Reading, first: Reading) -> bool:
+    """Whether all standbys that PostgreSQL counts are beyond the commits that waited at first."""
+    counted = [each for each in reading.senders if each.sync_state in {"sync", "quorum"}]
+    behind = [each for each in counted if each.sync_state == "sync" and (each.written or 0) < first.wal_end]
+    return any(each.stands_in for each in counted) and not behind
+
+
+def _decide(files: GuardFolder) -> None:
+    try:
+        files.set_going_on("asked")
+    except OSError as error:
+        raise BadInput(
+            f"cannot write to {files.path}: {(error.strerror or 'unknown reason').lower()}",
+            hint="run this with sudo, or as the user of Threefold's processes",
+        ) from None

@@ -1,0 +1,90 @@
+"""Runs the guard's recorder as a child process while it has an order. Both sides write lines of JSON."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sys
+from contextlib import suppress
+from dataclasses import asdict
+from typing import Final
+
+from threefold.engine.guard.folder import standing_from
+from threefold.engine.guard.plan import GuardPlan
+from threefold.engine.guard.standing import Standing
+from threefold.engine.guard.watch import Order
+from threefold.kernel.clock import Clock
+from threefold.kernel.report import log_event
+from threefold.kernel.tasks import cancel_and_wait
+
+CHILD: Final = (sys.executable, "-m", "threefold.cli.guard.children")
+_SILENT_S: Final = 60.0  # a recorder that works writes a line after each attempt
+_END_S: Final = 10.0
+_RESTART_PAUSE_S: Final = 2.0
+
+
+class RecorderProcess:
+    """A `Recorder` (engine/guard/watch.py). A changed ``plan`` starts a new child."""
+
+    def __init__(self, plan: GuardPlan, clock: Clock) -> None:
+        self.plan = plan
+        self.news: Standing | None = None
+        self.has_tried = False
+        self.ended: frozenset[str] = frozenset()
+        self._clock = clock
+        self._order: Order | None = None
+        self._ordered = asyncio.Event()
+
+    def set_order(self, order: Order | None) -> None:
+        self._order = order
+        self._ordered.set()
+
+    async def run(self) -> None:
+        while True:
+            await self._ordered.wait()
+            self._ordered.clear()
+            if self._order is not None:
+                try:
+                    await self._run_child(self.plan)
+                except (OSError, ValueError) as error:
+                    log_event("the guard's recorder has failed", level="error", reason=str(error) or "it is silent")
+                    await self._clock.sleep(_RESTART_PAUSE_S)
+
+    async def _run_child(self, plan: GuardPlan) -> None:
+        """Raises OSError if it ends or hangs before its order is withdrawn."""
+        pipe = asyncio.subprocess.PIPE
+        child = await asyncio.create_subprocess_exec(*CHILD, "record", stdin=pipe, stdout=pipe, start_new_session=True)
+        if child.stdin is None or child.stdout is None:
+            raise OSError("it has no pipes")
+        tasks = [asyncio.create_task(each) for each in (self._send(child.stdin, plan), self._receive(child.stdout))]
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            done.pop().result()
+        finally:
+            await cancel_and_wait(*tasks)
+            self.news, self.has_tried = None, False
+            child.stdin.close()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_END_S):
+                    await child.wait()
+            with suppress(ProcessLookupError):
+                child.kill()
+
+    async def _send(self, pipe: asyncio.StreamWriter, plan: GuardPlan) -> None:
+        pipe.write(plan.encode())
+        sent = None
+        while self.plan is plan:
+            if (order := self._order or Order()) != sent:
+                pipe.write(json.dumps(asdict(sent := order)).encode() + b"\n")
+            if self._order is None:
+                return
+            await self._ordered.wait()
+            self._ordered.clear()
+        pipe.write(json.dumps(asdict(Order())).encode() + b"\n")  # the next child continues
+
+    async def _receive(self, pipe: asyncio.StreamReader) -> None:
+        while line := await asyncio.wait_for(pipe.readline(), _SILENT_S):
+            told = json.loads(line)
+            self.news = standing_from(told["standing"]) if told["standing"] else None
+            self.has_tried, self.ended = True, frozenset(told["ended"])
+        raise OSError("it has ended")

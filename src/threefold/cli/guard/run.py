@@ -1,0 +1,31 @@
+"""`threefold guard`: reads the settings, and then replaces this process by a small one (resident.py)."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+from threefold.assembly.bootstrap.guard import guard_files, plan_of
+from threefold.cli.guard.options import GuardOptions
+from threefold.cli.shared.common import execute
+from threefold.engine.guard.process_lock import take_lock
+from threefold.kernel.clock import SystemClock
+
+
+def guard(given: GuardOptions) -> None:
+    if given.now:
+        from threefold.cli.guard.now import go_on_now  # noqa: PLC0415 - a slow import
+
+        execute(go_on_now(given), given.output)
+        return
+    plan = plan_of(given.settings, given.config)
+    lock = execute(take_lock(guard_files(given.settings), SystemClock()), given.output)
+    handed = os.memfd_create("plan", 0)  # it has the role's password, which no argument or variable may show
+    os.write(handed, plan.encode())
+    os.lseek(handed, 0, os.SEEK_SET)
+    os.set_inheritable(lock, True)
+    sys.stdout.flush()
+    os.dup2(sys.stderr.fileno(), 2)  # in log mode, descriptor 2 is a pipe to a thread of this process
+    arguments = [sys.executable, "-m", "threefold", "guard", "--config", plan.config]
+    flags = f"{handed} {lock} {int(given.quiet)} {int(given.as_json)}"
+    os.execve(sys.executable, arguments, os.environ | {"THREEFOLD_GUARD_RESIDENT": flags})  # noqa: S606

@@ -1,0 +1,123 @@
+"""The guard's folder, which has what it must know at a restart without the stores.
+
+    {system}.lock        locked by the running guard, with its process id; its time shows that the guard works
+    {system}.standing    what the stores last said (standing.py); the DRaaS server writes it too
+    {system}.periods     the periods whose end the stores do not have yet
+    {system}.going-on    work goes on until the protection is back; "asked" in it: by `threefold guard --now`
+    {system}.log         the log of a guard that was started in the background
+
+Without the folder, a guard acts only after it has read the stores once.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass, fields
+from datetime import datetime
+from pathlib import Path
+from typing import Any, Final, Literal
+
+from threefold.engine.guard.standing import Standing
+from threefold.kernel.folders import sync_folder
+
+_GOING_ON_EXPIRY_S: Final = 900.0  # a guard renews it; after a longer absence, the decision is about another outage
+
+GoingOn = Literal["", "limit", "asked"]
+
+
+@dataclass(frozen=True, slots=True)
+class Period:
+    """A time in which the guard was connected as a standby without interruption. ``key``: see quorum/degraded.py."""
+
+    key: str
+    at: str
+    cause: str
+
+
+class GuardFolder:
+    """Files that cannot be read count as absent. Writing raises OSError."""
+
+    def __init__(self, folder: Path, system: str) -> None:
+        self.path = folder
+        self.lock, self.log = folder / f"{system}.lock", folder / f"{system}.log"
+        self._standing, self._periods = folder / f"{system}.standing", folder / f"{system}.periods"
+        self._going_on = folder / f"{system}.going-on"
+
+    def create(self) -> None:
+        """A folder that root creates belongs to the owner of its parent, who may run the next guard."""
+        if not self.path.is_dir():
+            self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
+            hand_over(self.path)
+
+    def standing(self) -> Standing | None:
+        return standing_from(record) if isinstance(record := _read(self._standing), dict) else None
+
+    def learn(self, news: Standing) -> Standing:
+        """Store the news, and return all that is known."""
+        before = self.standing()
+        known = (before or Standing()).updated(news)
+        if known != before:
+            self._write(self._standing, asdict(known))
+        return known
+
+    def periods(self) -> list[Period]:
+        with suppress(TypeError):
+            return [Period(**each) for each in _read(self._periods) or ()]
+        return []
+
+    def keep_periods(self, periods: Sequence[Period]) -> None:
+        self._write(self._periods, [asdict(each) for each in periods])
+
+    def going_on(self, now: datetime) -> GoingOn:
+        with suppress(OSError):
+            if now.timestamp() - self._going_on.stat().st_mtime < _GOING_ON_EXPIRY_S:
+                return "asked" if _read(self._going_on) == "asked" else "limit"
+        return ""
+
+    def set_going_on(self, why: GoingOn) -> None:
+        if why:
+            self._write(self._going_on, why)
+        else:
+            self._going_on.unlink(missing_ok=True)
+
+    def show_life(self, *, going_on: bool) -> None:
+        for path in (self.lock, self._going_on) if going_on else (self.lock,):
+            with suppress(OSError):
+                os.utime(path)
+
+    def _write(self, path: Path, record: object) -> None:
+        self.create()
+        draft = path.with_name(f"{path.name}.{os.getpid()}")
+        try:
+            with draft.open("w") as file:
+                json.dump(record, file)
+                file.flush()
+                os.fsync(file.fileno())
+            hand_over(draft)
+            draft.replace(path)
+        finally:
+            draft.unlink(missing_ok=True)
+        sync_folder(self.path)
+
+
+def standing_from(record: dict[str, Any]) -> Standing:
+    """Fields of later versions are ignored."""
+    return Standing(**{each.name: record[each.name] for each in fields(Standing) if each.name in record})
+
+
+def hand_over(path: Path) -> None:
+    """Give a file that root has created to the owner of its folder."""
+    if os.geteuid() == 0:
+        with suppress(OSError):
+            owner = path.parent.stat()
+            os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
+
+
+def _read(path: Path) -> Any:
+    try:
+        return json.loads(path.read_bytes())
+    except (OSError, ValueError):
+        return None

@@ -1,0 +1,42 @@
+"""What the guard needs of the settings. A child process reads them, because their libraries need much memory."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass, field, fields
+from typing import Any, Final, Self
+
+from psycopg.conninfo import make_conninfo
+
+DETACHED: Final = "THREEFOLD_GUARD_DETACHED"  # in the environment of a guard that no supervisor has started
+
+
+@dataclass(frozen=True, slots=True)
+class GuardPlan:
+    """``limit_s``: None for "forever". ``files``: those whose change makes the guard read the settings again.
+
+    ``tables``: the contents of the settings file, so that the recorder also works while that file is invalid.
+    """
+
+    system: str
+    config: str
+    folder: str
+    limit_s: float | None
+    dsn: str
+    slot: str
+    files: list[str]
+    tables: dict[str, Any] = field(repr=False)
+    password: str | None = field(default=None, repr=False)
+
+    def conninfo(self, dsn: str) -> str:
+        """The connection string of a site's primary, with the password."""
+        return make_conninfo(dsn, password=self.password)
+
+    def encode(self) -> bytes:
+        return json.dumps(asdict(self), default=str).encode() + b"\n"
+
+    @classmethod
+    def decode(cls, line: bytes) -> Self:
+        """Fields of later versions are ignored. Raises ValueError."""
+        record = json.loads(line)
+        return cls(**{each.name: record[each.name] for each in fields(cls)})

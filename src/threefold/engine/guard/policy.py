@@ -1,0 +1,160 @@
+"""Decides when the guard stands in for our standbys, with which connections, and when it leaves. Pure.
+
+PostgreSQL counts connections, not names. With ``FIRST n`` it waits for the n connections whose names are listed first,
+and among equal names for those in its lowest WAL sender places (replication/syncrep.c). The guard therefore takes the
+first name that is behind, once for that name and once for each later one of ours. Standbys that are listed before it
+are still waited for. A standby that is behind and keeps its place must be disconnected: it returns in a later place.
+
+Times are monotonic seconds. They decide only when work goes on, never what a recovery reports.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Collection
+from dataclasses import dataclass
+from math import inf
+from typing import Final
+
+from threefold.engine.health.active_site import APPLICATION_NAME
+from threefold.engine.health.agent_links import WalSender
+from threefold.engine.health.commit_rules import our_standbys, parse_standby_names
+
+RESUME_S: Final = 1.0  # the limit while work is already meant to go on
+_TROUBLE_S: Final = 1.5  # a longer wait or absence is no part of normal work
+_IN_STEP_S: Final = 2.0  # a standby that confirms WAL within this time keeps up
+_CALM_S: Final = (3.0, 60.0)  # how long the standbys must keep up; it doubles when they soon fail again
+_SOON_S: Final = 300.0
+_STREAMS: Final = frozenset({"streaming", "stopping"})
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """One answer of the primary. ``waiting``: the number of commits that wait. ``stored``: the slot's position."""
+
+    system: int
+    timeline: int
+    standby_names: str
+    wal_end: int
+    waiting: int
+    senders: tuple[WalSender, ...] = ()
+    stored: int = 0
+
+    @property
+    def ours(self) -> tuple[str, ...]:
+        """The names of our standbys that every commit waits for, in the order of the setting."""
+        return our_standbys(self.standby_names)
+
+    def real(self, name: str) -> list[WalSender]:
+        """The connections with this name that PostgreSQL counts, without those of a guard."""
+        return [each for each in self.senders if each.name == name and each.state in _STREAMS and not each.stands_in]
+
+    def released(self, name: str) -> int:
+        """The position up to which this standby lets commits return; 0 if it is not connected."""
+        return max((each.written or 0 for each in self.real(name) if each.flushed), default=0)
+
+    def has_stored(self, position: int) -> bool:
+        """Whether no guard is connected, and each of our standbys has stored its data up to this position."""
+        names = {APPLICATION_NAME, *self.ours}  # also if commits no longer wait for the DRaaS server
+        return not any(each.stands_in for each in self.senders) and all(
+            any((each.flushed or 0) >= position for each in self.real(name)) for name in names
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class StandIn:
+    """The connections that end the wait: ``count`` of them, all with this name. ``evict``: WAL senders in their way."""
+
+    name: str
+    count: int
+    evict: tuple[int, ...] = ()
+
+
+class Policy:
+    """Follows the readings of one connection to the primary."""
+
+    def __init__(self) -> None:
+        self._waits: deque[tuple[float, int]] = deque()  # when commits waited for which position, still unconfirmed
+        self._ends: deque[tuple[float, int]] = deque()  # the end of the WAL during the last `_IN_STEP_S`
+        self._name = ""  # under which the guard stands in
+        self._absent_since = self._in_step_since = inf
+        self._left_at = -inf
+        self._calm_s = _CALM_S[0]
+        self._doubted: Reading | None = None
+
+    def observe(self, reading: Reading, now: float) -> None:
+        awaited = self._awaited(reading)
+        confirmed = min((reading.released(name) for name in awaited), default=inf)
+        if reading.waiting and not (self._waits and self._waits[-1][1] == reading.wal_end):
+            self._waits.append((now, reading.wal_end))
+        while self._waits and self._waits[0][1] <= confirmed:
+            self._waits.popleft()
+        self._ends.append((now, reading.wal_end))
+        while len(self._ends) > 1 and now - self._ends[1][0] >= _IN_STEP_S:
+            self._ends.popleft()
+        absent = any(not reading.released(name) for name in reading.ours)
+        self._absent_since = min(self._absent_since, now) if absent else inf
+        in_step = all(self._keeps_up(reading, name) for name in reading.ours)
+        self._in_step_since = min(self._in_step_since, now) if in_step else inf
+
+    def waited_s(self, now: float) -> float:
+        """For how long our standbys have left a commit unconfirmed."""
+        return now - self._waits[0][0] if self._waits else 0.0
+
+    def has_trouble(self, now: float) -> bool:
+        """Whether the guard may have to act soon, so that it needs to know what the stores say."""
+        return bool(self._name) or max(self.waited_s(now), now - self._absent_since) >= _TROUBLE_S
+
+    def doubt(self, reading: Reading) -> None:
+        """From now on, a standby counts as back only with a new connection or newer WAL: an idle one proves nothing."""
+        self._doubted, self._in_step_since = reading, inf
+
+    def is_protected_again(self, now: float) -> bool:
+        return now - self._in_step_since >= self._calm_s
+
+    def wanted(self, reading: Reading, now: float, limit_s: float, own: Collection[int]) -> StandIn | None:
+        """The connections that the guard needs now. ``own``: the process ids of those that it has."""
+        name = self._name if self._name in reading.ours else ""
+        if reading.waiting and self._waits and self.waited_s(now) >= limit_s:
+            name = next((each for each in reading.ours if reading.released(each) < self._waits[0][1]), name)
+        if not name:
+            return None
+        covered = reading.ours[reading.ours.index(name) :]
+        count, listed = parse_standby_names(reading.standby_names) or (0, ())
+        in_the_way = tuple(
+            each.pid
+            for each in reading.senders
+            if each.name in covered and each.sync_state == "sync" and each.pid not in own and self._lags(each)
+        )
+        if not in_the_way or name != self._name:
+            return StandIn(name, len(covered))
+        places = count - list(dict.fromkeys(listed)).index(name)  # those of other standbys after ours, too
+        return StandIn(name, places, in_the_way if len(own) >= places else ())
+
+    def stands_in(self, name: str, now: float) -> None:
+        """Record that the guard confirms under this name."""
+        if not self._name:
+            soon = now - self._left_at < _SOON_S
+            self._calm_s = min(2 * self._calm_s, _CALM_S[1]) if soon else _CALM_S[0]
+            self._in_step_since = inf
+        self._name = name
+
+    def left(self, now: float) -> None:
+        if self._name:
+            self._name, self._left_at = "", now
+
+    def _awaited(self, reading: Reading) -> tuple[str, ...]:
+        ours = reading.ours
+        return ours[: ours.index(self._name)] if self._name in ours else ours
+
+    def _lags(self, sender: WalSender) -> bool:
+        """Whether this connection lacks WAL that existed at the reading before."""
+        return (sender.written or 0) < self._ends[max(len(self._ends) - 2, 0)][1]
+
+    def _keeps_up(self, reading: Reading, name: str) -> bool:
+        position, before = reading.released(name), self._doubted
+        if before is not None and position <= before.wal_end:
+            same = {each.pid for each in before.real(name)} & {each.pid for each in reading.real(name)}
+            if same and position <= before.released(name):
+                return False
+        return position >= self._ends[0][1]

@@ -1,0 +1,177 @@
+"""The guard's connections to the primary: a session that watches the commits, and the stand-ins that confirm WAL."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Final, Self
+
+import psycopg
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+from psycopg.rows import dict_row
+
+from threefold.engine.guard.policy import Reading
+from threefold.engine.health.agent_links import STAND_IN, WalSender
+from threefold.kernel.deadline import deadline
+from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.sql_text import literal
+from threefold.kernel.tasks import cancel_and_wait
+from threefold.postgres import server_errors
+from threefold.postgres.conninfo import checked_conninfo
+from threefold.postgres.dns import with_addresses
+from threefold.postgres.hosts import primary_dsn
+from threefold.postgres.replication.connection import ReplicationLink, StreamEnd
+from threefold.postgres.replication.messages import WalData
+
+_TIMEOUT_S: Final = 5.0
+_SENDER_TIMEOUT: Final = "-c wal_sender_timeout=10s"  # a frozen guard must not keep the place of a real standby
+_SETUP: Final = "SET search_path = pg_catalog; SET default_transaction_read_only = on"
+_SERVER: Final = """
+SELECT (SELECT system_identifier FROM pg_control_system()) AS system, pg_has_role('pg_read_all_stats', 'USAGE') AS sees,
+       CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_lsn()), 8) END AS timeline
+"""
+# The commits first: each one that waits has flushed its WAL, so the position that follows covers it.
+_READING: Final = """
+SELECT (SELECT count(*) FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep') AS waiting,
+       (pg_current_wal_flush_lsn() - '0/0')::int8 AS wal_end, current_setting('synchronous_standby_names') AS names,
+       (SELECT (restart_lsn - '0/0')::int8 FROM pg_replication_slots WHERE slot_name = {slot}) AS stored,
+       (SELECT coalesce(json_agg(json_build_array(application_name, state, sync_state, false, (flush_lsn - '0/0')::int8,
+                                                  (replay_lsn - '0/0')::int8, (write_lsn - '0/0')::int8, pid)), '[]')
+          FROM pg_stat_replication WHERE state IS NOT NULL) AS senders
+"""
+
+_Connection = psycopg.AsyncConnection[dict[str, Any]]
+
+
+class Session:
+    """A session on the primary. Its methods raise ThreefoldError, after which it must be closed."""
+
+    def __init__(self, connection: _Connection, dsn: str, slot: str, name: str) -> None:
+        self._connection = connection
+        self._dsn = dsn
+        self._reading = _READING.format(slot=literal(slot))
+        self._name = name
+        self._system = self._timeline = 0
+
+    @classmethod
+    async def open(cls, dsn: str, slot: str, name: str) -> Self:
+        """Connect, with ``name`` as application_name. Of several hosts, this takes the primary."""
+        server = await primary_dsn(dsn, timeout_s=_TIMEOUT_S)
+        try:
+            connection = await _connect(server, application_name=name)
+        except Unavailable:  # waiting commits may have taken all connections; WAL senders have a limit of their own
+            connection = await _connect(server, application_name=name, replication="database")
+        session = cls(connection, server, slot, name)
+        try:
+            await session._identify()
+        except BaseException:
+            await session.aclose()
+            raise
+        return session
+
+    async def read(self) -> Reading:
+        (row,) = await self._rows(self._reading)
+        senders = tuple(WalSender(name or "", state, sync or "", *more) for name, state, sync, *more in row["senders"])
+        stored = row["stored"] or 0
+        return Reading(self._system, self._timeline, row["names"], row["wal_end"], row["waiting"], senders, stored)
+
+    async def rename(self, name: str) -> None:
+        if name != self._name:
+            await self._rows(f"SELECT set_config('application_name', {literal(name)}, false)")
+            self._name = name
+
+    async def shows(self, name: str) -> bool:
+        """Whether a session with this application_name exists."""
+        return bool(await self._rows(f"SELECT 1 FROM pg_stat_activity WHERE application_name = {literal(name)}"))  # noqa: S608
+
+    async def evict(self, pid: int) -> None:
+        """End a WAL sender of our own role, and wait briefly until its place is free."""
+        await self._rows(f"SELECT pg_terminate_backend(pid, 200) FROM pg_stat_replication WHERE pid = {pid:d}")  # noqa: S608
+
+    async def stand_in(self, name: str) -> StandInLink:
+        """Connect as a standby that confirms nothing yet."""
+        options = f"{conninfo_to_dict(self._dsn).get('options', '')} {_SENDER_TIMEOUT}"
+        dsn = make_conninfo(self._dsn, options=options)
+        link = await ReplicationLink.connect(dsn, application_name=name, connect_timeout_s=_TIMEOUT_S)
+        try:
+            at = await link.identify()
+            if (at.system_id, at.timeline) != (self._system, self._timeline):
+                raise Unavailable("the primary's address now leads to another server")
+            await link.start_streaming(slot=None, start=at.flushed, timeline=at.timeline)
+        except BaseException:
+            await link.close()
+            raise
+        return StandInLink(link, name, at.flushed)
+
+    async def aclose(self) -> None:
+        await self._connection.close()
+
+    async def _identify(self) -> None:
+        await self._rows(_SETUP)
+        (row,) = await self._rows(_SERVER)
+        if row["timeline"] is None:
+            raise Unavailable("the server is in recovery: it takes no writes")
+        if not row["sees"]:
+            raise BadInput("the role cannot see which commits wait", hint="grant it pg_monitor: `threefold check`")
+        self._system, self._timeline = row["system"] % 2**64, int(row["timeline"], 16)
+
+    async def _rows(self, query: str) -> list[dict[str, Any]]:
+        """Without parameters, psycopg uses the simple protocol, which a WAL sender requires."""
+        try:
+            with deadline(self._connection.pgconn.socket, _TIMEOUT_S):
+                cursor = await self._connection.execute(query.encode())
+                return await cursor.fetchall() if cursor.description else []
+        except psycopg.Error as error:
+            text = error.diag.message_primary or str(error)
+            raise server_errors.of_command("asking the primary", error.sqlstate or "", text) from None
+        except TimeoutError:
+            raise Unavailable(f"the primary did not answer within {_TIMEOUT_S:g} s") from None
+
+
+class StandInLink:
+    """Receives the WAL and discards it. It confirms only received positions: PostgreSQL remembers the highest one."""
+
+    def __init__(self, link: ReplicationLink, name: str, position: Lsn) -> None:
+        self.name = name
+        self.pid = link.pid
+        self._link = link
+        self._position = position
+        self._confirms = False
+        self._report()
+        self._receiving = asyncio.create_task(self._receive())
+
+    @property
+    def lives(self) -> bool:
+        return not self._receiving.done()
+
+    def confirm(self) -> None:
+        """Release the commits from now on. PostgreSQL does that only when a report arrives, so this may be repeated."""
+        self._confirms = True
+        if self.lives:
+            self._report()
+
+    async def close(self) -> None:
+        await cancel_and_wait(self._receiving)
+        await self._link.close()
+
+    async def _receive(self) -> None:
+        while not isinstance(got := await self._link.receive(), StreamEnd):
+            ends = [each.start + len(each.data) for each in got if isinstance(each, WalData)]
+            self._position = Lsn(max(ends, default=self._position))
+            del got  # up to 4 MiB
+            self._report()
+
+    def _report(self) -> None:
+        position = self._position if self._confirms else Lsn(0)
+        self._link.send_status(written=position, flushed=position, applied=Lsn(STAND_IN))
+
+
+async def _connect(dsn: str, **more: str) -> _Connection:
+    try:
+        async with asyncio.timeout(_TIMEOUT_S):
+            conninfo = await with_addresses(checked_conninfo(dsn, **more))
+            return await _Connection.connect(conninfo, autocommit=True, row_factory=dict_row, prepare_threshold=None)
+    except psycopg.Error as error:
+        raise server_errors.of_connection(error) from None
+    except TimeoutError:
+        raise Unavailable(f"the primary did not answer within {_TIMEOUT_S:g} s") from None

@@ -1,0 +1,89 @@
+"""Ensures that one guard runs for a folder and a system, and lets other processes find it and stop it."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import signal
+from contextlib import suppress
+from typing import Final
+
+from threefold.engine.guard.folder import GuardFolder, hand_over
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.machine_id import this_machine
+
+_POLL_S: Final = 0.05
+_KILL_AFTER_S: Final = 3.0
+_GIVE_UP_AFTER_S: Final = 10.0
+
+
+async def take_lock(folder: GuardFolder, clock: Clock) -> int:
+    """Replace the running guard, if there is one. Returns the locked descriptor. Raises BadInput, Refused."""
+    try:
+        folder.create()
+        lock = os.open(folder.lock, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o644)
+    except OSError as error:
+        raise BadInput(
+            f"cannot write to {folder.path}: {(error.strerror or 'unknown reason').lower()}",
+            hint="the guard keeps its state there; name a folder that survives a restart in [system] guard_dir",
+        ) from None
+    hand_over(folder.lock)
+    began = clock.monotonic()
+    while not _try_lock(lock, fcntl.LOCK_EX):
+        if clock.monotonic() - began > _GIVE_UP_AFTER_S:
+            os.close(lock)
+            raise Refused(
+                f"another guard uses {folder.path}", hint="stop it; it may belong to another user or container"
+            )
+        _signal(folder, clock.monotonic() - began)
+        await clock.sleep(_POLL_S)
+    with suppress(OSError):  # a full disk
+        os.ftruncate(lock, 0)
+        os.write(lock, f"{os.getpid()} {this_machine()}".encode())
+    return lock
+
+
+def is_running(folder: GuardFolder) -> bool:
+    try:
+        lock = os.open(folder.lock, os.O_RDONLY | os.O_CLOEXEC)
+    except OSError:
+        return False
+    try:
+        return not _try_lock(lock, fcntl.LOCK_SH)
+    finally:
+        os.close(lock)
+
+
+def running_pid(folder: GuardFolder) -> int | None:
+    """The process id of the guard. None also if it runs in another container."""
+    with suppress(OSError, ValueError):
+        pid, _, machine = folder.lock.read_text().partition(" ")
+        return int(pid) if machine == this_machine() and is_running(folder) else None
+    return None
+
+
+async def stop_running(folder: GuardFolder, clock: Clock) -> bool:
+    """Stop the guard, also a frozen one. Returns whether one has ended."""
+    began, ran = clock.monotonic(), running_pid(folder) is not None
+    while ran and is_running(folder):
+        if clock.monotonic() - began > _GIVE_UP_AFTER_S:
+            return False
+        _signal(folder, clock.monotonic() - began)
+        await clock.sleep(_POLL_S)
+    return ran
+
+
+def _signal(folder: GuardFolder, waited_s: float) -> None:
+    if (pid := running_pid(folder)) is not None:
+        with suppress(OSError):
+            os.kill(pid, signal.SIGKILL if waited_s > _KILL_AFTER_S else signal.SIGTERM)
+            os.kill(pid, signal.SIGCONT)
+
+
+def _try_lock(file: int, kind: int) -> bool:
+    try:
+        fcntl.flock(file, kind | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True

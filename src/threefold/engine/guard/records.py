@@ -1,0 +1,108 @@
+"""Keeps the guard's declarations in the stores (quorum/degraded.py), for its recorder and for the DRaaS server."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from threefold.engine.guard.folder import Period
+from threefold.engine.guard.policy import Reading
+from threefold.engine.guard.standing import Standing
+from threefold.engine.health.active_site import ActiveSite
+from threefold.engine.health.beacon import LeaderStatus
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Unavailable
+from threefold.kernel.features import Feature, FeatureGate
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.majority import QUORUM
+from threefold.storage.quorum.declarations import Declared, declare, list_declarations
+from threefold.storage.quorum.degraded import DRAINED, LIMITS, Declaration
+from threefold.storage.quorum.period_keys import place_of
+from threefold.storage.stores.store import ObjectStore
+
+_TIMEOUT_S: Final = 3.0
+_CATCH_UP_POLL_S: Final = 0.25
+_CATCH_UP_POLLS: Final = 8
+_NOWHERE: Final = Lsn(0)
+
+
+@dataclass(frozen=True, slots=True)
+class GuardRecords:
+    """``host``: the name of this machine in the declarations."""
+
+    stores: Mapping[str, ObjectStore]
+    keyring: Keyring
+    clock: Clock
+    host: str
+
+    async def listed(self) -> Declared:
+        return await list_declarations(self.stores, self.keyring, timeout_s=_TIMEOUT_S)
+
+    async def allow_limit(self, declared: Declared, gate: FeatureGate) -> str:
+        """Record on two stores that the wait has a limit. Returns why that is not allowed. Raises Unavailable."""
+        if not declared.complete:
+            raise _too_few()
+        active = declared.active(LIMITS)
+        if any(len(declared.holders[key]) >= QUORUM for key in active):
+            return ""
+        if obstacle := await gate(Feature.LIMITED_WAIT):
+            return obstacle
+        if not await self._write(self._declaration(active[0] if active else LIMITS + self.clock.new_id()[:16])):
+            raise _too_few()
+        return ""
+
+    async def withdraw_limit(self, declared: Declared) -> bool:
+        """Record that no guard will stand in without a person's decision. Returns whether two stores have it."""
+        return all([await self._write(self._declaration(key, end=_NOWHERE)) for key in declared.active(LIMITS)])
+
+    async def declare(self, period: Period, declared: Declared) -> None:
+        """Write the period to the stores that lack it, unless they have its end."""
+        holders = declared.holders.get(period.key, ())
+        if len(holders) < QUORUM and period.key + DRAINED not in declared.holders:
+            lacking = {name: store for name, store in self.stores.items() if name not in holders}
+            await declare(replace(self._declaration(period.key), at=period.at), lacking, self.keyring, self.clock)
+
+    async def end_periods(self, keys: Collection[str], read: Callable[[], Awaitable[Reading]]) -> set[str]:
+        """End those of these periods that the stores have caught up with. Returns those whose end two stores have.
+
+        The periods existed before the first reading. If that shows no guard, they confirm nothing after its position.
+        """
+        first = reading = await read()
+        places = {key: place for key in keys if (place := place_of(key))}
+        own = [key for key, at in places.items() if (at.system, at.timeline) == (first.system, first.timeline)]
+        if not own or any(each.stands_in for each in first.senders):
+            return set()
+        for _ in range(_CATCH_UP_POLLS):
+            if reading.has_stored(first.wal_end):
+                return {key for key in own if await self._write(self._declaration(key, end=Lsn(first.wal_end)))}
+            await self.clock.sleep(_CATCH_UP_POLL_S)
+            reading = await read()
+        return set()
+
+    def _declaration(self, key: str, end: Lsn | None = None) -> Declaration:
+        _, timeline, start = place_of(key) or (0, 0, _NOWHERE)
+        at = self.clock.now().isoformat(timespec="seconds")
+        return Declaration(0, timeline, start, at, self.host, 0, end, key)
+
+    async def _write(self, declaration: Declaration) -> bool:
+        return len(await declare(declaration, self.stores, self.keyring, self.clock, _TIMEOUT_S)) >= QUORUM
+
+
+def standing_of(active: ActiveSite, leader: LeaderStatus | None) -> Standing:
+    """What the journal of switches and the leader's beacon say about the primary."""
+    address: dict[str, Any] = conninfo_to_dict(active.primary.dsn) if active.switch and active.primary else {}
+    dsn = make_conninfo("", **{name: value for name, value in address.items() if name != "password"})
+    sites = Standing(site=active.site, dsn=dsn, switch=active.switch, under_way=active.under_way)
+    if leader is None:
+        return sites
+    # Each switch promotes a server to a new timeline, also before a leader has reported on it.
+    timeline = leader.timeline + (1 if leader.switch < active.switch else 0)
+    return replace(sites, system=leader.system_identifier, timeline=timeline, epoch=leader.epoch)
+
+
+def _too_few() -> Unavailable:
+    return Unavailable("too few stores answer", hint="threefold store status")

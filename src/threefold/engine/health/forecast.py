@@ -1,0 +1,113 @@
+"""Says what will stop the protection while there is time to prevent it: the role, certificates and slots. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Final
+
+from threefold.engine.health.protection import Protection, Reason
+from threefold.kernel.sql_text import identifier, literal
+from threefold.kernel.words import duration, size
+
+NOTICE: Final = timedelta(days=14)
+ROLE: Final = "role"
+SLOTS: Final = "slots"
+CERTIFICATE: Final = "certificate/"
+_STOPS: Final = "commits stop with the next new connection, for example after a restart"
+_MANY_CHECKPOINTS: Final = 4  # times max_wal_size
+
+# By subject: its warning, or None if it was examined and is in order. An absent subject is unknown.
+Forecast = Mapping[str, Reason | None]
+
+
+@dataclass(frozen=True, slots=True)
+class Slot:
+    """``retained``: the WAL that it keeps, in bytes. ``safe``: how much more until it is given up; None: no limit."""
+
+    name: str
+    active: bool
+    retained: float
+    safe: float | None
+
+
+@dataclass(frozen=True, slots=True)
+class PrimaryOutlook:
+    """``expires_s``: until the role's password ends; None: never. ``free``: bytes for pg_wal; None: unknown."""
+
+    role: str
+    expires_s: float | None = None
+    slots: Sequence[Slot] = ()
+    max_wal_bytes: float = 2**30
+    wal_per_second: float = 0.0
+    free: float | None = None
+
+    def room(self, slot: Slot) -> float | None:
+        """How much more WAL the slot can keep; None if no limit is known."""
+        return min((each for each in (slot.safe, self.free) if each is not None), default=None)
+
+
+def of_rejected_login(message: str, hint: str) -> Reason:
+    return Reason(Protection.DEGRADED, f"Threefold's role cannot log in, so {_STOPS}: {message}", hint)
+
+
+def of_primary(outlook: PrimaryOutlook, own_slot: str) -> Forecast:
+    return {ROLE: _of_password(outlook), SLOTS: next(_of_slots(outlook, own_slot), None)}
+
+
+def of_certificate(whose: str, ends: datetime, now: datetime) -> Reason | None:
+    if ends - now > NOTICE:
+        return None
+    when = f"ends in {duration((ends - now).total_seconds())}" if ends > now else "has ended"
+    text = f"the certificate of {whose} {when} ({ends:%Y-%m-%d %H:%M} UTC): new connections fail after that"
+    return Reason(Protection.DEGRADED, text, "renew it; `threefold storage serve` takes the new file by itself")
+
+
+def room_text(outlook: PrimaryOutlook, own_slot: str) -> str:
+    """Say for how long the primary can keep the WAL that the stores lack."""
+    slot = next((each for each in outlook.slots if each.name == own_slot), None)
+    if slot is None:
+        return ""
+    if (room := outlook.room(slot)) is None:
+        daily = f", on average by {size(outlook.wal_per_second * 86400)} a day" if outlook.wal_per_second else ""
+        return f"The primary's pg_wal grows without a limit meanwhile{daily}: watch its disk."
+    then = "its disk is full" if room != slot.safe else "the protection needs a new snapshot"
+    return f"The primary has room for {size(max(room, 0))} more WAL{_lasting(outlook, room)}; then {then}."
+
+
+def _of_password(outlook: PrimaryOutlook) -> Reason | None:
+    if outlook.expires_s is None or outlook.expires_s > NOTICE.total_seconds():
+        return None
+    when = f"expires in {duration(outlook.expires_s)}" if outlook.expires_s > 0 else "has expired"
+    hint = f"on the primary: ALTER ROLE {identifier(outlook.role)} VALID UNTIL 'infinity';"
+    return Reason(Protection.DEGRADED, f"the password of role {outlook.role} {when}: after that, {_STOPS}", hint)
+
+
+def _of_slots(outlook: PrimaryOutlook, own_slot: str) -> Iterator[Reason]:
+    for slot in sorted(outlook.slots, key=lambda each: -each.retained):
+        room, keeps = outlook.room(slot), f"replication slot {slot.name} keeps {size(slot.retained)} of WAL"
+        drop = f"if no program needs it, on the primary: SELECT pg_drop_replication_slot({literal(slot.name)});"
+        hint = "let the DRaaS server catch up, or give the primary more room" if slot.name == own_slot else drop
+        if _will_fill_disk(slot, outlook):
+            left = "" if room is None else f"; {size(room)} are free{_lasting(outlook, room)}"
+            yield Reason(Protection.DEGRADED, f"{keeps}, and will fill the primary's disk{left}", hint)
+        elif slot.name == own_slot and slot.safe is not None and slot.safe < slot.retained > outlook.max_wal_bytes:
+            left = f"{size(max(slot.safe, 0))}{_lasting(outlook, slot.safe)}"
+            yield Reason(Protection.DEGRADED, f"{keeps}; PostgreSQL gives it up after another {left}", hint)
+
+
+def _will_fill_disk(slot: Slot, outlook: PrimaryOutlook) -> bool:
+    """Whether nothing but the disk limits the slot, and it keeps more than checkpoints explain."""
+    if slot.safe is not None and (outlook.free is None or slot.safe < outlook.free):
+        return False
+    usual = outlook.max_wal_bytes * (_MANY_CHECKPOINTS if slot.active else 1)
+    return slot.retained > usual or (outlook.free is not None and slot.retained > outlook.free / _MANY_CHECKPOINTS)
+
+
+def _lasting(outlook: PrimaryOutlook, room: float) -> str:
+    return (
+        f", about {duration(max(room, 0) / outlook.wal_per_second)} at the average rate"
+        if outlook.wal_per_second
+        else ""
+    )

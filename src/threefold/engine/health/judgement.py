@@ -1,0 +1,207 @@
+"""Judges the health of a system: its state, and the reasons in their order. Pure.
+
+`threefold status`, its ``--check``, the metrics, the alerts, the console and the CRM's indicator all show this result.
+Their collectors only observe: assembly/bootstrap/status.py asks once, and operations/monitoring/system_monitor.py keeps
+what a running process has seen. The rules for one subject are in protection.py, files_condition.py, loss.py and
+forecast.py; this module combines them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Final, Protocol
+
+from threefold.engine.health.active_site import GUARD_SESSION
+from threefold.engine.health.commit_wait import GOES_ON, START_OTHER, WAIT, Effect, guard_stands_in
+from threefold.engine.health.files_condition import SetCondition, with_files
+from threefold.engine.health.loss import Loss, loss_reasons
+from threefold.engine.health.protection import (
+    GRAVEST,
+    Assessment,
+    Commits,
+    LeaderSeen,
+    Protection,
+    Reason,
+    StoreSeen,
+    assess,
+)
+from threefold.kernel.words import exact_duration
+from threefold.postgres.host_choice import HostState, conflict
+
+_WAITING_S: Final = 2.0  # a commit that waits for this long, while something else is wrong, waits for that
+_PROTECT: Final = re.compile(r"threefold protect(?! --)")
+_FILES_AGENT: Final = re.compile(r"threefold files run(?: --standby \w+)?")
+_UNKNOWN_LOSSES: Final = Reason(
+    Protection.UNKNOWN,
+    "unknown whether the primary lacks confirmed commits: cannot read the earlier parts of the log",
+    "threefold list",
+)
+
+
+class Copy(Protocol):
+    """The copy of a managed database (engine/source/assessment.py)."""
+
+    def added_to(self, of_copy: Assessment) -> Assessment: ...
+
+
+@dataclass(frozen=True, slots=True)
+class Setup:
+    """What the user has chosen, and which commands this user runs. ``limit_s``: [system] max_wait; None: forever.
+
+    ``protect`` and ``files`` start these processes; "": their own verbs. ``go_on``: "" if the settings exclude a guard.
+    """
+
+    limit_s: float | None = None
+    protect: str = ""
+    files: str = ""
+    guard: str = "threefold guard"
+    go_on: str = "threefold guard --now"
+    release: str = "threefold down --release"
+
+    @property
+    def way_out(self) -> str:
+        go_on = f"to go on unprotected until the protection is back: {self.go_on}\n" if self.go_on else ""
+        return f"{go_on}to stop waiting for Threefold altogether: {self.release}"
+
+
+@dataclass(frozen=True, slots=True)
+class Core:
+    """What was observed of the path of a commit. The fields are the arguments of `assess`.
+
+    ``only``: a collector that does not see the leader gives its one reason instead. ``held_back``: why no epoch begins.
+    """
+
+    commits: Commits
+    leader: LeaderSeen | None = None
+    stores: tuple[StoreSeen, ...] = ()
+    snapshots: int | None = None
+    snapshot_pending: bool = False
+    upgrade: str = ""
+    only: Reason | None = None
+    held_back: Reason | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Surroundings:
+    """All else that was observed. ``faults``: those that leave commits protected. ``losses``: None: unknown."""
+
+    setup: Setup = Setup()
+    faults: Sequence[Reason] = ()
+    files: Sequence[SetCondition] = ()
+    losses: Sequence[Loss] | None = ()
+    hosts: Sequence[HostState] = ()
+    copy: Copy | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Health:
+    """The user sees ``whole``. ``database`` leaves out the files, and ``commits`` all that has its own alert."""
+
+    whole: Assessment
+    database: Assessment
+    commits: Assessment
+
+
+def judge(core: Core, around: Surroundings) -> Health:
+    commits = _of_commits(core)
+    faults = [*around.faults, *filter(None, [missing_guard(core.commits, around.setup)])]
+    database = degraded(commits, faults)
+    database = around.copy.added_to(database) if around.copy else database
+    several = [
+        Reason(Protection.UNPROTECTED, each.message, each.hint) for each in filter(None, [conflict(around.hosts)])
+    ]
+    added = several + ([_UNKNOWN_LOSSES] if around.losses is None else loss_reasons(around.losses))
+    found = (_with(with_files(database, around.files), added), _with(database, added), _with(commits, several))
+    return Health(*(_concluded(each, core, around) for each in found))
+
+
+def degraded(assessment: Assessment, reasons: Sequence[Reason]) -> Assessment:
+    """Add faults despite which commits wait for the stores. They only turn "protected" into "degraded"."""
+    state = Protection.DEGRADED if reasons and assessment.protection is Protection.PROTECTED else assessment.protection
+    return replace(assessment, protection=state, reasons=(*assessment.reasons, *reasons))
+
+
+def missing_guard(commits: Commits, setup: Setup) -> Reason | None:
+    """Why commits would wait longer than the limit; None also if that is unknown."""
+    if setup.limit_s is None or commits.guard in {None, GUARD_SESSION}:
+        return None
+    text = f"commits would wait longer than max_wait, {exact_duration(setup.limit_s)}"
+    if commits.guard:
+        return Reason(Protection.DEGRADED, f"{text}: the guard is held back", "its log has the reason")
+    return Reason(Protection.DEGRADED, f"{text}: no guard is connected to the primary", setup.guard)
+
+
+def _of_commits(core: Core) -> Assessment:
+    if core.only is not None:
+        return Assessment(core.only.protection, False, (core.only,))
+    found = assess(
+        core.commits,
+        core.leader,
+        core.stores,
+        snapshots=core.snapshots,
+        snapshot_pending=core.snapshot_pending,
+        upgrade=core.upgrade,
+    )
+    if core.held_back is not None:
+        found = Assessment(Protection.UNPROTECTED, False, (core.held_back, *found.reasons))
+    unexplained = not found.holds and not any(map(_says_that_commits_wait, found.reasons))
+    if unexplained and core.commits.waiting_s >= _WAITING_S and _only_stores_confirm(core):
+        return _with(
+            found, [Reason(Protection.UNPROTECTED, f"{WAIT}the primary gets no confirmation", "threefold check")]
+        )
+    return found
+
+
+def _with(assessment: Assessment, reasons: Sequence[Reason]) -> Assessment:
+    """Add reasons of any severity. Each precedes the others of its severity."""
+    if not reasons:
+        return assessment
+    every = tuple(sorted((*reasons, *assessment.reasons), key=lambda each: GRAVEST.index(each.protection)))
+    state = every[0].protection
+    return Assessment(state, assessment.protected and state is Protection.DEGRADED, every)
+
+
+def _concluded(assessment: Assessment, core: Core, around: Surroundings) -> Assessment:
+    """Add what the state means for the users, and name the commands of this setup."""
+    goes_on = core.only is None and guard_stands_in(core.commits.problems)
+    reasons = tuple(_for_user(each, around.setup) for each in (_going_on if goes_on else iter)(assessment.reasons))
+    waits = [each for each in reasons if _says_that_commits_wait(each)]
+    # With a managed source, the application commits elsewhere.
+    stopped = bool(waits) and core.only is None and _only_stores_confirm(core) and around.copy is None
+    for_us = any(not each.hint.startswith(START_OTHER) for each in waits) or _has_lost_leader(core)
+    way_out = _way_out(core.commits, around.setup) if for_us else ""
+    return replace(assessment, reasons=reasons, nobody_can_save=stopped, goes_on=goes_on, way_out=way_out)
+
+
+def _says_that_commits_wait(reason: Reason) -> bool:
+    return reason.protection is Protection.UNPROTECTED and "commits wait" in reason.text
+
+
+def _only_stores_confirm(core: Core) -> bool:
+    """Whether the primary has answered, and neither it, a guard nor a spool confirms commits without the stores."""
+    problems, spools = core.commits.problems, core.leader is not None and core.leader.state == "spooling"
+    return problems is not None and not spools and not any(each.effect is Effect.UNCONFIRMED for each in problems)
+
+
+def _has_lost_leader(core: Core) -> bool:
+    """Whether no leader reports, and the last one saw commits wait for it."""
+    return core.only is not None and core.only.protection is Protection.UNPROTECTED and _only_stores_confirm(core)
+
+
+def _going_on(reasons: Sequence[Reason]) -> Iterator[Reason]:
+    """The guard's reason comes first. The others are its causes, and commits do not wait for them."""
+    for each in sorted(reasons, key=lambda reason: reason.text != GOES_ON):
+        yield each if each.hint.startswith(START_OTHER) else replace(each, text=each.text.removeprefix(WAIT))
+
+
+def _way_out(commits: Commits, setup: Setup) -> str:
+    if setup.limit_s is None or commits.guard != GUARD_SESSION:
+        return setup.way_out
+    return f"the guard lets work go on when a commit has waited for {exact_duration(setup.limit_s)}\n{setup.way_out}"
+
+
+def _for_user(reason: Reason, setup: Setup) -> Reason:
+    hint = _PROTECT.sub(lambda found: setup.protect or found[0], reason.hint)
+    return replace(reason, hint=_FILES_AGENT.sub(lambda found: setup.files or found[0], hint))

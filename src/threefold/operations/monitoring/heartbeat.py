@@ -1,0 +1,47 @@
+"""Calls a URL while the system is protected. Its receiver alerts when the calls end, as when a site is lost."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.http_client import Request, send
+from threefold.kernel.report import Report
+
+INTERVAL_S: Final = (2.0, 30.0)  # [alerts] delay, within these limits
+_TIMEOUT_S: Final = 10.0
+_POLL_S: Final = 1.0
+
+
+async def call_heartbeat(url: str) -> None:
+    """Raises Unavailable, without the URL in its text."""
+    response = await send(Request("GET", url, proxy=True), _TIMEOUT_S)
+    if not response.accepted:
+        raise Unavailable(f"HTTP status {response.status}")
+
+
+class Heartbeat:
+    """``url`` reads the address, which may be a secret. ``failure``: why the last call failed."""
+
+    def __init__(self, url: Callable[[], str | None], delay_s: float) -> None:
+        self.failure = ""
+        self._url = url
+        self._interval_s = min(max(delay_s, INTERVAL_S[0]), INTERVAL_S[1])
+
+    async def run(self, is_protected: Callable[[], bool], clock: Clock, report: Report) -> None:
+        called_at = -inf
+        while True:
+            await clock.sleep(_POLL_S)
+            if clock.monotonic() - called_at < self._interval_s or not is_protected():
+                continue
+            called_at, before, self.failure = clock.monotonic(), self.failure, ""
+            try:
+                await call_heartbeat(self._url() or "")
+            except ThreefoldError as error:
+                self.failure = error.message
+                if self.failure != before:
+                    hint = "run `threefold alerts test`"
+                    report("cannot call the heartbeat; retrying", level="warning", reason=self.failure, hint=hint)
