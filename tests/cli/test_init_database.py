@@ -280,6 +280,10 @@ def test_a_terminal_is_asked_for_what_is_missing(primary: Cluster, files: Path, 
         ("for none [", str(tmp_path / "absent")),
         ("cannot read", str(files)),
         ("database_cipher_key", "-"),
+        ("a save wait?", "2s"),
+        ("at least 5s", ""),
+        ("alerts go?", "chat.example"),
+        ("not an http or https URL", "http://127.0.0.1:1/secret-path"),
     ]
     dsn = f"postgresql://app@127.0.0.1:{primary.server.port}/redmine_default"
     ours, theirs = pty.openpty()
@@ -308,3 +312,6 @@ def test_a_terminal_is_asked_for_what_is_missing(primary: Cluster, files: Path, 
     settings = load(tmp_path / "dr/threefold.toml")
     assert settings.secret(settings.store[0].secret_access_key or "") == "secret-of-s1"
     assert [each.path for each in settings.files] == [str(files)]
+    assert settings.system.max_wait.total_seconds() == 30
+    assert settings.secret(settings.alerts.webhook) == "http://127.0.0.1:1/secret-path"
+    assert "webhook: the test failed" in shown

@@ -57,7 +57,7 @@ async def _take_back(person: Person, home: Home) -> None:
     await until(accepts_connections(home.settings.records_listen), "the records service")
     transaction = await commit(home.crm_conninfo(), "UPDATE crm.contacts SET phone = '0'")
     await person.page.goto("/admin/take-back")
-    await person.sees_heading("largest")
+    await person.sees_heading("the newest first")
     await (
         person.page.get_by_role("listitem").filter(has_text=f"Transaction {transaction} ").get_by_role("button").click()
     )

@@ -1,4 +1,4 @@
-"""A site with a limit on the wait: a DRaaS server, a files agent, a guard, a webhook, and a role that is no superuser."""
+"""A site with a limit on the wait: DRaaS server, files agent, guard, webhook, and a role that is no superuser."""
 
 from __future__ import annotations
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from datetime import datetime
 from functools import partial
@@ -13,9 +14,9 @@ from threefold.assembly.settings.values import is_address
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.oauth import Tokens
-from threefold.operations.monitoring.channels import Channel
+from threefold.operations.monitoring.channels import Channel, deliver
 from threefold.operations.monitoring.mail import MailServer
-from threefold.operations.monitoring.messages import Message
+from threefold.operations.monitoring.messages import Message, trial_message
 from threefold.operations.monitoring.webhook import Webhook
 
 
@@ -37,6 +38,14 @@ def receivers_of(settings: Settings) -> list[str]:
     alerts = settings.alerts
     messages = [*alerts.email, *(["webhook"] if alerts.webhook else [])] if alerts.faults else []
     return [*messages, *(["heartbeat"] if alerts.heartbeat else [])]
+
+
+async def send_trial(settings: Settings) -> dict[str, str]:
+    """Send a test message. Returns for each receiver why it failed, or ""."""
+    channels, clock = channels_of(settings), SystemClock()
+    message = trial_message(settings.system.name, clock.new_id(), socket.gethostname())
+    answers = await asyncio.gather(*(deliver(channel, message, clock.now()) for channel in channels.values()))
+    return dict(zip(channels, answers, strict=True))
 
 
 def heartbeat_url(settings: Settings) -> str | None:

@@ -7,10 +7,12 @@ import os
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 from threefold.assembly.bootstrap.components import Components, agent_lock, calm_gate, conninfo_of, journal_of
+from threefold.assembly.bootstrap.guard import guard_files
 from threefold.assembly.bootstrap.site_files import site_files_of
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.engine.failover.agent import Agent
@@ -89,6 +91,7 @@ def standby_manager_of(
     report: Report,
     *,
     rebuild: bool = False,
+    accepts_loss: bool = False,
     files: SiteFiles | None = None,
 ) -> StandbyManager:
     """What restores that site's standby and keeps it up to date. Raises BadInput."""
@@ -97,6 +100,7 @@ def standby_manager_of(
     data_dir, login = data_dir_of(parts.settings, site), conninfo_of(parts.settings, parts.settings.system.dsn)
     open_log = partial(open_log_quickly, cache=cache)
     deps = CopyDeps(parts.stores, parts.keyring, parts.clock, progress, parts.binaries, open_log)
+    deps = replace(deps, accepts_loss=accepts_loss, had_period=bool(guard_files(parts.settings).periods()))
     names = wanted_standby_names(files.own_waited if files else ())
     standby = Standby(StandbyPlace(site.name, data_dir, host, int(port), login, standby_names=names), deps)
     settings = StoredDocuments(parts.stores, parts.keyring, parts.clock, DOCUMENT_KIND)
@@ -158,13 +162,22 @@ def switch_operations(
 
 
 async def agent_of(
-    parts: Components, site: Site, config: Path, report: Report, *, rebuild: bool, goes_on: bool = False
+    parts: Components,
+    site: Site,
+    config: Path,
+    report: Report,
+    *,
+    rebuild: bool,
+    goes_on: bool = False,
+    accepts_loss: bool = False,
 ) -> Agent:
     """The agent of that site. ``config``: the file of the settings. ``goes_on``: see `Agent`."""
     settings, progress = parts.settings, NoProgress()
     files = site_files_of(parts, site, progress, report, config)
     journal = journal_of(parts, by=agent_named(site.name))
-    standby_manager = standby_manager_of(parts, site, progress, report, rebuild=rebuild, files=files)
+    standby_manager = standby_manager_of(
+        parts, site, progress, report, rebuild=rebuild, accepts_loss=accepts_loss, files=files
+    )
     dsns = {each.name: each.dsn for each in settings.sites()}
     try:
         active = await journal.active()

@@ -16,6 +16,7 @@ from threefold.engine.failover.detection.monitor_report import ProbeResult
 from threefold.engine.failover.detection.postgres_probe import PostgresProbe
 from threefold.engine.health.beacon import LeaderStatus, read_leader, sequence
 from threefold.engine.health.commit_wait import CommitReport
+from threefold.engine.recover.doubts import limit_doubt
 from threefold.engine.recover.log import opened_log
 from threefold.engine.recover.log_end import last_moment
 from threefold.engine.recover.protected_server import LeaderReport, ProtectedServer
@@ -34,7 +35,13 @@ async def recovery_points_of(parts: Components, note: Callable[[str], None] = la
     """The recovery points, with the last moment. Raises Damaged, Unavailable."""
     now, report = parts.clock.now(), await protected_server(parts, by_stores=False).last_report()
     points = await read_recovery_points(parts.stores, parts.keyring, parts.clock, note)
-    return await _with_last_moment(parts, points, report, now, note)
+    points = await _with_last_moment(parts, points, report, now, note)
+    if (extent := points.extent) is None or extent.declared is None:
+        return points
+    declared = await extent.declared.sentences(extent.system_identifier, extent.timeline)
+    return replace(
+        points, doubt=await limit_doubt(extent, points.until, report, now), declared=tuple(declared.values())
+    )
 
 
 async def points_of_all_parts(parts: Components) -> list[RecoveryPoints]:

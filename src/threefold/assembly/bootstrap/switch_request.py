@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime
 from typing import Any, Final
 
@@ -18,11 +19,13 @@ from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.steps import Active
 from threefold.engine.failover.switching.switch_request import SwitchRequest, check_site, describe
 from threefold.engine.health.beacon import PERIOD_S, SILENCE_S, LeaderStatus, read_leader
-from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.words import duration
 from threefold.operations.drill.reports.schedule import day_of
 from threefold.operations.drill.reports.stored import StoredReports
 from threefold.postgres.hosts import has_several
+from threefold.storage.quorum.declarations import Declared, list_declarations
+from threefold.storage.quorum.period_keys import PERIODS
 from threefold.storage.quorum.upgrade_notice import read_notice
 
 _DRILL_TIMEOUT_S: Final = 3.0
@@ -41,10 +44,11 @@ async def read_request(
     active = await journal.active()
     site = site_of(parts.settings, to or _default_target(parts.settings, active, here=here))
     stores, keyring, clock = parts.stores, parts.keyring, parts.clock
-    target, source, (leader, silent) = await asyncio.gather(
+    target, source, (leader, silent), declared = await asyncio.gather(
         wait_for_agent(stores, site.name, keyring, clock),
         wait_for_agent(stores, active.site, keyring, clock) if planned else _no_agent(),
         _read_leader(parts),
+        list_declarations(stores, keyring),
     )
     has_copy = bool(active.switch and site.data_dir and is_promoted_copy(site.data_dir, active.switch))
     request = SwitchRequest(
@@ -55,15 +59,26 @@ async def read_request(
             f"cannot switch while {notice.sentence}",
             hint="run `threefold upgrade finish` first; with --force if the primary is lost",
         )
-    return request
+    return request if request.running else await _with_guard(request, await declared.completed())
 
 
-async def dry_run(parts: Components, journal: SwitchJournal, request: SwitchRequest, *, forced: bool) -> dict[str, Any]:
+async def _with_guard(request: SwitchRequest, declared: Declared) -> SwitchRequest:
+    if not declared.complete:
+        raise Unavailable("too few stores answer to know whether commits would be lost", hint="threefold store status")
+    leader = request.leader
+    found = await declared.sentences(leader.system_identifier, leader.timeline) if leader else {}
+    periods = tuple(text for key, text in found.items() if key.startswith(PERIODS))
+    return replace(request, periods=periods, limited=declared.limited)
+
+
+async def dry_run(
+    parts: Components, journal: SwitchJournal, request: SwitchRequest, *, forced: bool, accepts_loss: bool = False
+) -> dict[str, Any]:
     """The facts of `threefold failover --dry-run`. Raises Refused if the target is active already."""
     check_site(request)
     drill = None if request.warm else await _drill_time(parts)
     expected = expected_time((await journal.read()).all, warm=request.warm, planned=request.planned, drill=drill)
-    return describe(request, parts.clock.now(), forced=forced, expected=expected)
+    return describe(request, parts.clock.now(), forced=forced, expected=expected, accepts_loss=accepts_loss)
 
 
 async def cluster_warning(settings: Settings, request: SwitchRequest) -> str:

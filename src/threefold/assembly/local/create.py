@@ -20,6 +20,7 @@ from typing import Final
 
 from threefold.assembly.local.home import CRM_USER, REPLICATION_USER
 from threefold.assembly.local.ports import localhost_problem, port_problem
+from threefold.assembly.local.unattended import Unattended
 from threefold.kernel import keyfile, wrapped_keys
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.hardening import keep_out_of_dumps
@@ -47,7 +48,7 @@ site = "this-machine"             # where the primary is
 data_dir = "primary"
 durability = "sync"               # a commit waits until it is on two of the three stores
 max_lag = "1s"                    # only for durability = "async"
-
+{max_wait}
 [keys]
 master = "file:keys/master.key"   # without it, and without the passphrase, nothing can be recovered
 wrapped = "file:keys/master.wrapped"
@@ -79,7 +80,7 @@ listen = "127.0.0.1:{plan_port}"         # `threefold plan link` prints the link
 
 [console]
 listen = "127.0.0.1:{console_port}"         # `threefold console --link` prints the links
-"""
+{alerts}"""
 _STORE_TOML = """
 [[store]]
 name = "{name}"
@@ -121,6 +122,7 @@ def create_home(
     ports: Ports | None = None,
     standby: str = "cold",
     policy: str = "confirm",
+    unattended: Unattended | None = None,
 ) -> CreatedHome:
     """Create the folder. ``standby`` and ``policy`` are the settings in [recovery] and [failover].
 
@@ -131,7 +133,7 @@ def create_home(
     folder = folder.resolve()
     ports = ports or default_ports()
     with building(folder, passphrase) as draft:
-        _fill(draft, ports, standby, policy)
+        _fill(draft, ports, standby, policy, unattended or Unattended())
     return CreatedHome(folder, ports, passphrase)
 
 
@@ -194,7 +196,9 @@ def create_store(folder: Path, name: str) -> None:
     write_secret(folder / f"secrets/{name}.secret", secrets.token_urlsafe(32))
 
 
-def _fill(folder: Path, ports: Ports, standby: str, policy: str) -> None:
+def _fill(folder: Path, ports: Ports, standby: str, policy: str, unattended: Unattended) -> None:
+    for name, secret in unattended.secrets().items():
+        write_secret(folder / "secrets" / name, secret)
     for user in ("postgres", REPLICATION_USER, CRM_USER):
         write_secret(folder / f"secrets/{user}.password", secrets.token_urlsafe(24))
     write_secret(folder / "secrets/records.token", secrets.token_urlsafe(32))
@@ -215,6 +219,8 @@ def _fill(folder: Path, ports: Ports, standby: str, policy: str) -> None:
             console_port=ports.console,
             standby=standby,
             policy=policy,
+            max_wait=unattended.system_line(),
+            alerts=unattended.alerts_table(),
             stores=stores.lstrip(),
         )
     )

@@ -2,23 +2,18 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
-import socket
 from importlib.resources import files
 
 import typer
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.alerts import channels_of
+from threefold.assembly.bootstrap.alerts import channels_of, send_trial
 from threefold.assembly.settings.sections import load
 from threefold.cli.alerts.options import DashboardOptions, RulesOptions, TestOptions
-from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.words import plural
-from threefold.operations.monitoring.channels import deliver
 from threefold.operations.monitoring.dashboard import dashboard as build_dashboard
-from threefold.operations.monitoring.messages import trial_message
 
 _LOOK = "Check that the message is shown: a receiver can accept one and drop it later."
 
@@ -26,15 +21,14 @@ _LOOK = "Check that the message is shown: a receiver can accept one and drop it 
 async def send_test(given: TestOptions) -> None:
     output, settings = given.output, load(given.config)
     channels = channels_of(settings)
+    if settings.alerts.heartbeat:
+        output.note("the heartbeat is not tested: a call would say that the system is protected")
     if not channels:
         raise BadInput("[alerts] has no receiver", hint=f"set webhook, or email and smtp_server, in {given.config}")
     if not settings.alerts.faults:
         output.warn("[alerts] faults is false: only mass changes are reported")
     output.note(f"sending to {plural(len(channels), 'receiver')}")
-    clock = SystemClock()
-    message = trial_message(settings.system.name, clock.new_id(), socket.gethostname())
-    answers = await asyncio.gather(*(deliver(channel, message, clock.now()) for channel in channels.values()))
-    reasons = dict(zip(channels, answers, strict=True))
+    reasons = await send_trial(settings)
     output.result(
         {"receivers": [{"name": name, "delivered": not why, "reason": why} for name, why in reasons.items()]},
         *(

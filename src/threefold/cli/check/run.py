@@ -17,9 +17,11 @@ from threefold.assembly.bootstrap.alerts import check_secrets
 from threefold.assembly.bootstrap.calls import call_switch_of
 from threefold.assembly.bootstrap.components import Components, active_site_reader, open_parts, primary_of
 from threefold.assembly.bootstrap.failover import failover_readiness
+from threefold.assembly.bootstrap.health import forecast_of
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.check.options import CheckOptions
 from threefold.cli.protect.run import spool_of
+from threefold.engine.check import unattended
 from threefold.engine.check.applications import NO_FILES, without_files, without_keys
 from threefold.engine.check.cluster_rules import judge_cluster, with_catch_up
 from threefold.engine.check.log_check import LogCheck, check_log
@@ -41,6 +43,7 @@ _LOCK_OFF: Final = "set lock = true for this store if it can lock objects (docs/
 _SHORT_LOCK: Final = timedelta(days=3)
 _WITH_FILES: Final = "Outside the database, only the paths in [[files]] are protected."
 _NAME_WIDTH: Final = 26
+_FORECAST_S: Final = 5.0
 _MARKS = {Level.FINE: "[green]✓[/]", Level.WARNING: "[yellow]![/]", Level.FAILED: "[bold red]✗[/]"}
 
 
@@ -57,7 +60,7 @@ async def check(given: CheckOptions) -> None:
                 _calls(parts),
             )
         tried = [finding for report in stores for finding in _store(report)]
-        findings = [*primary, *tried, *locks, *await _keys(parts), *_alerts(given.settings)]
+        findings = [*primary, *tried, *locks, *await _keys(parts), *_alerts(given.settings), *_spool(given.settings)]
         findings += [*check_readiness(readiness), *calls]
     failed = [finding for finding in findings if finding.level is Level.FAILED]
     scope = _WITH_FILES if given.settings.files else NO_FILES
@@ -118,6 +121,8 @@ async def _primary(parts: Components, primary: PrimaryAddress, site: str) -> lis
     sets = [each.name for each in parts.settings.files]
     findings += [*map(without_files, lacking_files(known, sets)), *without_keys(known, sets)]
     findings += await _files(parts, primary.dsn, site)
+    findings += unattended.of_forecast(await forecast_of(parts.settings, primary.dsn, parts.clock, _FORECAST_S))
+    findings += unattended.of_guard(facts, 1 + len(primary.agents)) if parts.settings.system.max_wait else ()
     return [connection, *findings, _binaries(parts, int(facts.settings["server_version_num"]) // 10000)]
 
 
@@ -215,6 +220,11 @@ async def _keys(parts: Components) -> list[PreflightFinding]:
         for warning in parts.settings.warnings()
     ]
     return findings
+
+
+def _spool(found: Settings) -> list[PreflightFinding]:
+    waits_for_files = found.files_standbys and found.system.max_wait is None
+    return [unattended.SPOOL_WITH_FILES] if found.failover.without_quorum == "spool" and waits_for_files else []
 
 
 def _alerts(found: Settings) -> list[PreflightFinding]:

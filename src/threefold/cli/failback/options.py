@@ -5,6 +5,7 @@ from typing import Annotated
 import typer
 
 from threefold.cli.shared.options import (
+    AcceptLoss,
     DryRun,
     KeyOptions,
     Reason,
@@ -21,6 +22,7 @@ class FailbackOptions(KeyOptions, work="run:failback"):
     """
 
     dry_run: DryRun = False
+    accept_loss: AcceptLoss = False
     reason: Reason = ""
     until: Annotated[str, typer.Option(help="Return when the site is serving, or is protected.", metavar="STEP")] = (
         "protected"

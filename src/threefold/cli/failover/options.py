@@ -5,6 +5,7 @@ from typing import Annotated
 import typer
 
 from threefold.cli.shared.options import (
+    AcceptLoss,
     DryRun,
     KeyOptions,
     Reason,
@@ -14,7 +15,8 @@ from threefold.cli.shared.options import (
 class FailoverOptions(KeyOptions, work="run:failover"):
     """Switch to another site: fence the old one, complete the copy, promote it, protect it.
 
-    No confirmed change is lost. To continue an interrupted switch, run the same command again.
+    No change is lost that the stores have confirmed. If [system] max_wait may have let work go on without them, the
+    switch needs --accept-loss. To continue an interrupted switch, run the same command again.
 
     [bold]Examples:[/]
 
@@ -29,6 +31,7 @@ class FailoverOptions(KeyOptions, work="run:failover"):
     planned: Annotated[bool, typer.Option("--planned", help="Shut down the active site's PostgreSQL first.")] = False
     dry_run: DryRun = False
     yes: Annotated[bool, typer.Option("--yes", "--force", help="Switch even if the active site seems healthy.")] = False
+    accept_loss: AcceptLoss = False
     here: Annotated[
         bool,
         typer.Option(

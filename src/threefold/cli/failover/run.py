@@ -49,9 +49,13 @@ async def _switch_over(given: FailoverOptions) -> None:
         if warning := await cluster_warning(parts.settings, request):
             output.warn(warning)
         if given.dry_run:
-            _print_plan(output, await dry_run(parts, journal, request, forced=given.yes))
+            _print_plan(
+                output, await dry_run(parts, journal, request, forced=given.yes, accepts_loss=given.accept_loss)
+            )
             return
-        check_request(request, forced=given.yes)
+        check_request(request, forced=given.yes, accepts_loss=given.accept_loss)
+        if request.at_risk:
+            output.warn(f"{escape(request.at_risk)}. Keep the former primary's data folder, if it exists")
         switch = request.running
         if switch is None:
             switch = await journal.order(

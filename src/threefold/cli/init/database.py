@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
-import sys
-import textwrap
 from collections.abc import Iterator, Sequence
-from getpass import getpass
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,12 +13,14 @@ from rich.markup import escape
 
 from threefold.assembly.local.create import checked_passphrase, refuse_unless_new, store_ports
 from threefold.assembly.local.home import REPLICATION_USER
-from threefold.assembly.local.init_database.dialogue import Dialogue
 from threefold.assembly.local.init_database.files import FileChoice, name_from
 from threefold.assembly.local.init_database.folder import Choices, create_folder
 from threefold.assembly.local.init_database.login import Login, login_of
 from threefold.assembly.local.init_database.stores import Bucket, Disk, limits_of, stores_of
+from threefold.assembly.local.unattended import Unattended, completed
+from threefold.cli.init.alerts import tried_choices
 from threefold.cli.init.options import InitOptions
+from threefold.cli.init.terminal import dialogue_of_process, wrapped
 from threefold.engine.check.cluster_rules import one_address
 from threefold.engine.health.applications import Application, presets
 from threefold.engine.health.manager import Tool
@@ -29,49 +28,30 @@ from threefold.engine.health.manager_advice import HOOK
 from threefold.kernel.errors import BadInput
 from threefold.postgres import hosts
 
-_WIDTH: Final = 79
-_LABEL: Final = 13
 _EVIDENCE: Final = {"run": "the preset is tested with it", "read": "the preset was read from its source, not run"}
 
 
-class TerminalDialogue(Dialogue):
-    """Asks on stderr, so that stdout has only the result."""
-
-    interactive = True
-
-    def ask(self, question: str, *, secret: bool = False) -> str:
-        try:
-            if secret:
-                return getpass(f"{question}: ", sys.stderr)
-            sys.stderr.write(f"{question}: ")
-            sys.stderr.flush()
-            return input().strip()
-        except EOFError:
-            raise KeyboardInterrupt from None
-
-    def say(self, text: str) -> None:
-        sys.stderr.write(f"{_wrapped(text)}\n")
-
-
-def init_database(given: InitOptions, database: str, own_passphrase: str | None) -> None:
+def init_database(given: InitOptions, database: str, own_passphrase: str | None, unattended: Unattended) -> None:
     passphrase = checked_passphrase(own_passphrase)
     refuse_unless_new(given.folder)
     _check_names(given)
     folder, ports = given.folder.resolve(), store_ports(given.port)
-    dialogue = TerminalDialogue() if sys.stdin.isatty() and sys.stderr.isatty() else Dialogue()
+    dialogue = dialogue_of_process()
     login = login_of(database, given.role or REPLICATION_USER, dialogue)
     applications = _applications(login, given.application)
     stores = stores_of(given.store or [], folder, dialogue)
     own = [folder, *(each.folder for each in stores if isinstance(each, Disk) and each.folder)]
     parts = FileChoice(login, own, dialogue).choose(applications, given.files or [])
-    choices = Choices(given.name or name_from(login.database, "database"), login, stores, ports, parts)
+    unattended = completed(unattended, dialogue, may_limit=login.manager is None)  # a cluster has its own fail-over
+    choices = Choices(given.name or name_from(login.database, "database"), login, stores, ports, parts, unattended)
     create_folder(folder, choices, passphrase)
+    tried, on_fault = tried_choices(folder / "threefold.toml", given.output)
 
     warnings = list(_warnings(choices, folder))
-    facts = _facts(choices, applications, folder) | {"warnings": warnings}
+    facts = _facts(choices, applications, folder) | {"warnings": warnings} | tried
     human = [f"[bold]{escape(str(folder))}[/] is ready. Nothing is protected until `threefold up` runs.", ""]
-    human += [escape(_wrapped(text, label)) for label, text in _summary(choices, applications, folder)]
-    human += ["", *(f"[yellow]{escape(_wrapped(each, '! ', 2))}[/]\n" for each in warnings)]
+    human += [escape(wrapped(text, label)) for label, text in _summary(choices, applications, folder)]
+    human += [*on_fault, "", *(f"[yellow]{escape(wrapped(each, '! ', 2))}[/]\n" for each in warnings)]
     if own_passphrase is None:
         facts["passphrase"] = passphrase
         human += [f"Recovery passphrase:  [bold]{passphrase}[/]", "", "It is shown only once."]
@@ -183,16 +163,3 @@ def _facts(choices: Choices, applications: Sequence[Application], folder: Path) 
         "stores": [port for each, port in zip(choices.stores, choices.ports, strict=True) if isinstance(each, Disk)],
         "buckets": [each.store.url for each in choices.stores if isinstance(each, Bucket)],
     }
-
-
-def _wrapped(text: str, label: str | None = None, indent: int = _LABEL) -> str:
-    """A path or an address stays in one piece."""
-    first = "" if label is None else label.ljust(indent)
-    return textwrap.fill(
-        text,
-        _WIDTH,
-        initial_indent=first,
-        subsequent_indent=" " * len(first),
-        break_long_words=False,
-        break_on_hyphens=False,
-    )

@@ -11,6 +11,7 @@ from threefold.cli.shared.options import (
 )
 
 _EXISTING: Final = "For an existing database"
+_FAULTS: Final = "When the protection fails"
 
 
 class InitOptions(Options, work="run:init"):
@@ -78,6 +79,42 @@ class InitOptions(Options, work="run:init"):
             help="The system's name in the stores. Default: the database's.",
             metavar="NAME",
             rich_help_panel=_EXISTING,
+        ),
+    ] = None
+    max_wait: Annotated[
+        str | None,
+        typer.Option(
+            help="How long a commit waits before work goes on unprotected, with an alert: at least 5s, or forever. "
+            "Default: a terminal asks, and proposes 30s; otherwise forever.",
+            metavar="TIME",
+            rich_help_panel=_FAULTS,
+        ),
+    ] = None
+    alert_webhook: Annotated[
+        str | None,
+        typer.Option(
+            help="Post alerts to this URL, or to env:NAME or file:PATH.", metavar="URL", rich_help_panel=_FAULTS
+        ),
+    ] = None
+    alert_email: Annotated[
+        list[str] | None,
+        typer.Option(help="Mail alerts to this address; repeat it for more.", metavar="ADDR", rich_help_panel=_FAULTS),
+    ] = None
+    smtp_server: Annotated[
+        str | None, typer.Option(help="The mail server for alerts.", metavar="HOST:PORT", rich_help_panel=_FAULTS)
+    ] = None
+    smtp_user: Annotated[
+        str | None,
+        typer.Option(
+            help="Its user. The password is read from SMTP_PASSWORD.", metavar="NAME", rich_help_panel=_FAULTS
+        ),
+    ] = None
+    heartbeat: Annotated[
+        str | None,
+        typer.Option(
+            help="Call this URL while the system is protected, for Healthchecks or Uptime Kuma.",
+            metavar="URL",
+            rich_help_panel=_FAULTS,
         ),
     ] = None
     passphrase_file: Annotated[

@@ -8,8 +8,11 @@ import shlex
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.keys import new_passphrase_from, passphrase_of_environment
-from threefold.assembly.local.create import create_home, ports_with
+from threefold.assembly.local.create import checked_passphrase, create_home, ports_with, refuse_unless_new
+from threefold.assembly.local.unattended import Unattended, completed, from_options
+from threefold.cli.init.alerts import tried_choices
 from threefold.cli.init.options import InitOptions
+from threefold.cli.init.terminal import dialogue_of_process
 from threefold.kernel.errors import BadInput
 
 
@@ -17,18 +20,23 @@ def init(given: InitOptions) -> None:
     output, file = given.output, given.passphrase_file
     own = new_passphrase_from(file, output.warn) if file else passphrase_of_environment()
     passphrase = own.text if own else os.environ.get("THREEFOLD_PASSPHRASE")  # an empty one is refused
+    alerts = given.alert_webhook, given.alert_email or (), given.smtp_server, given.smtp_user
+    unattended = from_options(Unattended(given.max_wait, *alerts, heartbeat=given.heartbeat))
     if given.database is not None:
         from threefold.cli.init.database import init_database  # noqa: PLC0415 - only with --database
 
-        init_database(given, given.database, passphrase)
+        init_database(given, given.database, passphrase, unattended)
         return
     for option in ("store", "files", "application", "role", "name"):
         if getattr(given, option):
             raise BadInput(f"--{option} needs --database", hint="add --database postgresql://USER@HOST/DATABASE")
-    home = create_home(
-        given.folder, passphrase=passphrase, ports=None if given.port is None else ports_with(given.port)
-    )
-    facts = {
+    checked_passphrase(passphrase)  # before the questions
+    refuse_unless_new(given.folder)
+    ports = None if given.port is None else ports_with(given.port)
+    unattended = completed(unattended, dialogue_of_process())
+    home = create_home(given.folder, passphrase=passphrase, ports=ports, unattended=unattended)
+    tried, on_fault = tried_choices(home.folder / "threefold.toml", output)
+    facts = tried | {
         "folder": home.folder,
         "config": home.folder / "threefold.toml",
         "primary_port": home.ports.primary,
@@ -43,6 +51,8 @@ def init(given: InitOptions) -> None:
         f"[bold]{name}[/] is ready:",
         "threefold.toml, keys, and the folders of three storage servers.",
         f"The CRM will be at http://localhost:{home.ports.crm}, PostgreSQL on port {home.ports.primary}.",
+        "",
+        *on_fault,
         "",
     ]
     if passphrase is None:

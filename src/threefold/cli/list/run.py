@@ -16,7 +16,7 @@ from threefold.cli.shared.words import moment, table
 from threefold.engine.recover.after_upgrade import last_state_command
 from threefold.engine.recover.replay_plan import segment_begin
 from threefold.kernel.errors import NotFound, Unavailable
-from threefold.kernel.words import size
+from threefold.kernel.words import sentence, size
 from threefold.operations.status.recovery_points import RecoveryPoints, points_json
 from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.quorum.history import EarlierPart
@@ -32,10 +32,12 @@ async def list_points(given: ListOptions) -> None:
         points, names = await asyncio.gather(recovery_points_of(parts, given.output.note), _file_sets(parts))
     if points.extent is None and not points.catalogue.summaries:
         raise NotFound("the stores have no log and no snapshot yet", hint="start `threefold protect` or `threefold up`")
+    may_lack = [*points.declared, *filter(None, [points.doubt])]
     given.output.result(
-        points_json(points) | {"until": points.until, "file_sets": names},
+        points_json(points) | {"until": points.until, "file_sets": names, "may_lack": may_lack},
         _table(points.catalogue),
         _describe(points),
+        *(f"[yellow]{escape(sentence(each))}[/]" for each in may_lack),
         *([f"A recovery includes the files of {', '.join(names)}:\n  threefold files list"] if names else []),
     )
 

@@ -51,6 +51,10 @@ HomeFolder = Annotated[
 ]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Show what would be done, and change nothing.")]
 Reason = Annotated[str, typer.Option(help="The reason, which is recorded in the journal.", metavar="TEXT")]
+AcceptLoss = Annotated[
+    bool,
+    typer.Option("--accept-loss", help="Go on even if commits are lost that the guard confirmed without the stores."),
+]
 MetricsListen = Annotated[
     str | None,
     typer.Option(

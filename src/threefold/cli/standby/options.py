@@ -6,6 +6,7 @@ from typing import Annotated
 import typer
 
 from threefold.cli.shared.options import (
+    AcceptLoss,
     MetricsListen,
     SystemOptions,
 )
@@ -39,6 +40,7 @@ class StandbyOptions(SystemOptions, work="run:standby"):
             "those that the stores lack are set aside.",
         ),
     ] = False
+    accept_loss: AcceptLoss = False
     datadir: Annotated[Path | None, typer.Option(help="Set by Patroni: the new replica's folder.", metavar="DIR")] = (
         None
     )

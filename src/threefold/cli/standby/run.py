@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from pathlib import Path
 
 from threefold.assembly.bootstrap.components import open_parts, site_of, store_configs
 from threefold.assembly.bootstrap.failover import agent_of, data_dir_of, lock_data_dir
@@ -26,6 +25,8 @@ def standby(given: StandbyOptions) -> None:
     if given.datadir is not None:
         execute(create_replica(given, given.datadir.absolute()), given.output)
         return
+    if given.accept_loss and not given.rebuild:
+        raise BadInput("--accept-loss requires --rebuild", hint="add --rebuild")
     if given.connstring or given.wal_dir:
         raise BadInput("--connstring and --wal-dir require --datadir", hint="remove no_params from Patroni's method")
     execute(_monitored(given, site_of(given.settings, given.site)), given.output, logs=True)
@@ -51,7 +52,7 @@ async def _standby(given: StandbyOptions, site: Site, monitors: Monitors) -> Non
     reload = SettingsReload(given.config, check_usable, SystemClock(), log_event)
     before: Settings | None = None
     while not stop.is_set():
-        run = _AgentRun(reload, stop, monitors, given.config)
+        run = _AgentRun(reload, stop, monitors, given)
         try:
             with monitors.endpoint.publishing(partial(run.samples, site), run.not_ready, system=found.system.name):
                 new = await run.until_reload(
@@ -77,8 +78,9 @@ async def _standby(given: StandbyOptions, site: Site, monitors: Monitors) -> Non
 class _AgentRun:
     """Runs the agent with one version of the settings. PostgreSQL and the standby keep running when it ends."""
 
-    def __init__(self, reload: SettingsReload, stop: asyncio.Event, monitors: Monitors, config: Path) -> None:
-        self._config = config
+    def __init__(self, reload: SettingsReload, stop: asyncio.Event, monitors: Monitors, given: StandbyOptions) -> None:
+        self._config = given.config
+        self._accepts_loss = given.accept_loss
         self._monitors = monitors
         self._reload = reload
         self._stop = stop
@@ -99,7 +101,13 @@ class _AgentRun:
         async with self._monitors.observing(found, open_parts(found, verb="standby")) as (parts, feed):
             with lock_data_dir(data_dir_of(found, site)):
                 agent = self.agent = await agent_of(
-                    parts, site, self._config, log_event, rebuild=rebuild, goes_on=goes_on
+                    parts,
+                    site,
+                    self._config,
+                    log_event,
+                    rebuild=rebuild,
+                    goes_on=goes_on,
+                    accepts_loss=rebuild and self._accepts_loss,
                 )
                 agent.monitor.report_leader_to(feed)
                 work = asyncio.create_task(agent.run())

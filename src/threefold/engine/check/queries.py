@@ -11,6 +11,7 @@ from contextlib import suppress
 from threefold.engine.check.cluster_rules import login_remedy
 from threefold.engine.check.nodes import manager_in, query_nodes
 from threefold.engine.check.rules import Level, PreflightFinding, judge
+from threefold.engine.health.agent_links import STAND_IN
 from threefold.engine.health.primary_facts import (
     OVERRIDABLE,
     SETTINGS,
@@ -114,7 +115,8 @@ async def _overrides(sql: SqlLink) -> tuple[Override, ...]:
 async def _standbys(sql: SqlLink) -> tuple[StandbyFacts, ...]:
     found = await sql.rows(
         "SELECT application_name, state, sync_state, flush_lsn IS NOT NULL AS confirms"
-        " FROM pg_stat_replication WHERE state IS NOT NULL"
+        " FROM pg_stat_replication WHERE state IS NOT NULL AND (replay_lsn - '0/0')::int8 IS DISTINCT FROM %s",
+        STAND_IN,
     )
     return tuple(StandbyFacts(**row) for row in found)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import aclosing
 from typing import Any, Final
 
@@ -16,6 +17,7 @@ from threefold.engine.failover.policy import Action, Advice, ClusterSeen, advise
 from threefold.engine.failover.states import SystemEvent, SystemState, is_allowed, next_state, state_after
 from threefold.engine.failover.upgrade_hold import UpgradeHold
 from threefold.kernel.errors import ThreefoldError
+from threefold.storage.quorum.declarations import list_declarations
 
 _EVALUATION_INTERVAL_S: Final = 0.2
 _FAILURES: Final = frozenset({VerdictKind.SERVICE_DISRUPTION, VerdictKind.SITE_FAILURE, VerdictKind.SLOW})
@@ -67,7 +69,17 @@ class SiteEvaluator:
     async def _hold_for(self, verdict: Diagnosis) -> str:
         """Why the agent must not react to this diagnosis. The stores are asked only if it would react."""
         asked = self.advice.action is Action.ASK and self._deps.policy != "automatic"
-        return await self._hold.reason() if verdict.give_up and not asked else ""
+        if asked or not verdict.give_up:
+            return ""
+        if self._deps.policy != "automatic":
+            return await self._hold.reason()
+        upgrade, limit = await asyncio.gather(self._hold.reason(), self._needs_consent())
+        return upgrade or limit
+
+    async def _needs_consent(self) -> str:
+        """Another host's settings may have a limit on the wait. The primary could then go on beside its successor."""
+        declared = await list_declarations(self._deps.stores, self._deps.keyring)
+        return "the wait has a limit, so a switch needs `threefold failover --accept-loss`" * declared.limited
 
     def _advise(self, hold: str = "", cluster: ClusterSeen | None = None) -> None:
         verdict = self.verdict or Diagnosis(VerdictKind.UNKNOWN, "no other site is active", (), 0.0)

@@ -21,6 +21,7 @@ from threefold.engine.recover.after_upgrade import programs_for
 from threefold.engine.recover.completion import Replay, prepare_replay, unlock
 from threefold.engine.recover.connections import PARTIAL, Connections
 from threefold.engine.recover.destination import Destination, disk_errors
+from threefold.engine.recover.doubts import note_guard, single_store_note
 from threefold.engine.recover.files_moment import moment_json, moment_of
 from threefold.engine.recover.first_checks import check_access, check_first, inaccessible_parent
 from threefold.engine.recover.log import LogOpener, OpenLog, open_quorum_log
@@ -330,7 +331,7 @@ class _Work:
             plan, log = await self.search.find(request.snapshot)
             self.log = log
             if only is not None:
-                self.progress_log.note(_single_store_note(only, log.extent.end))
+                self.progress_log.note(single_store_note(only, log.extent.end))
             newest_major = max(self.search.snapshots, key=lambda each: each.part).major
             binaries = programs_for(plan.snapshot, newest_major, start.find_binaries) if start else None
             planned = await self._destination(plan, log, request.tablespaces, wal_dir)
@@ -397,6 +398,7 @@ class _Work:
                 await asyncio.to_thread(self.selected.part.create_placeholders, destination)
             replay = await prepare_replay(destination, plan, self.log, found, self.progress_log)
             self.record = await self._settings_at(replay.stop, plan, self.manifest, self.log)
+            await note_guard(self.search, self.log.extent, replay.stop)
             await self.connections.decided()
         return fetched, replay, moment_of(plan, replay.stop, self.log.extent, self.search.point_at)
 
@@ -474,18 +476,6 @@ def only_store(stores: Mapping[str, ObjectStore], only: str | None) -> Mapping[s
     if only not in stores:
         raise BadInput(f"store {only} not found", hint=f"the stores are {', '.join(stores)}")
     return {only: stores[only]}
-
-
-def _single_store_note(only: str, end: Lsn) -> str:
-    """The note about a recovery from a single store.
-
-    A store that was behind looks complete by itself. An entry that only this store has may come from a fenced writer.
-    """
-    return (
-        f"only {only} was read. It has the log without a gap up to {end}, and every byte that is used is verified. It "
-        f"cannot prove that the log ends there: changes that were confirmed while {only} was behind are only on the "
-        "other two stores, and its last changes may never have been confirmed"
-    )
 
 
 def _record(plan: Plan) -> dict[str, Any]:

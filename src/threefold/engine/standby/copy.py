@@ -19,9 +19,11 @@ from threefold.engine.recover import overrides
 from threefold.engine.recover.configure import configure
 from threefold.engine.recover.destination import Destination, disk_errors, read_marker
 from threefold.engine.recover.log import LogExtent, LogOpener, OpenLog, open_fenced_log, open_log_quickly
+from threefold.engine.recover.point_search import PointSearch
 from threefold.engine.recover.recorded_settings import record_at
 from threefold.engine.recover.replay_plan import choose, segment_begin
 from threefold.engine.recover.restore import restore
+from threefold.engine.recover.reuse.last_commit import check_last_commit
 from threefold.engine.recover.targets import Latest
 from threefold.engine.recover.uncommitted import move_warnings
 from threefold.engine.recover.wal_files import place_wal
@@ -30,7 +32,7 @@ from threefold.engine.standby.differences import Notes, own_settings
 from threefold.engine.standby.settings import max_ahead_bytes, standby_overrides
 from threefold.engine.standby.tablespaces import delete_unused, folders_for
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import Refused
+from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
@@ -38,6 +40,7 @@ from threefold.postgres.binaries import Binaries, major_of
 from threefold.postgres.server.control import read_control
 from threefold.postgres.server.folders import set_writable
 from threefold.postgres.wal.timeline import parse_history
+from threefold.storage.quorum.declarations import list_declarations
 from threefold.storage.quorum.recovery_reader import Extent
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
@@ -61,7 +64,11 @@ class Prepared:
 
 @dataclass(frozen=True, slots=True)
 class CopyDeps:
-    """The components with which a standby is made and fed from the stores."""
+    """The components with which a standby is made and fed from the stores.
+
+    ``had_period``: the guard of this host has a period that the stores may not know. ``accepts_loss``: a rebuild may
+    destroy commits that a guard confirmed.
+    """
 
     stores: Mapping[str, ObjectStore]
     keyring: Keyring
@@ -69,6 +76,8 @@ class CopyDeps:
     progress: Progress
     find_binaries: Callable[[int], Binaries]
     open_log: LogOpener = open_log_quickly
+    had_period: bool = False
+    accepts_loss: bool = False
 
     async def log(self, fenced: Extent | None = None) -> OpenLog:
         """Open the log. ``fenced``: as a take-over has left it."""
@@ -99,13 +108,21 @@ async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:
     folders = folders_for(into, [each.oid for each in snapshot.tablespaces])
     destination = Destination.of(into, snapshot.tablespaces, folders)
     was_primary = rebuild and not (into / "standby.signal").exists()
+    marker = read_marker(into) or {}
+    if was_primary and not (marker.get("standby") and marker.get("finished") is False):
+        await _check_guarded_commits(
+            deps,
+            into,
+            PointSearch(vault, deps.stores, progress, deps.open_log, Latest(), snapshots=catalogue.summaries),
+            log,
+        )
     record: dict[str, Any] = {
         "what": "a warm standby, created by threefold standby; an unfinished one is continued automatically",
         "standby": True,
         "snapshot": snapshot.id,
         "system_identifier": snapshot.system_identifier,
         "part": snapshot.part,
-        "own_settings": own_settings(into) if was_primary else (read_marker(into) or {}).get("own_settings", {}),
+        "own_settings": own_settings(into) if was_primary else marker.get("own_settings", {}),
     }
     resumed = destination.claim(record, rebuild=rebuild)
     if resumed:
@@ -140,6 +157,25 @@ async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:
         record |= {"notes": notes.texts, "recorded": server is not None, "settings": server.document if server else ""}
         destination.mark({**record, "finished": True, "adapted": False, "finished_at": deps.clock.now().isoformat()})
     return Prepared("rebuilt" if rebuild else "restored", snapshot.id, snapshot.size, fetched)
+
+
+async def _check_guarded_commits(deps: CopyDeps, into: Path, search: PointSearch, log: OpenLog) -> None:
+    """Raises Refused if the former primary has commits that the log lacks, and a guard may have confirmed them.
+
+    Without a guard, no client has received an answer for such commits.
+    """
+    declared = await (await list_declarations(deps.stores, deps.keyring)).completed()
+    if not declared.complete:
+        raise Unavailable("too few stores answer to know whether a guard has confirmed commits")
+    if declared.had_guard or deps.had_period:
+        try:
+            await check_last_commit(into, search, log, accept_loss=deps.accepts_loss)
+        except Refused as error:
+            raise Refused(
+                f"{error.message}, and the guard may have confirmed it",
+                hint=f"copy {into} if you need its last commits, then run `threefold standby` with --rebuild "
+                "--accept-loss; nothing was changed",
+            ) from None
 
 
 async def newest_record(deps: CopyDeps) -> ServerRecord | None:

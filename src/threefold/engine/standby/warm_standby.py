@@ -81,7 +81,7 @@ class Standby:
         """Make this site's former primary, which was shut down cleanly, a standby.
 
         It is used without changes if the log has all of its WAL. Otherwise it is rebuilt, and changes that only it had
-        are lost; they were never confirmed to a client.
+        are lost: they were never confirmed to a client, or else `make_copy` refuses.
         """
         found = self._inspect()
         if found.ours or found.empty or not found.postgres or (found.marker or {}).get("finished") is False:

@@ -43,5 +43,5 @@ class Heartbeat:
             except ThreefoldError as error:
                 self.failure = error.message
                 if self.failure != before:
-                    hint = "run `threefold alerts test`"
+                    hint = "check [alerts] heartbeat"
                     report("cannot call the heartbeat; retrying", level="warning", reason=self.failure, hint=hint)

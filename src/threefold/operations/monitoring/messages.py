@@ -59,7 +59,7 @@ def mass_change_message(system: str, alert: Alert) -> Message:
 
 
 def trial_message(system: str, message_id: str, host: str) -> Message:
-    text = f"{system}: this is a test, sent by `threefold alerts test` on {host}. No action is needed."
+    text = f"{system}: this is a test of the alerts, sent by Threefold on {host}. No action is needed."
     return Message(message_id, "test", system, f"{system}: test message", text, {})
 
 

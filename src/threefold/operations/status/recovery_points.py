@@ -28,13 +28,16 @@ from threefold.storage.vault.revisions import original
 class RecoveryPoints:
     """``extent``: None without a log. ``until``: the last moment that can be recovered, if it is known.
 
-    ``lost``: the start of the last segment that no answering store lists.
+    ``lost``: the start of the last segment that no answering store lists. ``doubt``: why commits after the log's end
+    may be missing, as the wait has a limit; ``declared``: what periods without protection say. Empty if not read.
     """
 
     extent: Extent | None
     catalogue: Catalogue
     until: datetime | None = None
     lost: Lsn | None = None
+    doubt: str = ""
+    declared: tuple[str, ...] = ()
 
     @property
     def usable(self) -> list[Summary]:

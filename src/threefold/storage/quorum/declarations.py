@@ -12,10 +12,12 @@ from threefold.kernel.keys import Keyring
 from threefold.kernel.sealed_document import nonce_from
 from threefold.storage.quorum import degraded
 from threefold.storage.quorum.degraded import Declaration
+from threefold.storage.quorum.period_keys import PERIODS
 from threefold.storage.stores.fan_out import TIMEOUT_S, answers_before_deadline
 from threefold.storage.stores.store import CreateResult, ObjectStore, list_keys
 
 _LIST_TIMEOUT_S: Final = 2.0
+_PATIENT_S: Final = 15.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +37,15 @@ class Declared:
     def limited(self) -> bool:
         """Whether a guard may let commits return that the stores do not have."""
         return bool(self.active(degraded.LIMITS))
+
+    @property
+    def had_guard(self) -> bool:
+        """Whether the wait has ever had a limit, or a guard has ever stood in."""
+        return any(key.startswith((degraded.LIMITS, PERIODS)) for key in self.holders)
+
+    async def completed(self) -> Declared:
+        """List again, with more time, if too few stores have answered. The result may still be incomplete."""
+        return self if self.complete else await list_declarations(self.stores, self.keyring, timeout_s=_PATIENT_S)
 
     async def read(self, key: str) -> Declaration:
         """Read the first intact copy. Raises Unavailable, Damaged."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import pairwise
 
 from threefold.kernel.clock import Clock
@@ -20,7 +20,7 @@ from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.builder import SettledWal, effective_wal
 from threefold.storage.quorum.constants import QUORUM
-from threefold.storage.quorum.declarations import list_declarations
+from threefold.storage.quorum.declarations import Declared, list_declarations
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.entry_cache import EntryCache
 from threefold.storage.quorum.history import EarlierPart, Piece, Span, pieces, systems_of
@@ -56,7 +56,7 @@ class Extent:
     history_files: Mapping[int, bytes]
     notes: Sequence[str]
     system: int = 0  # the part's system identifier, where slot 0 is lost
-    limited: bool = False  # the wait has a limit, or that is unknown: a guard may have confirmed later commits
+    declared: Declared | None = field(default=None, compare=False, repr=False)  # None: not listed
 
     @property
     def system_identifier(self) -> int:
@@ -169,9 +169,7 @@ async def read_extent(
         note(sentence)
     reader = Reader({name: stores[name] for name in members}, clock, note)
     histories = await read_histories(reader, keyring, found)
-    return Extent(
-        found_format, members, found, histories, tuple(notes), limited=declared.limited or not declared.complete
-    )
+    return Extent(found_format, members, found, histories, tuple(notes), declared=declared)
 
 
 async def read_histories(reader: Reader, keyring: Keyring, found: LogState) -> dict[int, bytes]:

@@ -6,7 +6,7 @@ import json
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
@@ -14,6 +14,7 @@ from threefold.assembly.local.create import BUCKET, building, create_store, writ
 from threefold.assembly.local.init_database.files import Part
 from threefold.assembly.local.init_database.login import Login
 from threefold.assembly.local.init_database.stores import Bucket, Disk
+from threefold.assembly.local.unattended import Unattended
 from threefold.assembly.settings.sections import load
 from threefold.kernel.errors import BadInput
 
@@ -34,6 +35,7 @@ class Choices:
     stores: Sequence[Bucket | Disk]
     ports: Sequence[int]
     parts: Sequence[Part]
+    unattended: Unattended = field(default_factory=Unattended)
 
 
 def create_folder(folder: Path, choices: Choices, passphrase: str) -> None:
@@ -41,6 +43,8 @@ def create_folder(folder: Path, choices: Choices, passphrase: str) -> None:
     with ExitStack() as disks, building(folder, passphrase) as draft:
         if choices.login.password is not None:
             write_secret(draft / _PASSWORD, choices.login.password)
+        for name, secret in choices.unattended.secrets().items():
+            write_secret(draft / "secrets" / name, secret)
         for each in choices.stores:
             if isinstance(each, Bucket):
                 for name, secret in each.secrets.items():
@@ -81,7 +85,8 @@ def _unwritable(folder: Path, error: OSError) -> BadInput:
 def _settings(choices: Choices) -> str:
     login = choices.login
     password = {} if login.password is None else {"password": f"file:{_PASSWORD}"}
-    tables = [_HEAD, _table("[system]", {"name": choices.name, "dsn": login.dsn, **password}), _table("[keys]", _KEYS)]
+    system = _table("[system]", {"name": choices.name, "dsn": login.dsn, **password}) + choices.unattended.system_line()
+    tables = [_HEAD, system, _table("[keys]", _KEYS) + choices.unattended.alerts_table()]
     for each, port in zip(choices.stores, choices.ports, strict=True):
         values = each.store.model_dump(exclude_defaults=True) if isinstance(each, Bucket) else _own(each, port)
         tables.append(_table("[[store]]", values))

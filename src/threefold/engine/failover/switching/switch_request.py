@@ -6,7 +6,8 @@ A switch is refused
 - if a switch to another site is in progress, or one with the files although the request is without them;
 - if the target has no agent, and its data directory is not on this machine;
 - if it would be continued after ``promoting`` without the data folder that this step names;
-- if it is planned, and the standby is not ready, is far behind, or lacks files.
+- if it is planned, and the standby is not ready, is far behind, or lacks files;
+- if the guard may have confirmed commits that the stores lack, and their loss is not accepted.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from threefold.engine.failover.agent_beacon import AgentStatus
 from threefold.engine.failover.switching.expected_time import Expected, expected_time
 from threefold.engine.failover.switching.steps import Active, Switch
 from threefold.engine.health.beacon import LeaderStatus
-from threefold.engine.health.commit_wait import Effect
+from threefold.engine.health.commit_wait import Effect, guard_stands_in
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.words import size
@@ -45,6 +46,8 @@ class SwitchRequest:
     without_files: bool = False
     leader_silent: bool = False  # ``leader`` is the last beacon of a DRaaS server that has ended
     has_copy: bool = False  # this machine has the data folder that the newest switch promotes
+    periods: tuple[str, ...] = ()  # what the guard's periods without an end say
+    limited: bool = False  # the stores have recorded that the wait has a limit
 
     @property
     def running(self) -> Switch | None:
@@ -61,6 +64,23 @@ class SwitchRequest:
     @property
     def stops_source(self) -> bool:
         return self.planned and self.source is not None
+
+    @property
+    def at_risk(self) -> str:
+        """Which commits the guard may have confirmed that the new primary would lack; "" if there are none."""
+        leader = None if self.leader_silent else self.leader
+        problems = leader.commits.problems if leader and leader.commits else ()
+        if self.running is not None:
+            return ""
+        if self.periods:
+            return self.periods[0]
+        if guard_stands_in(problems):
+            return "commits that the stores lack would be lost: work goes on unprotected"
+        if not self.limited or (self.stops_source and leader is not None and leader.state == "streaming"):
+            return ""
+        contact = f", about {self.leader.at[:19].replace('T', ' ')} UTC," if self.leader else ""
+        why = f"[system] max_wait lets {self.active.site} work on without the stores"
+        return f"commits after the log's end{contact} may be lost: {why}"
 
     @property
     def copies(self) -> list[dict[str, Any]]:
@@ -84,7 +104,7 @@ def check_site(request: SwitchRequest) -> None:
         )
 
 
-def check_request(request: SwitchRequest, *, forced: bool) -> None:
+def check_request(request: SwitchRequest, *, forced: bool, accepts_loss: bool = False) -> None:
     """Raises Refused, with the reason and what to do. ``forced``: the operator insists although the source is fine."""
     check_site(request)
     active, running = request.active, request.running
@@ -119,6 +139,16 @@ def check_request(request: SwitchRequest, *, forced: bool) -> None:
         raise Refused(
             f"no agent maintains a standby at {request.to}, and its data directory is not on this machine",
             hint=f"at {request.to} run: threefold standby --site {request.to}; or run this command there with --here",
+        )
+    _check_consent(request, accepts_loss=accepts_loss)
+
+
+def _check_consent(request: SwitchRequest, *, accepts_loss: bool) -> None:
+    if request.at_risk and not accepts_loss:
+        raise Refused(
+            request.at_risk,
+            hint=f"if {request.active.site} still works, restore its protection or stop its PostgreSQL first; "
+            "to switch anyway: --accept-loss",
         )
 
 
@@ -172,23 +202,24 @@ def health_evidence(request: SwitchRequest) -> str:
 def order_facts(request: SwitchRequest) -> dict[str, Any]:
     """Further facts of the order. ``agent``: the switch waits until the agent at the source has stopped PostgreSQL."""
     facts = {"agent": request.stops_source, "warm": request.warm}
+    facts = facts | {"accepted_loss": True} if request.at_risk else facts
     return facts | {"without_files": True} if request.without_files else facts
 
 
-def refusal(request: SwitchRequest, *, forced: bool) -> Refused | None:
+def refusal(request: SwitchRequest, *, forced: bool, accepts_loss: bool = False) -> Refused | None:
     """The error that `check_request` raises, or None."""
     try:
-        check_request(request, forced=forced)
+        check_request(request, forced=forced, accepts_loss=accepts_loss)
     except Refused as refused:
         return refused
     return None
 
 
 def describe(
-    request: SwitchRequest, now: datetime, *, forced: bool, expected: Expected | None = None
+    request: SwitchRequest, now: datetime, *, forced: bool, expected: Expected | None = None, accepts_loss: bool = False
 ) -> dict[str, Any]:
     """The output of a dry run. ``refused``: the error that the command itself would return now, with its hint."""
-    leader, target, refused = request.leader, request.target, refusal(request, forced=forced)
+    leader, target, refused = request.leader, request.target, refusal(request, forced=forced, accepts_loss=accepts_loss)
     waiting = int(leader.received - leader.settled) if leader is not None else None
     expected = expected or expected_time((), warm=request.warm, planned=request.planned)
     return {
@@ -231,6 +262,8 @@ def _steps(request: SwitchRequest) -> list[str]:
 def _loss(request: SwitchRequest) -> str:
     """By the leader's last report. A clean shutdown sends all WAL to a leader that streams."""
     leader, nothing = request.leader, "nothing that was confirmed"
+    if request.at_risk:
+        return request.at_risk
     if leader is None:
         return "unknown: no DRaaS server has reported"
     if request.stops_source and leader.state == "streaming" and not request.leader_silent:

@@ -1,0 +1,49 @@
+"""Asks the questions of `threefold init` on a terminal, and wraps its text."""
+
+from __future__ import annotations
+
+import sys
+import textwrap
+from getpass import getpass
+from typing import Final
+
+from threefold.assembly.local.init_database.dialogue import Dialogue
+
+_WIDTH: Final = 79
+_LABEL: Final = 13
+
+
+class TerminalDialogue(Dialogue):
+    """Asks on stderr, so that stdout has only the result."""
+
+    interactive = True
+
+    def ask(self, question: str, *, secret: bool = False) -> str:
+        try:
+            if secret:
+                return getpass(f"{question}: ", sys.stderr)
+            sys.stderr.write(f"{question}: ")
+            sys.stderr.flush()
+            return input().strip()
+        except EOFError:
+            raise KeyboardInterrupt from None
+
+    def say(self, text: str) -> None:
+        sys.stderr.write(f"{wrapped(text)}\n")
+
+
+def dialogue_of_process() -> Dialogue:
+    return TerminalDialogue() if sys.stdin.isatty() and sys.stderr.isatty() else Dialogue()
+
+
+def wrapped(text: str, label: str | None = None, indent: int = _LABEL) -> str:
+    """A path or an address stays in one piece."""
+    first = "" if label is None else label.ljust(indent)
+    return textwrap.fill(
+        text,
+        _WIDTH,
+        initial_indent=first,
+        subsequent_indent=" " * len(first),
+        break_long_words=False,
+        break_on_hyphens=False,
+    )
