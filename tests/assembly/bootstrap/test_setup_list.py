@@ -46,6 +46,11 @@ def test_the_start_at_boot_is_unknown_where_it_cannot_be_seen(tmp_path: Path, ho
     assert _items(tmp_path, host)["reboot"].done is done
 
 
+def test_a_limit_on_the_wait_needs_the_guard_at_boot(tmp_path: Path) -> None:
+    for roles, done in (({"protect"}, False), ({"protect", "guard"}, True)):
+        assert _items(tmp_path, Host(frozenset(roles)), system='max_wait = "30s"')["reboot"].done is done
+
+
 @pytest.mark.parametrize(
     ("stores", "text"),
     [

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+from threefold.assembly.bootstrap.alerts import receivers_of
 from threefold.assembly.settings.sections import Settings, Store
 from threefold.kernel.loopback import is_loopback
 from threefold.operations.drill.reports.schedule import History, day_of
@@ -66,8 +67,7 @@ def setup_list(settings: Settings, status: ProtectionStatus | None, config: Path
         leader_elsewhere=leader if leader != socket.gethostname() else "",
     )
     drills = status.drills.history if status and status.drills else None
-    receivers = [*settings.alerts.email, *(["webhook"] if settings.alerts.webhook else [])]
-    return decide(settings, config or settings.folder / "threefold.toml", host, receivers, drills)
+    return decide(settings, config or settings.folder / "threefold.toml", host, receivers_of(settings), drills)
 
 
 def decide(
@@ -108,7 +108,8 @@ def _reboot(settings: Settings, config: Path, host: Host) -> SetupItem:
     command = f"threefold service install {shlex.quote(target)}"
     done: bool | None = False
     if host.enabled & {"protect", "up"}:
-        done, text = True, "systemd starts Threefold at boot."
+        done = settings.system.max_wait is None or "guard" in host.enabled
+        text = "systemd starts Threefold at boot." if done else "No service enforces max_wait after a reboot."
     elif host.is_container:
         done, command, text = None, "", "Threefold runs in a container. Check that it has a restart policy."
     elif host.leader_elsewhere:
