@@ -14,7 +14,7 @@ from threefold.engine.files.folder import Folder
 from threefold.engine.files.keeper import Keeper
 from threefold.engine.files.mounts import remote_file_system
 from threefold.engine.files.observer import Primary, ProtectedSet
-from threefold.engine.files.primary_link import PrimaryLink, connect
+from threefold.engine.files.primary_link import NameTakenError, PrimaryLink, connect
 from threefold.engine.health.files_beacon import AgentStatus, FilesProblem, FilesProblemKind, SetStatus, write_agent
 from threefold.kernel.errors import BadInput, Fenced, Refused, ThreefoldError, UnknownMasterKey
 from threefold.kernel.lsn import Lsn
@@ -25,6 +25,7 @@ from threefold.storage.files import object_keys
 from threefold.storage.quorum.membership import StoreReplacedError
 
 _RECONNECT_S: Final = (0.1, 1.0)
+_SUCCESSOR_S: Final = 30.0  # an agent that starts beside another one usually replaces it within this time
 _LONG_ATTEMPT_S: Final = 4.0
 _RESTART_S: Final = (0.5, 10.0)
 _BEACON_POLL_S: Final = 0.25
@@ -63,7 +64,7 @@ class Agent:
     async def run(self) -> None:
         """Runs until it is cancelled. Raises StoreReplacedError, UnknownMasterKey, BadInput: it needs new settings."""
         beacons = asyncio.create_task(self._publish())
-        pause = _RECONNECT_S[0]
+        pause, started = _RECONNECT_S[0], self._clock.monotonic()
         try:
             while True:
                 began = self._clock.monotonic()
@@ -77,7 +78,8 @@ class Agent:
                     self._wait_for(error.message, error.hint)
                 except ThreefoldError as error:
                     self._wait_for(error.message, error.hint, serious=isinstance(error, BadInput | Refused))
-                    if self._clock.monotonic() - began > _LONG_ATTEMPT_S:
+                    is_successor = isinstance(error, NameTakenError) and began - started < _SUCCESSOR_S
+                    if is_successor or self._clock.monotonic() - began > _LONG_ATTEMPT_S:
                         pause = _RECONNECT_S[0]
                 await self._clock.sleep(pause)
                 pause = min(2 * pause, _RECONNECT_S[1])

@@ -35,6 +35,10 @@ _LEADER_POLL_S: Final = 0.25
 _NOWHERE: Final = Lsn(0)
 
 
+class NameTakenError(Unavailable):
+    """Another agent is connected under the same standby name."""
+
+
 class PrimaryLink:
     """``dsn``: of all hosts."""
 
@@ -112,7 +116,7 @@ async def connect(
         at = await link.identify()
         part = await unless_superseded(_part(link, stores), dsn, at.system_id, at.timeline)
         if not await link.create_temporary_slot(f"{standby}_lock"):
-            raise Unavailable(
+            raise NameTakenError(
                 f"another agent is connected as {standby}",
                 hint="run one agent for each standby name; the connection of a lost host ends within 20 s",
             )

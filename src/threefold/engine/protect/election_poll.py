@@ -22,6 +22,9 @@ from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.store import Page
 
 _POLL_S = 0.5
+# A server that starts beside a leader on the same machine usually replaces it within seconds, while commits wait.
+_RESTART_POLL_S = 0.1
+_RESTART_S = 60.0
 _SQL_TIMEOUT_S = 2.0
 _PRIMARY_STATE_SQL = """
 SELECT NOT pg_is_in_recovery() AS production,
@@ -46,6 +49,7 @@ async def wait_for_leadership(
     clock = deps.clock
     election = Election(timeouts, active.switch, clock.monotonic(), new_part=new_part)
     waited = warned = False
+    began = clock.monotonic()
     async with _PrimaryView(primary) as view:
         while True:
             leader, known = await beacon.find_leader(
@@ -79,7 +83,8 @@ async def wait_for_leadership(
                     pid=leader.pid,
                     hint="to protect this one instead, stop that DRaaS server, then: threefold protect --take-over",
                 )
-            await clock.sleep(_POLL_S)
+            is_here = leader is not None and leader.machine == deps.machine
+            await clock.sleep(_RESTART_POLL_S if is_here and clock.monotonic() - began < _RESTART_S else _POLL_S)
 
 
 async def _highest_claim(deps: Deployment, leader: LeaderStatus | None) -> int:
