@@ -34,6 +34,7 @@ class Administrator:
     def __init__(self, root: CleanRoot, words: dict[str, str], stack: ExitStack) -> None:
         self.root, self._words, self._stack = root, words, stack
         self.left = [command.text for command in commands(PAGE) if not why_not_run(command)]
+        assert self.left.pop(0) == "threefold service install ./dr"  # tests/system/containers/test_unattended.py
 
     def follow(self, last: str) -> str:
         """Run the page's commands up to the one that begins with ``last``. Returns its output."""

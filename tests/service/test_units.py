@@ -62,7 +62,7 @@ def test_systemd_accepts_every_unit_and_reads_its_paths(systems: Systems) -> Non
     storage = ["s1", "--data", systems.folder / "s1", "--credentials", keys, "--listen", "127.0.0.1:443"]
     assert threefold("service", "install-storage", *storage, "--unit-dir", systems.units).code == 0
     files = sorted(systems.units.iterdir())
-    assert len(files) == 21
+    assert len(files) == 23
     assert not any("hunter2" in file.read_text() for file in files)
 
     done = subprocess.run(["systemd-analyze", "verify", *files], capture_output=True, text=True, check=False)
@@ -81,7 +81,7 @@ def test_a_dry_run_writes_nothing_and_a_second_run_changes_only_what_differs(sys
     systems.add()
     assert "[Service]\nExecStart=" in systems.install("crm", "--dry-run").stdout
     assert not systems.units.exists()
-    assert list(systems.changes("crm").values()) == ["new"] * 10
+    assert list(systems.changes("crm").values()) == ["new"] * 11
     systems.add(more='[failover]\nwithout_quorum = "spool"\n')
     changed = [unit for unit, change in systems.changes("crm").items() if change != "unchanged"]
     assert changed == ["threefold-protect@crm.service"]
@@ -145,7 +145,10 @@ def test_the_files_agent_is_installed_where_the_files_are_and_can_only_read(syst
     assert systems.values("drill@crm", "RestrictNamespaces") == ["user", "mnt"]
     assert "--agent: threefold_files" in systems.install("crm", "--role", "files").stderr
     (systems.folder / "uploads").mkdir()
-    assert list(systems.changes("crm", "--role", "files")) == ["threefold-files@crm.service"]
+    assert list(systems.changes("crm", "--role", "files")) == [
+        "threefold-files@crm.service",
+        "threefold-files-bridge@crm.service",
+    ]
     assert systems.values("files@crm", "ExecStart")[-2:] == ["--standby", "threefold_files"]
     assert systems.values("files@crm", "AmbientCapabilities") == ["CAP_DAC_READ_SEARCH"]
     assert systems.values("files@crm", "ReadWritePaths") == [f"-{systems.state}/tmp"]
@@ -168,6 +171,7 @@ def test_all_systems_share_one_draas_server(systems: Systems) -> None:
     systems.changes("crm")
     assert systems.install("--all", "--json").result["replaced"] == [
         "threefold-console@crm.service",
+        "threefold-protect-bridge@crm.service",
         "threefold-protect@crm.service",
     ]
     assert systems.values("console-all", "ExecStart")[-2:] == ["console", "--all"]
@@ -179,6 +183,37 @@ def test_all_systems_share_one_draas_server(systems: Systems) -> None:
     assert "hint: to add a system: threefold service install --all" in systems.install("shop").stderr
     systems.add("shop", variables="PASSWORD=another")
     assert "PASSWORD has different values" in systems.install("--all").stderr
+
+
+def test_each_system_with_a_limit_has_a_guard_that_needs_no_other_unit(systems: Systems) -> None:
+    systems.add()
+    systems.add("shop")
+    file = systems.folder / "shop.toml"
+    file.write_text(file.read_text().replace("[keys]", 'max_wait = "30s"\n[keys]'))
+    assert [unit for unit in systems.changes("--all") if "guard" in unit] == ["threefold-guard@shop.service"]
+    assert systems.values("guard@shop", "WatchdogSec") == ["15"]
+    assert systems.values("guard@shop", "After") == systems.values("guard@shop", "Wants") == []
+    for unit in ("guard@shop", "protect-all", "console-all"):
+        assert f"-{systems.folder}/guard" in systems.values(unit, "ReadWritePaths")
+
+
+def test_a_folder_runs_where_it_is_as_its_owner_and_keeps_its_name(systems: Systems) -> None:
+    systems.add(more="[alerts]\n")
+    (home := systems.folder / "dr").mkdir()
+    text = (systems.folder / "crm.toml").read_text()
+    for n in range(3):
+        text = text.replace(f'bucket{n}"', f'bucket{n}"\nendpoint = "http://127.0.0.1:910{n}"\nfolder = "disk{n}"')
+    (home / "threefold.toml").write_text(text)
+    (systems.folder / "crm.env").rename(home / "threefold.env")
+    servers = {unit.partition("@")[0] for unit in systems.changes(str(home)) if unit.endswith(".service")}
+    assert {f"threefold-{role}" for role in ("guard", "watch", "stores-S0", "stores-S2", "protect-bridge")} < servers
+    assert systems.values("protect@crm", "User") == [home.owner()]
+    assert systems.values("protect@crm", "ExecStart")[-1] == str(home / "threefold.toml")
+    assert f"-{home}/disk1" in systems.values("stores-S1@crm", "ReadWritePaths")
+    assert f"-{home}/disk0" not in systems.values("stores-S1@crm", "ReadWritePaths")
+
+    refused = systems.install(str(shutil.copytree(home, systems.folder / "copy")))
+    assert (refused.code, "already run" in refused.stderr) == (3, True)
 
 
 def test_a_file_of_a_crm_alone_gets_only_the_crm_service(systems: Systems) -> None:

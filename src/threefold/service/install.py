@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -13,6 +13,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.postgres.binaries import Account
 from threefold.service import account as accounts
+from threefold.service.roles import Role
 from threefold.service.systemctl import systemctl, systemd_runs, unit_states
 from threefold.service.unit_folder import SYSTEM_UNITS, compare, delete_units, replaced_units, write_unit
 from threefold.service.units import Runtime, Service, unit_files
@@ -80,14 +81,16 @@ def write_units(plan: Installation) -> None:
             write_unit(plan.folder / name, text)
 
 
-def activate(plan: Installation, *, start: bool) -> None:
-    """Enable the units. ``start``: also start them, and restart those that changed. Raises ThreefoldError."""
+def enable(plan: Installation) -> None:
+    """Let the units start at boot, and remove those that they replace. Raises ThreefoldError."""
     systemctl("enable", *(service.enabled_unit for service in plan.services))  # also reads the files again
     remove_units(plan.replaced)
-    if not start:
-        return
+
+
+def start(plan: Installation, running: Collection[str] = ()) -> None:
+    """Start the units, and restart those that changed, unless they are ``running`` anew. Raises ThreefoldError."""
     commands: dict[str, list[str]] = {}
-    for service in plan.services:
+    for service in (each for each in plan.services if each.enabled_unit not in running):
         changed = plan.changes[service.enabled_unit] != "unchanged"
         command = "restart" if changed else "reload-or-restart" if service.reloads else "start"
         commands.setdefault(command, []).append(service.enabled_unit)
@@ -120,7 +123,11 @@ def remove_units(units: Sequence[str]) -> None:
     if not units:
         return
     if systemd_runs():
-        systemctl("stop", *units)
+        stores = [unit for unit in units if unit.startswith(f"threefold-{Role.STORES}")]
+        for group in filter(
+            None, ([unit for unit in units if unit not in stores], stores)
+        ):  # the last changes need them
+            systemctl("stop", *group)
     systemctl("disable", "--no-reload", *units)
     delete_units(SYSTEM_UNITS, units)
     if systemd_runs():

@@ -11,8 +11,10 @@ from threefold.kernel.errors import BadInput
 
 class Role(StrEnum):
     PROTECT = "protect"
+    GUARD = "guard"
     FILES = "files"
     STORES = "stores"
+    UP = "up"
     STANDBY = "standby"
     SENTINEL = "sentinel"
     SOURCE = "source"
@@ -31,7 +33,7 @@ class Role(StrEnum):
 SHARED_ROLES: Final = (Role.PROTECT, Role.SENTINEL, Role.CONSOLE)  # their verbs have --all
 
 _NAME: Final = r"[A-Za-z0-9][A-Za-z0-9_.-]{0,99}"
-_UNIT: Final = re.compile(rf"threefold-({'|'.join(Role)})(?:-all|@({_NAME}))\.(?:service|timer)")
+_UNIT: Final = re.compile(rf"threefold-({'|'.join(Role)})(?:-all|(?:-[A-Za-z0-9-]+)?@({_NAME}))\.(?:service|timer)")
 
 
 def parse_roles(values: list[str] | None) -> list[Role]:
@@ -43,13 +45,25 @@ def parse_roles(values: list[str] | None) -> list[Role]:
     return [role for role in Role if role in names]
 
 
-def service_name(role: Role, system: str | None) -> str:
-    """``system``: None for the service that all systems share. Raises BadInput."""
+def service_name(role: Role, system: str | None, part: str = "") -> str:
+    """Name a service. Raises BadInput.
+
+    ``system``: None for the service that all systems share. ``part``: the store, where each has its own service.
+    """
     if system is None:
         return f"threefold-{role}-all"
     if not re.fullmatch(_NAME, system):
         raise BadInput(f"invalid name {system!r} for a service", hint="use letters, digits and hyphens, such as crm-2")
-    return f"threefold-{role}@{system}"
+    return f"threefold-{role}{f'-{part}' if part else ''}@{system}"
+
+
+def bridge_name(service: str) -> str:
+    """Name the unit that does the work of a service during its restart."""
+    return service.replace("@", "-bridge@", 1)
+
+
+def is_bridge(unit: str) -> bool:
+    return unit.startswith((f"threefold-{Role.PROTECT}-bridge@", f"threefold-{Role.FILES}-bridge@"))
 
 
 def parse_unit(file_name: str) -> tuple[Role, str | None] | None:

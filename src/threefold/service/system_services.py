@@ -15,11 +15,13 @@ from threefold.assembly.bootstrap.calls import spool_folders
 from threefold.assembly.bootstrap.components import site_of
 from threefold.assembly.bootstrap.failover import data_dir_of
 from threefold.assembly.bootstrap.file_paths import files_folder, folders_written_at
+from threefold.assembly.bootstrap.guard import guard_folder
 from threefold.assembly.bootstrap.web import STATE_DIR, console_folder_of
 from threefold.assembly.local.file_agents import agent_names, local_agents
 from threefold.assembly.local.home import Home
+from threefold.assembly.local.records_commands import watches
 from threefold.assembly.local.schedule import JOBS, Job
-from threefold.assembly.local.up_lock import LOCK
+from threefold.assembly.local.up_lock import AS_SERVICE, LOCK, OWN_GUARD
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.assembly.settings.web import Console
 from threefold.kernel.errors import BadInput, Fenced
@@ -27,7 +29,7 @@ from threefold.kernel.loopback import is_loopback
 from threefold.postgres.conninfo import database_name
 from threefold.service.roles import SHARED_ROLES, Role, service_name
 from threefold.service.system_settings import SystemSettings, check_shared_environment
-from threefold.service.units import Schedule, Service
+from threefold.service.units import STORE_PORT, Schedule, Service
 
 AGENT_SERVICES: Final = "THREEFOLD_AGENT_SERVICES"  # `protect` starts no agent for these systems
 CONSOLE_FOLDER: Final = "THREEFOLD_CONSOLE__FOLDER"
@@ -35,8 +37,10 @@ _STORES: Final = ("system", "keys", "store")
 # role: (description, command, the sections whose secrets it reads)
 _ROLES: Final = {
     Role.PROTECT: ("DRaaS server", "protect --wait", (*_STORES, "alerts")),
-    Role.FILES: ("files agent", "files run", (*_STORES, "files")),
+    Role.GUARD: ("guard", "guard", (*_STORES, "alerts")),
+    Role.FILES: ("files agent", "files run", (*_STORES, "files", "alerts")),
     Role.STORES: ("local storage servers", "up --stores-only", _STORES),
+    Role.UP: ("database and all its servers", "up", (*_STORES, "files", "alerts", "crm", "records")),
     Role.STANDBY: ("standby agent", "standby", (*_STORES, "alerts")),
     Role.SENTINEL: ("sentinel", "sentinel", (*_STORES, "alerts")),
     Role.SOURCE: ("copy of the managed database", "source run", ("system", "source")),
@@ -51,6 +55,7 @@ _ROLES: Final = {
     Role.DRILL: ("drill, when it is due", JOBS["drill"].command, _STORES),
 }
 _SOCKET_DIRS: Final = (Path("/run/postgresql"), Path("/tmp"))  # noqa: S108 - Debian's default and PostgreSQL's own
+_GUARD_WATCHDOG_S: Final = 15
 _SLOW_WATCHDOG_S: Final = 300  # these processes delete and scan large folders between two iterations of the event loop
 
 
@@ -61,7 +66,11 @@ def system_services(
 
     ``agent``: the standby name of this host's files agent.
     """
-    return [_service(system, role, site, agent) for role in _roles(system, roles, agent)]
+    services = []
+    for role in _roles(system, roles, agent):
+        service = _service(system, role, site, agent)
+        services += _each_store(service, system) if role is Role.STORES and system.in_folder else [service]
+    return services
 
 
 def shared_services(systems: Sequence[SystemSettings], roles: Sequence[Role], site: str | None) -> list[Service]:
@@ -83,7 +92,11 @@ def _roles(system: SystemSettings, chosen: Sequence[Role], agent: str | None = N
     settings = system.settings
     if not isinstance(settings, Settings):
         return list(chosen or [Role.CRM])
+    if system.in_folder and Home(settings.folder, settings).owns_primary:
+        return list(chosen or (Role.GUARD, Role.UP, *map(Role, JOBS)))
     implied = {
+        Role.GUARD: system.in_folder or settings.system.max_wait is not None,
+        Role.WATCH: system.in_folder and watches(settings),
         Role.FILES: local_agents(settings, [agent] if agent else []),
         # A folder of plain `init` also has storage/, but its settings may name servers of `install-storage`.
         Role.STORES: Home(settings.folder, settings).local_stores
@@ -113,7 +126,7 @@ def _service(system: SystemSettings, role: Role, site: str | None, agent: str | 
         name=service_name(role, system.name),
         description=f"Threefold {description} ({system.name})",
         arguments=(*command.split(), *site_option, "--config", str(system.file)),
-        environment_files=(system.environment_file,),
+        environment_files=(system.environment_file,) if system.variables or not system.in_folder else (),
         reads=system.needed_files(sections),
         schedule=_schedule(JOBS[role]) if role in JOBS else None,
     )
@@ -125,9 +138,11 @@ def _service(system: SystemSettings, role: Role, site: str | None, agent: str | 
     if role is Role.FILES:
         return _files(service, system, settings, agent)
     if role is Role.STANDBY:
-        return _standby(service, system, settings, site_of(settings, site))
+        return _with_guard_folder(_standby(service, system, settings, site_of(settings, site)), system, settings)
     additions = {
         Role.PROTECT: _protect,
+        Role.GUARD: _guard,
+        Role.UP: _up,
         Role.STORES: _stores,
         Role.SOURCE: _source,
         Role.RECORDS: _records,
@@ -161,7 +176,7 @@ def _files(service: Service, system: SystemSettings, settings: Settings, agent: 
             hint=f"install the agent where the paths of [[files]] exist, or name it with --agent: "
             f"{', '.join(agent_names(settings))}",
         )
-    return replace(service, arguments=(*service.arguments, "--standby", here[0]), reads_all=True)
+    return replace(service, arguments=(*service.arguments, "--standby", here[0]), reads_all=True, bridged=True)
 
 
 def _stores(service: Service, system: SystemSettings, settings: Settings) -> Service:
@@ -177,14 +192,67 @@ def _stores(service: Service, system: SystemSettings, settings: Settings) -> Ser
     )
 
 
+def _each_store(service: Service, system: SystemSettings) -> list[Service]:
+    """Give each local store its own service, so that one is restarted while the other two confirm commits."""
+    assert isinstance(system.settings, Settings)  # noqa: S101 - `_service` has refused the others
+    home = Home(system.settings.folder, system.settings)
+    return [
+        replace(
+            service,
+            name=service_name(Role.STORES, system.name, store.name),
+            description=f"Threefold storage server {store.name} ({system.name})",
+            module="threefold.service.local_store",
+            arguments=(store.name, "--config", str(system.file)),
+            environment={STORE_PORT: home.address(store).rpartition(":")[2]},
+            folders=(),
+            files=(),
+            disks=(home.disk(store),),
+            turns=service.name,
+        )
+        for store in home.local_stores
+    ]
+
+
+def _up(service: Service, system: SystemSettings, settings: Settings) -> Service:
+    """Run a folder that has its own PostgreSQL. `up` starts and stops its servers in order, and ends if one fails."""
+    home = Home(settings.folder, settings)
+    if not home.owns_primary or home.config != system.file.resolve():
+        raise _missing(system, Role.UP, "the database of `threefold init` without --database")
+    console = _console(service, system, settings)
+    return replace(
+        console,
+        arguments=("up", str(home.folder), "--stop-on-failure"),
+        environment={AS_SERVICE: "1", OWN_GUARD: "0"},
+        folders=(home.folder, *console.folders),
+        disks=tuple(map(home.disk, home.local_stores)),
+        starts_postgres=False,
+    )
+
+
+def _guard(service: Service, system: SystemSettings, settings: Settings) -> Service:
+    """The guard depends on no other unit, and not on the network: it has to act when these fail."""
+    folders = (system.path(guard_folder(settings)),)
+    return replace(service, folders=folders, watchdog_s=_GUARD_WATCHDOG_S, waits_for_network=False)
+
+
+def _with_guard_folder(service: Service, system: SystemSettings, settings: Settings) -> Service:
+    """Let a service tell the guard about a fail-over, or about a person's decision to go on."""
+    if not system.in_folder and settings.system.max_wait is None:
+        return service
+    folder = system.path(guard_folder(settings))
+    return replace(service, may_write=(*service.may_write, folder), may_create=(*service.may_create, folder))
+
+
 def _protect(service: Service, system: SystemSettings, settings: Settings) -> Service:
     spools = settings.failover.without_quorum == "spool"
-    return replace(
+    service = replace(
         service,
         folders=(system.path(settings.failover.spool_dir),) if spools else (),
-        environment={AGENT_SERVICES: system.name} if _has_agent(settings) else {},
+        environment={AGENT_SERVICES: system.file.stem} if _has_agent(settings) else {},
         starts_postgres=True,  # through its own agent, if the standby becomes warm after the installation
+        bridged=not spools,  # a spool has one writer
     )
+    return _with_guard_folder(service, system, settings)
 
 
 def _source(service: Service, system: SystemSettings, settings: Settings) -> Service:
@@ -201,7 +269,7 @@ def _standby(service: Service, system: SystemSettings, settings: Settings, site:
     """
     section = settings.system if site == settings.sites()[0] else settings.recovery
     data_dir = system.path(section.data_dir or data_dir_of(settings, site))  # the second raises the error
-    if system.file.parent.resolve().is_relative_to(data_dir.parent.resolve()):
+    if not system.in_folder and system.file.parent.resolve().is_relative_to(data_dir.parent.resolve()):
         raise BadInput(
             f"the data folder {data_dir} would let a service change the settings of all systems",
             hint=f'in {system.file}, set data_dir = "/var/lib/threefold/{system.name}/{data_dir.name}", and move an '
@@ -281,6 +349,7 @@ def _console(service: Service, system: SystemSettings, settings: Settings) -> Se
         watchdog_s=_SLOW_WATCHDOG_S,
         port=int(own.listen.rpartition(":")[2]),
     )
+    service = _with_guard_folder(service, system, settings)
     return _with_console_folder(service, system.path(console_folder_of(own, settings.folder, system.file)))
 
 
@@ -319,15 +388,16 @@ def _with_console_folder(service: Service, folder: Path) -> Service:
 
 
 def _merge_consoles(services: Sequence[Service], systems_dir: Path) -> Service:
-    """It finds new systems without a reload, and uses no system's [console]."""
+    """Replace the systems' consoles by one service for all of them.
+
+    It finds new systems without a reload, and uses no system's [console].
+    """
     may_write = tuple(path for each in services for path in each.may_write)
     merged = _merge(Role.CONSOLE, services, systems_dir)
     merged = replace(
         merged,
         folders=tuple(path for path in merged.folders if path in may_write),
         files=tuple(path for each in services for path in each.files),
-        may_write=may_write,
-        may_create=tuple(path for each in services for path in each.may_create),
         in_state_dir={},
         mounts=any(each.mounts for each in services),
         reloads=False,
@@ -337,7 +407,10 @@ def _merge_consoles(services: Sequence[Service], systems_dir: Path) -> Service:
 
 
 def _merge(role: Role, services: Sequence[Service], systems_dir: Path) -> Service:
-    """The unit stays the same for a new system without variables, spool or agent, so a reload can add that system."""
+    """Replace the systems' services of one role by one process.
+
+    The unit stays the same for a new system without variables, spool, max_wait or agent, so a reload can add that one.
+    """
     agents = " ".join(name for each in services if (name := each.environment.get(AGENT_SERVICES)))
     arguments = services[0].arguments
     return replace(
@@ -349,7 +422,10 @@ def _merge(role: Role, services: Sequence[Service], systems_dir: Path) -> Servic
         environment_files=tuple(path for each in services for path in each.environment_files if path.exists()),
         reads=(systems_dir, *(path for each in services for path in each.reads)),
         folders=tuple(path for each in services for path in each.folders),
+        may_write=tuple(path for each in services for path in each.may_write),
+        may_create=tuple(path for each in services for path in each.may_create),
         reloads=True,
+        bridged=False,
     )
 
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from threefold.assembly.bootstrap.keys import PASSPHRASE, SHARE_FILES
 from threefold.assembly.bootstrap.systems import is_crm_only, load_system
-from threefold.assembly.settings.sections import CrmSettings, Settings, load_crm
+from threefold.assembly.settings.sections import CrmSettings, Settings, load, load_crm
 from threefold.kernel import secret_file
 from threefold.kernel.errors import BadInput
 
@@ -25,10 +25,13 @@ _ASSIGNMENT: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class SystemSettings:
+    """``in_folder``: the services run the folder of `threefold init` where it is, and not NAME.toml of this host."""
+
     name: str
     file: Path
     settings: Settings | CrmSettings
     variables: Mapping[str, str] = field(repr=False)
+    in_folder: bool = False
 
     @property
     def environment_file(self) -> Path:
@@ -63,6 +66,15 @@ def read_system(name: str, file: Path) -> SystemSettings:
     with _overrides(variables):
         settings = load_crm(file) if is_crm_only(file) else load_system(name, file)
     return SystemSettings(name, file.absolute(), settings, variables)
+
+
+def read_folder(folder: Path) -> SystemSettings:
+    """Read the settings of a folder of `threefold init`. Its variables are in threefold.env. Raises BadInput."""
+    file = folder.resolve() / "threefold.toml"
+    variables = read_variables(file.with_suffix(".env"))
+    with _overrides(variables):
+        settings = load(file)
+    return SystemSettings(settings.system.name, file, settings, variables, in_folder=True)
 
 
 def read_variables(file: Path) -> dict[str, str]:

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel.errors import BadInput, Refused
-from threefold.service.roles import Role, parse_unit
-from threefold.service.units import HEADER, targets_dir_of, values_of
+from threefold.service.roles import Role, is_bridge, parse_unit
+from threefold.service.units import HEADER, STORE_PORT, targets_dir_of, values_of, variables_of
 
 SYSTEM_UNITS: Final = Path("/etc/systemd/system")
 
@@ -23,6 +23,23 @@ class InstalledUnit:
     system: str | None  # None: all systems
     text: str
 
+    @property
+    def folder(self) -> Path | None:
+        """The folder of its settings; None for a unit without settings of its own."""
+        words = values_of(self.text, "ExecStart")
+        if "--config" in words:
+            return Path(words[words.index("--config") + 1]).resolve().parent
+        return Path(words[words.index("up") + 1]) if self.role in {Role.STORES, Role.UP} and "up" in words else None
+
+    @property
+    def user(self) -> str:
+        return "".join(values_of(self.text, "User"))
+
+    @property
+    def is_server(self) -> bool:
+        """Whether it runs all the time, unlike a job, its timer and a bridge."""
+        return "WantedBy=multi-user.target" in self.text
+
 
 def installed_units(folder: Path) -> list[InstalledUnit]:
     units = []
@@ -31,6 +48,12 @@ def installed_units(folder: Path) -> list[InstalledUnit]:
             if (parsed := parse_unit(path.name)) and (text := path.read_text(encoding="utf-8")).startswith(HEADER):
                 units.append(InstalledUnit(path.name, *parsed, text))
     return units
+
+
+def units_of(folder: Path) -> list[InstalledUnit]:
+    """The units of this machine that run a folder of `threefold init`. Several systems can share another folder."""
+    units = [unit for unit in installed_units(SYSTEM_UNITS) if unit.folder == folder.resolve()]
+    return units if (folder / "threefold.toml").exists() and len({unit.system for unit in units}) == 1 else []
 
 
 def compare(folder: Path, files: Mapping[str, str]) -> dict[str, str]:
@@ -49,7 +72,10 @@ def compare(folder: Path, files: Mapping[str, str]) -> dict[str, str]:
 
 
 def replaced_units(folder: Path, files: Mapping[str, str]) -> list[str]:
-    """The units of single systems that a shared service replaces. Raises Refused for the opposite case."""
+    """Find the units that the new ones replace: a single system's by a shared one, and that of a former store.
+
+    Raises Refused if a shared service already does the work of a new unit.
+    """
     wanted = {parsed for name in files if (parsed := parse_unit(name))}
     installed = installed_units(folder)
     for unit in installed:
@@ -59,14 +85,18 @@ def replaced_units(folder: Path, files: Mapping[str, str]) -> list[str]:
                 f"{unit.name} already has the role {unit.role} for all systems",
                 hint=f"to add a system: threefold service install --all{option}",
             )
-    return [unit.name for unit in installed if unit.system and (unit.role, None) in wanted]
+    return [
+        unit.name
+        for unit in installed
+        if unit.system and unit.name not in files and wanted & {(unit.role, None), (unit.role, unit.system)}
+    ]
 
 
 def delete_units(folder: Path, names: Sequence[str]) -> None:
     """Also deletes their metrics targets: Prometheus would report a removed service as down."""
     for unit in installed_units(folder):
         if unit.name in names:
-            if targets := targets_dir_of(unit.text):
+            if (targets := targets_dir_of(unit.text)) and not is_bridge(unit.name):
                 (targets / f"{_target_name(unit)}.json").unlink(missing_ok=True)
             (folder / unit.name).unlink()
 
@@ -75,6 +105,8 @@ def _target_name(unit: InstalledUnit) -> str:
     if unit.role is Role.STORAGE:
         command = values_of(unit.text, "ExecStart")
         return f"storage-{command[command.index('--listen') + 1].rpartition(':')[2]}"
+    if unit.role is Role.STORES and (port := variables_of(unit.text).get(STORE_PORT)):
+        return f"storage-{port}"
     processes = {Role.RECORDS: "records-serve", Role.WATCH: "records-watch", Role.PLAN: "plan-serve"}
     process = processes.get(unit.role, unit.role)
     return f"{process}-{unit.system or 'all'}"

@@ -1,4 +1,9 @@
-"""The text of the unit files, for systemd 247 or newer. Pure."""
+"""The text of the unit files, for systemd 247 or newer. Pure.
+
+systemd restarts a unit by stopping it and then starting it, and commits would wait for the whole start. Two kinds of
+units therefore prepare their restart. The DRaaS server and the files agent first start a *bridge*, a second process
+that takes over when they end. The local stores take turns, so that two of them always answer.
+"""
 
 from __future__ import annotations
 
@@ -6,11 +11,12 @@ import glob
 import re
 import shlex
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
 from threefold.kernel.errors import BadInput
+from threefold.service.roles import bridge_name
 
 HEADER: Final = "# Written by `threefold service install`, which replaces this file. Change it with `systemctl edit`."
 
@@ -42,7 +48,11 @@ _READ_ALL: Final = (
     "AmbientCapabilities=CAP_DAC_READ_SEARCH",
     "SystemCallFilter=~open_by_handle_at",
 )
+STORE_PORT: Final = "THREEFOLD_STORE_PORT"  # in a local store's unit: its metrics target is named after the port
 _TARGETS: Final = "THREEFOLD_METRICS_TARGETS"
+_IS_RESTART: Final = "systemctl list-jobs --no-legend %n | grep -qw restart"
+_SETTLE_S: Final = 2  # from READY until a process can take over, or a store is used again
+_TURN_POLLS: Final = 150  # of 0.2 s; a store whose start fails does not give its turn back
 _PLAIN_WORD: Final = re.compile(r"[\w@+=:,./-]+", re.ASCII)
 _INVALID_CHARACTER: Final = re.compile(r"[\x00-\x1f\x7f\ud800-\udfff]")
 
@@ -104,6 +114,10 @@ class Service:
     final_exit_code: int | None = None  # no restart follows it
     mounts: bool = False  # it mounts folders in a namespace of its own
     reads_all: bool = False  # it may read the files of all users, and writes only temporary files
+    module: str = "threefold"  # the Python module that gets the arguments
+    bridged: bool = False  # a second process may run beside it, and takes over when it ends
+    turns: str = ""  # services with the same value restart one after the other
+    waits_for_network: bool = True
 
     @property
     def enabled_unit(self) -> str:
@@ -113,6 +127,8 @@ class Service:
 def unit_files(service: Service, runtime: Runtime) -> dict[str, str]:
     """The text of each file, by name. Raises BadInput for a value that a unit cannot express."""
     files = {f"{service.name}.service": _service(service, runtime)}
+    if service.bridged:
+        files[f"{bridge_name(service.name)}.service"] = _bridge(service, runtime)
     if service.schedule:
         files[f"{service.name}.timer"] = _timer(service, service.schedule)
     return {name: "\n".join([HEADER, *lines, ""]) for name, lines in files.items()}
@@ -124,23 +140,51 @@ def values_of(text: str, key: str) -> list[str]:
     return [word.replace("%%", "%") for line in lines for word in shlex.split(line)]
 
 
+def variables_of(text: str) -> dict[str, str]:
+    return dict(each.partition("=")[::2] for each in values_of(text, "Environment"))
+
+
 def targets_dir_of(text: str) -> Path | None:
-    variables = dict(each.partition("=")[::2] for each in values_of(text, "Environment"))
+    variables = variables_of(text)
     return Path(variables[_TARGETS]) if _TARGETS in variables else None
 
 
 def _service(service: Service, runtime: Runtime) -> Iterator[str]:
+    yield from _head(service, runtime)
+    yield from _job(service.schedule) if service.schedule else _server(service, runtime)
+    yield from _surroundings(service, runtime)
+    if not service.schedule:
+        yield from ("", "[Install]", "WantedBy=multi-user.target")
+
+
+def _bridge(service: Service, runtime: Runtime) -> Iterator[str]:
+    """Write the unit that runs only during a restart of ``service``. It leaves the port of the metrics to that one."""
+    bridge = replace(
+        service,
+        description=f"{service.description}, during its restart",
+        environment={**service.environment, "THREEFOLD_METRICS_LISTEN": "off"},
+    )
+    yield from _head(bridge, runtime)
+    yield from ("Type=notify", "TimeoutStartSec=30", f"WatchdogSec={service.watchdog_s}", *_kill_mode(service))
+    yield from _surroundings(bridge, runtime)
+
+
+def _head(service: Service, runtime: Runtime) -> Iterator[str]:
+    yield from ("[Unit]", f"Description={_literal(service.description)}")
+    if service.waits_for_network:
+        yield "Wants=network-online.target"
+        yield "After=network-online.target nss-lookup.target remote-fs.target"
+    yield from (f"RequiresMountsFor={_word(str(path))}" for path in sorted({*service.folders, *service.data_dirs}))
+    yield from ("StartLimitIntervalSec=0", "", "[Service]")
+    yield f"ExecStart={_command(runtime, service.module, *service.arguments)}"
+
+
+def _surroundings(service: Service, runtime: Runtime) -> Iterator[str]:
+    """Write the user, the variables and the sandbox."""
     own = {*service.folders, *service.files, *service.data_dirs, *service.may_write}
     writable = sorted({runtime.state_dir, runtime.targets_dir, *own})
     if service.reads_all:
         writable = [runtime.temporary_dir]
-    yield from ("[Unit]", f"Description={_literal(service.description)}")
-    yield "Wants=network-online.target"
-    yield "After=network-online.target nss-lookup.target remote-fs.target"
-    yield from (f"RequiresMountsFor={_word(str(path))}" for path in sorted({*service.folders, *service.data_dirs}))
-    yield from ("StartLimitIntervalSec=0", "", "[Service]")
-    yield f"ExecStart={_command(runtime, 'threefold', *service.arguments)}"
-    yield from _job(service.schedule) if service.schedule else _server(service, runtime)
     yield from (f"SyslogIdentifier={service.name}", f"User={runtime.user}", "LimitNOFILE=65536")
     environment = {"THREEFOLD_LOG": runtime.log_format, "TMPDIR": runtime.temporary_dir, **service.environment}
     environment |= {name: runtime.state_dir / folder for name, folder in service.in_state_dir.items()}
@@ -157,8 +201,6 @@ def _service(service: Service, runtime: Runtime) -> Iterator[str]:
         yield from ("CapabilityBoundingSet=CAP_NET_BIND_SERVICE", "AmbientCapabilities=CAP_NET_BIND_SERVICE")
     elif runtime.user != "root":  # root starts PostgreSQL as another user, which needs capabilities
         yield "CapabilityBoundingSet="
-    if not service.schedule:
-        yield from ("", "[Install]", "WantedBy=multi-user.target")
 
 
 def _server(service: Service, runtime: Runtime) -> Iterator[str]:
@@ -170,6 +212,31 @@ def _server(service: Service, runtime: Runtime) -> Iterator[str]:
         yield f"RestartPreventExitStatus={service.final_exit_code}"
     if service.reloads:
         yield "ExecReload=/bin/sh -c 'kill -HUP ${MAINPID}'"
+    yield from _restart_steps(service)
+    yield from _kill_mode(service)
+
+
+def _restart_steps(service: Service) -> Iterator[str]:
+    """Write the commands that keep commits going during a restart. They run as root, and their failure is ignored."""
+    if service.bridged:
+        bridge = f"{bridge_name(service.name)}.service"
+        before = f"if {_IS_RESTART}; then systemctl start {bridge} && sleep {_SETTLE_S}; else {_stop(bridge)}; fi"
+        after = f"if systemctl is-active --quiet {bridge}; then sleep {_SETTLE_S}; systemctl stop {bridge}; fi"
+    elif service.turns:
+        turn, mine = f"/run/{service.turns}.turn", f"/run/{service.name}.has-turn"
+        take = f"for i in $$(seq {_TURN_POLLS}); do mkdir {turn} 2>/dev/null && break; sleep 0.2; done"
+        before = f"if {_IS_RESTART}; then {take}; touch {mine}; fi"
+        after = f"if rm {mine} 2>/dev/null; then sleep {_SETTLE_S}; rmdir {turn}; fi"
+    else:
+        return
+    yield from (f"ExecStop=-+/bin/sh -c '{before}'", f"ExecStartPost=-+/bin/sh -c '{after}'")
+
+
+def _stop(unit: str) -> str:
+    return f"systemctl stop --no-block {unit}"
+
+
+def _kill_mode(service: Service) -> Iterator[str]:
     if service.starts_postgres:
         yield "# A PostgreSQL that this service started may be the primary: it must outlive the service."
     yield from (f"KillMode={'process' if service.starts_postgres else 'mixed'}", "OOMPolicy=continue")

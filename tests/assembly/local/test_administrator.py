@@ -9,6 +9,7 @@ from tests.support.postgres.cluster import BOTH_IN_TURN, PASSWORD, SUPERUSER, cl
 from tests.support.waiting import until
 from threefold.assembly.local.administrator import Administrator
 from threefold.assembly.local.existing_primary import ExistingPrimary
+from threefold.assembly.local.slot_limit import SlotRoom, free_bytes
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 
@@ -64,6 +65,43 @@ async def test_the_role_is_created_and_admitted_while_commits_wait(major: int) -
         commit = await server.begin_unconfirmed("CREATE TABLE t ()")
         assert await administrator.release(primary) == ("FIRST 2 (threefold, threefold_files)", "")
         await commit
+
+
+@pytest.mark.parametrize("major", BOTH_IN_TURN)
+async def test_the_slots_are_limited_once_and_leaving_drops_only_what_is_ours(major: int) -> None:
+    async with cluster(major) as server:
+        rules = server.server.data_dir / "pg_hba.conf"
+        rules.write_text(before := f"host all {SUPERUSER},ours 127.0.0.2/32 reject\n{rules.read_text()}")
+        primary, (administrator, notes) = ExistingPrimary(server.dsn(user="ours")), _administrator()
+        await administrator.prepare_role(primary)
+        await administrator.admit(primary, [f"host {each} ours 127.0.0.1/32 trust" for each in ("all", "replication")])
+        await server.sql("SELECT pg_create_physical_replication_slot('slot', true)")
+
+        assert await primary.proposed_slot_limit()
+        await administrator.limit_slots(primary)
+
+        async def is_limited() -> bool:
+            return await primary.proposed_slot_limit() is None
+
+        await until(is_limited, "a limit")
+        notes.clear()
+        await administrator.limit_slots(primary)
+        assert notes == []
+
+        await server.sql("CREATE TABLE owned (); ALTER TABLE owned OWNER TO ours")
+        with pytest.raises(Refused, match="owns objects"):
+            await administrator.drop_role(primary)
+        await server.sql("DROP TABLE owned")
+        for existed in (True, False):
+            assert await administrator.drop_slot(primary, "slot") is existed
+            assert await administrator.drop_role(primary) is existed
+        assert rules.read_text() == before
+
+
+def test_the_limit_of_the_slots_is_half_of_the_free_space_beyond_what_they_keep() -> None:
+    free = free_bytes(["Filesystem 1024-blocks Used Available Capacity Mounted on", "my disk 9 1 4194304 20% /a b"])
+    assert SlotRoom(True, "", kept=2**30).limit(free) == "3072MB"
+    assert SlotRoom(True, "", kept=0).limit(100 * 2**30) == "50GB"
 
 
 async def test_a_former_primary_says_nothing_about_commits() -> None:

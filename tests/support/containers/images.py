@@ -31,7 +31,7 @@ STOPSIGNAL SIGINT
 """
 _SYSTEMD = f"""\
 FROM {BASE}
-RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates dbus procps python3 systemd tzdata
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates dbus procps python3 sudo systemd tzdata
 STOPSIGNAL SIGRTMIN+3
 CMD ["/lib/systemd/systemd"]
 """

@@ -20,6 +20,8 @@ from tests.support.invariant import check_invariant
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
 from tests.support.processes import VERB, Process
+from tests.support.waiting import until
+from threefold.assembly.bootstrap.guard import guard_pid
 from threefold.assembly.local.home import Home
 from threefold.postgres.server.process import Server
 
@@ -125,11 +127,7 @@ async def test_a_new_machine_with_what_init_says_to_keep_and_a_reinstalled_appli
                 shutil.move(place / "recovered.files/uploads", uploads)
                 await up.wait_for_output(RUNNING)
                 assert ": protected" in up.output
-            released = await asyncio.to_thread(
-                threefold, "down", str(home.folder), "--release", *ADMIN, PGPASSWORD=PASSWORD
-            )
-            for statement in (line for line in released.stdout.splitlines() if " OWNED " in line):
-                await recovered.sql(statement)
+            await _threefold("down", home.folder, "--release", "--drop-role", *ADMIN)
             assert await recovered.sql("SELECT FROM pg_roles WHERE rolname = 'threefold'") == []
         finally:
             recovered.server.kill()
@@ -174,6 +172,26 @@ async def test_up_starts_when_waiting_commits_have_taken_every_connection(place:
         commits = [await primary.begin_unconfirmed(f"CREATE TABLE t{number} ()") for number in range(12)]
         async with _up(home, RUNNING):
             await asyncio.gather(*commits)
+
+
+@pytest.mark.extra
+async def test_the_guard_is_restarted_by_up_and_outlives_it_until_the_release(place: Path) -> None:
+    async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary:
+        home = await _init(place, primary, "--max-wait", "5s")
+        try:
+            async with _up(home, RUNNING, *ADMIN) as up:
+                await up.wait_for_output("threefold drill run")
+                assert "threefold service install" in up.output
+                assert await primary.sql("SHOW max_slot_wal_keep_size") != [("-1",)]
+                for number in (signal.SIGKILL, signal.SIGSTOP):
+                    os.kill(pid := guard_pid(home.settings), number)
+                    await until(lambda old=pid: guard_pid(home.settings) not in {old, None}, "another guard")
+            assert "go on unprotected" in up.output
+            await primary.sql("CREATE TABLE without_up ()")
+            assert (await _threefold("down", home.folder))["guard"] == guard_pid(home.settings)
+        finally:
+            left = await _threefold("down", home.folder, "--release", "--drop-slot", *ADMIN)
+        assert (left["stopped"], left["dropped_slot"], guard_pid(home.settings)) == (["guard"], True, None)
 
 
 def _pid(home: Home, name: str) -> int:

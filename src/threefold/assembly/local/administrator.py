@@ -19,6 +19,7 @@ from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict
 from psycopg.rows import dict_row
 
+from threefold.assembly.local import slot_limit
 from threefold.assembly.local.existing_primary import COMMITS, RIGHTS, ExistingPrimary, commits_of
 from threefold.assembly.local.primary_steps import (
     Commits,
@@ -29,10 +30,11 @@ from threefold.assembly.local.primary_steps import (
     setting_statements,
     wait_settings,
 )
-from threefold.engine.health.manager import SIGNS_QUERY, Manager, recognise
-from threefold.engine.health.manager_advice import RELOAD, admit, change
+from threefold.engine.health.manager import SIGNS_QUERY, Manager, Tool, recognise
+from threefold.engine.health.manager_advice import RELOAD, admit, change, drop_slot
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
+from threefold.kernel.sql_text import identifier
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import login_dsn
 from threefold.postgres.server_errors import one_line
@@ -44,6 +46,17 @@ _OWN_LOGIN: Final = frozenset({"user", "password", "passfile", "sslcert", "sslke
 _SESSION: Final = "SET synchronous_commit = local; SET search_path = pg_catalog; SET statement_timeout = '60s'"
 _RELOAD_POLLS: Final = 100
 _POLL_S: Final = 0.1
+_ROLE_USE: Final = """
+SELECT rolsuper AS is_superuser,
+       EXISTS (SELECT FROM pg_shdepend WHERE refobjid = r.oid AND deptype = 'o') AS owns,
+       EXISTS (SELECT FROM pg_stat_activity WHERE usesysid = r.oid) AS connected
+FROM pg_roles r WHERE rolname = %s
+"""
+# PostgreSQL 15 has no column file_name, because it cannot include files.
+_OWN_RULES: Final = """
+SELECT file, line_number FROM pg_hba_file_rules r, current_setting('hba_file') AS file
+WHERE user_name = ARRAY[%s] AND coalesce(to_jsonb(r)->>'file_name', file) = file
+"""
 
 _Connection = psycopg.Connection[dict[str, Any]]
 
@@ -112,7 +125,7 @@ class Administrator:
                 self._note(f"{row['file']}: {line}")
             verbatim = "FORMAT csv, QUOTE E'\\x01', DELIMITER E'\\x02'"
             query = sql.SQL(f"COPY (SELECT unnest({{}}::text[])) TO PROGRAM {{}} ({verbatim})")
-            await _rows(connection, query.format(list(lines), _prepend_command(row["file"])))
+            await _rows(connection, query.format(list(lines), _rewrite_command(row["file"], "cat -")))
             await self._apply(connection, [RELOAD])
 
     async def make_commits_wait(
@@ -143,6 +156,77 @@ class Administrator:
                 raise release_refusal(manager, after)
             await self._set(connection, {"synchronous_standby_names": after})
             return before, after
+
+    async def limit_slots(self, primary: ExistingPrimary) -> None:
+        """Set max_slot_wal_keep_size from the free space of the WAL's disk, if it is unlimited. Raises Refused."""
+        async with self._session(primary) as connection:
+            room = slot_limit.SlotRoom.of((await _rows(connection, slot_limit.QUERY))[0])
+            if not room.unlimited or await _manager(connection):
+                return
+            await _rows(connection, "BEGIN; CREATE TEMPORARY TABLE df (line text)")
+            await _rows(connection, "COPY pg_temp.df FROM PROGRAM 'LC_ALL=C df -Pk pg_wal/'")
+            lines = [row["line"] for row in await _rows(connection, "TABLE pg_temp.df")]
+            await _rows(connection, "ROLLBACK")
+            try:
+                limit = room.limit(slot_limit.free_bytes(lines))
+            except ValueError as error:
+                raise Refused(f"cannot measure the primary's free space: {error}") from None
+            await self._apply(connection, setting_statements({slot_limit.NAME: limit}))
+
+    async def drop_slot(self, primary: ExistingPrimary, slot: str) -> bool:
+        """Drop the DRaaS server's slot, and return whether it existed. Raises Refused while a server uses it."""
+        async with self._session(primary) as connection:
+            if (manager := await _manager(connection)) and manager.tool is Tool.PATRONI:
+                self._note(f"Patroni creates a permanent slot again, until: {drop_slot(manager, slot)}")
+            query = "SELECT active FROM pg_replication_slots WHERE slot_name = %s"
+            if (found := await self._until_false(connection, "active", query, slot)) is None:
+                return False
+            if found["active"]:
+                raise Refused(
+                    f"a DRaaS server still uses the slot {slot}", hint="stop it on its host, and run this command again"
+                )
+            await self._apply(connection, [drop_slot(None, slot)])
+            return True
+
+    async def drop_role(self, primary: ExistingPrimary) -> bool:
+        """Drop the role and the lines of pg_hba.conf that name only it. Returns whether the role existed.
+
+        Raises Refused for a role that something else seems to use.
+        """
+        role = primary.role
+        async with self._session(primary) as connection:
+            if use := await self._until_false(connection, "connected", _ROLE_USE, role):
+                signs = {"is a superuser": "is_superuser", "owns objects": "owns", "is still connected": "connected"}
+                if reasons := [text for text, column in signs.items() if use[column]]:
+                    hint = "stop Threefold on other hosts; if another program uses the role, omit --drop-role"
+                    raise Refused(f"the role {role} is kept, because it {' and '.join(reasons)}", hint=hint)
+                await _rows(connection, "BEGIN")  # a role that cannot be dropped keeps its rights
+                await self._apply(connection, [f"DROP {what} {identifier(role)};" for what in ("OWNED BY", "ROLE")])
+                await _rows(connection, "COMMIT")
+            await self._remove_rules(connection, role)
+            return use is not None
+
+    async def _remove_rules(self, connection: _Connection, role: str) -> None:
+        if not (rules := await _rows(connection, _OWN_RULES, role)):
+            return
+        if manager := await _manager(connection):
+            self._note(f"{manager.tool} owns pg_hba.conf: delete the lines of the role {role} in its configuration")
+            return
+        file, numbers = rules[0]["file"], [rule["line_number"] for rule in rules]
+        self._note(f"{file}: deleting the lines of {role}: {', '.join(map(str, numbers))}")
+        script = ";".join(rf"{number}{{/\\$/!d;}}" for number in numbers)  # half of a continued line is invalid
+        command = _rewrite_command(file, f"sed {shlex.quote(script)}")
+        await _rows(connection, sql.SQL("COPY (SELECT WHERE false) TO PROGRAM {}").format(command))
+        await self._apply(connection, [RELOAD])
+
+    async def _until_false(self, connection: _Connection, column: str, query: str, name: str) -> dict[str, Any] | None:
+        """Return the query's row, once the column is false or after some seconds: a stopped process leaves slowly."""
+        for _ in range(_RELOAD_POLLS):
+            rows = await _rows(connection, query, name)
+            if not rows or not rows[0][column]:
+                break
+            await self._clock.sleep(_POLL_S)
+        return rows[0] if rows else None
 
     async def _set(self, connection: _Connection, changes: dict[str, str]) -> None:
         """Returns when the server uses the values. Raises Refused."""
@@ -265,9 +349,12 @@ async def _manager(connection: _Connection) -> Manager | None:
     return recognise((await _rows(connection, SIGNS_QUERY))[0])
 
 
-def _prepend_command(file: str) -> str:
-    """A shell command for the primary's host. It replaces the file atomically, so a full disk cannot truncate it."""
+def _rewrite_command(file: str, program: str) -> str:
+    """A shell command for the primary's host, which replaces a file by the output of ``program FILE``.
+
+    It does so atomically, so a full disk cannot truncate the file.
+    """
     return (
         f'f=$(readlink -f {shlex.quote(file)}) && n="$f.threefold-new" && cp -p "$f" "$n" && '
-        'cat - "$f" > "$n" && sync "$n" && mv "$n" "$f" || { rm -f "$n"; exit 1; }'
+        f'{program} "$f" > "$n" && sync "$n" && mv "$n" "$f" || {{ rm -f "$n"; exit 1; }}'
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import os
+import shutil
 import socket
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -15,12 +16,15 @@ from typing import Any, Final
 import psutil
 from psycopg.conninfo import conninfo_to_dict
 
+from threefold.assembly.local import slot_limit
 from threefold.assembly.local.primary_steps import Commits, Rights
 from threefold.engine.check.nodes import manager_in
 from threefold.engine.health.access_rules import SOCKET, access_line, client_address, is_access_rule
+from threefold.engine.health.agent_links import STAND_IN
 from threefold.engine.health.manager import Manager
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
+from threefold.kernel.loopback import is_loopback
 from threefold.postgres.conninfo import database_name
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.sql import read_only_session
@@ -37,17 +41,18 @@ SELECT (rolreplication OR rolsuper) AND rolcanlogin AS replication,
            AND has_function_privilege(oid, 'pg_hba_file_rules()', 'EXECUTE') AS reads_rules
 FROM pg_roles WHERE rolname = %s
 """
-# An agent that has not confirmed yet reports no flush position.
-COMMITS: Final = """
+# An agent that has not confirmed yet reports no flush position. The guard uses our names, but stores nothing.
+COMMITS: Final = f"""
 SELECT current_setting('synchronous_standby_names') AS names,
        (SELECT reset_val FROM pg_settings WHERE name = 'synchronous_commit'
            AND source NOT IN ('global', 'user', 'database', 'database user', 'client')) AS level,
        ARRAY(SELECT application_name FROM pg_stat_replication
-           WHERE state = 'streaming' AND flush_lsn IS NOT NULL) AS confirming,
+           WHERE state = 'streaming' AND flush_lsn IS NOT NULL
+               AND replay_lsn IS DISTINCT FROM '0/{STAND_IN}') AS confirming,
        EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) AS setting
            WHERE lower(setting) = 'synchronous_commit=remote_apply') AS some_apply,
        pg_is_in_recovery() AS replays
-"""
+"""  # noqa: S608 - a constant
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,6 +127,18 @@ class ExistingPrimary:
         """Raises ThreefoldError."""
         async with read_only_session(self.dsn, application_name=_NAME) as sql:
             return bool(await sql.rows("SELECT 1 FROM pg_replication_slots WHERE slot_name = %s", slot))
+
+    async def proposed_slot_limit(self) -> str | None:
+        """Propose max_slot_wal_keep_size: None if it is set, "" if its disk is not visible. Raises ThreefoldError."""
+        async with read_only_session(self.dsn, application_name=_NAME) as sql:
+            room = slot_limit.SlotRoom.of((await sql.rows(slot_limit.QUERY))[0])
+        if not room.unlimited:
+            return None
+        host = self.parameters.get("host", "")
+        with suppress(OSError):
+            if host[:1] in {"", "/"} or is_loopback(host):
+                return room.limit(shutil.disk_usage(Path(room.folder, "pg_wal")).free)
+        return ""
 
     async def until_confirming(self, standbys: Collection[str], clock: Clock, note: Callable[[str], None]) -> Commits:
         """Wait until all these standbys confirm, however long the first copy of the files takes."""

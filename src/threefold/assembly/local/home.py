@@ -10,6 +10,7 @@
     primary/                PostgreSQL's data folder
     crm/                    the CRM's erasure ledger, which must be outside of the database
     console/                the console's links, jobs and copies
+    guard/                  what the guard knows; it runs with [system] max_wait
     up.lock                 locked by the running `threefold up`, with its process id
     run/S1.pid ...          process ids, for example to kill a process in a test
     log/                    PostgreSQL's log
@@ -107,6 +108,10 @@ class Home:
 
     def storage(self, name: str) -> Path:
         return self.folder / "storage" / name
+
+    def disk(self, store: Store) -> Path:
+        """The real folder of a local store, also before `link_stores` has run."""
+        return (self.settings.path(store.folder) if store.folder else self.storage(store.name)).resolve()
 
     def link_stores(self) -> None:
         """Make the links in storage/ follow the settings, as on a new machine. Raises BadInput."""

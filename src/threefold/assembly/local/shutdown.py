@@ -18,8 +18,13 @@ from typing import Final
 
 import psutil
 
+from threefold.assembly.local.up_lock import is_free, read_holder
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Unavailable
+
 _POLL_S: Final = 0.1
 _TIMEOUT_S: Final = 20.0
+_UP_TIMEOUT_S: Final = 120.0
 _RANKS: Final = {"primary": 1, "files": 2, "protect": 2, "standby": 3, "standby's PostgreSQL": 4}
 _RANK_OF_STORES: Final = 5
 
@@ -69,6 +74,24 @@ def stop(folder: Path, standby: Path | None = None, note: Callable[[str], None] 
         if _process(file) is None:  # includes a storage server that ended earlier and was waiting for its restart
             file.unlink(missing_ok=True)
     return stopped
+
+
+async def stop_up(folder: Path, clock: Clock, note: Callable[[str], None]) -> None:
+    """Signal `threefold up` to stop, and wait until it or its watcher has stopped everything. Raises Unavailable."""
+    pid = read_holder(folder).pid
+    if pid is not None and not is_free(folder):
+        note(f"stopping `threefold up`, process {pid}")
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGCONT)
+            os.kill(pid, signal.SIGTERM)
+    deadline = clock.monotonic() + _UP_TIMEOUT_S
+    while not is_free(folder):
+        if clock.monotonic() > deadline:
+            raise Unavailable(
+                f"`threefold up` of {folder} has not ended within {_UP_TIMEOUT_S:g} s",
+                hint=f"kill it, and then run this command again: kill -9 {pid}",
+            )
+        await clock.sleep(_POLL_S)
 
 
 def stop_copies(folder: Path, note: Callable[[str], None]) -> list[str]:

@@ -21,6 +21,8 @@ from typing import Final
 from threefold.kernel.errors import BadInput, Refused
 
 LOCK: Final = "up.lock"
+AS_SERVICE: Final = "THREEFOLD_UP_IS_SERVICE"  # set in the unit that runs `up`
+OWN_GUARD: Final = "THREEFOLD_UP_GUARD"  # "0": a service or a container runs the guard, so `up` starts none
 STOPPED: Final = b"stopped"  # sent to the watcher when all servers have ended
 
 

@@ -17,19 +17,32 @@ class DownOptions(Options, work="run:down"):
     They stop in order, as with Ctrl-C, and no confirmed change is lost. Servers that are left from a killed `up` are
     stopped as well, and so are the console's copies. The exit code is 0 even if nothing runs.
 
-    An existing database keeps running, and its commits wait for Threefold. --release takes the wait back, also while
-    nothing of Threefold runs; other synchronous standbys stay.
+    An existing database keeps running, and its commits wait for Threefold. The guard keeps running too, and ends that
+    wait after [system] max_wait. Services are not stopped.
+
+    [bold]To leave Threefold[/], add --release. It first takes the wait back, also while nothing of Threefold runs;
+    other synchronous standbys stay. It then removes the folder's services and timers, and stops the guard. The folder
+    and the stores are kept. See docs/howto/leave.md.
 
     [bold]Examples:[/]
 
     threefold down crm
 
     threefold down crm --release
+
+    threefold down crm --release --drop-slot --drop-role
     """
 
     folder: HomeFolder = CURRENT_FOLDER
     release: Annotated[
-        bool, typer.Option("--release", help="First let the primary's commits return without Threefold.")
+        bool,
+        typer.Option("--release", help="Let the primary's commits return without Threefold, and remove the services."),
+    ] = False
+    drop_slot: Annotated[
+        bool, typer.Option("--drop-slot", help="With --release: drop the replication slot, which keeps WAL.")
+    ] = False
+    drop_role: Annotated[
+        bool, typer.Option("--drop-role", help="With --release: drop Threefold's role and its lines in pg_hba.conf.")
     ] = False
     admin: Annotated[
         str | None,

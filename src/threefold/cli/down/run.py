@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-import os
-import signal
-from contextlib import suppress
+import shlex
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
-from threefold.assembly.local.shutdown import servers, stop, stop_copies
+from rich.markup import escape
+
+from threefold.assembly.local.shutdown import servers, stop, stop_copies, stop_up
 from threefold.assembly.local.up_lock import is_free, read_holder
 from threefold.cli.down.options import DownOptions
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
-
-_TIMEOUT_S: Final = 120.0
-_POLL_S: Final = 0.1
+from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.service.unit_folder import units_of
 
 
 def down(given: DownOptions) -> None:
@@ -25,38 +23,51 @@ def down(given: DownOptions) -> None:
     home = given.folder.resolve()
     if not (home / "threefold.toml").exists() and not (home / "run").is_dir():
         raise BadInput(f"there is no threefold.toml in {given.folder}", hint="name the folder: threefold down DIR")
-    if given.admin and not given.release:
-        raise BadInput("--admin requires --release", hint="add --release")
-    released = _release(given) if given.release else {}
+    for option, is_given in {"admin": given.admin, "drop-slot": given.drop_slot, "drop-role": given.drop_role}.items():
+        if is_given and not given.release:
+            raise BadInput(f"--{option} requires --release", hint="add --release")
+    if given.release:
+        from threefold.cli.down.leave import leave  # noqa: PLC0415 - stopping needs no valid settings
+
+        leave(given, lambda: _stop_servers(home, output))
+    elif services := _services_without_up(home):
+        folder = escape(shlex.quote(str(home)))
+        output.result(
+            {"folder": home, "stopped": [], "services": services},
+            f"systemd runs {folder}, so nothing was stopped.",
+            f"  to leave Threefold:  threefold down {folder} --release",
+            f"  to restart it:       threefold service restart {folder}",
+            f"  to stop it for now:  systemctl stop {' '.join(each for each in services if '-guard@' not in each)}",
+        )
+    else:
+        stopped = _stop_servers(home, output)
+        facts, lines = _commits(home, output)
+        output.result(
+            {"folder": home, "stopped": stopped, **facts},
+            f"Stopped: {', '.join(stopped)}. No confirmed change is lost." if stopped else f"No server of {home} runs.",
+            *lines,
+        )
+
+
+def _services_without_up(home: Path) -> list[str]:
+    """The folder's running services, unless a `threefold up` runs beside them."""
+    if not units_of(home):
+        return []
+    from threefold.service.folder_services import running_services  # noqa: PLC0415 - slow imports
+    from threefold.service.take_over import up_runs  # noqa: PLC0415
+
+    return [] if up_runs(home) else running_services(home)
+
+
+def _stop_servers(home: Path, output: Output) -> list[str]:
+    """Stop `up`, what it has left, and the console's copies. Returns their names."""
     holder = read_holder(home)
     stopped = [each.name for each in servers(home, holder.standby)]
     if not is_free(home):
-        execute(_stop_up(home, holder.pid, output), output)
+        execute(stop_up(home, SystemClock(), output.note), output)
         stopped = stopped or ["up"]  # it had not started a server yet
     stop(home, holder.standby, output.note)
-    stopped += [name for folder in _copy_folders(home) for name in stop_copies(folder, output.note)]
-    facts, lines = _commits(home, output)
-    output.result(
-        {"folder": home, "stopped": stopped, **released, **facts},
-        f"Stopped: {', '.join(stopped)}. No confirmed change is lost." if stopped else f"No server of {home} runs.",
-        *(["The wait is taken back."] if released.get("released") else []),
-        *lines,
-    )
-
-
-def _release(given: DownOptions) -> dict[str, Any]:
-    from threefold.assembly.local.home import Home  # noqa: PLC0415 - stopping needs no valid settings
-    from threefold.cli.shared import existing_database as database  # noqa: PLC0415
-
-    home = Home.at(given.folder)
-    if home.owns_primary:
-        raise BadInput(f"the database of {given.folder} runs only with `threefold up`", hint="omit --release")
-    primary = database.configured_primary(home)
-    if (names := execute(database.released_by_manager(primary), given.output)) is not None:
-        return {"released": False, "synchronous_standby_names": names}
-    administrator = database.administrator(given.admin or "postgres", home, given.output)
-    before, after = execute(administrator.release(primary), given.output)
-    return {"released": before != after, "synchronous_standby_names": after}
+    return stopped + [name for folder in _copy_folders(home) for name in stop_copies(folder, output.note)]
 
 
 def _copy_folders(home: Path) -> list[Path]:
@@ -80,25 +91,11 @@ def _commits(folder: Path, output: Output) -> tuple[dict[str, Any], list[str]]:
     except ThreefoldError:
         return {}, []
     if home.owns_primary:
+        from threefold.assembly.bootstrap.guard import stop_guard  # noqa: PLC0415
+
+        if not units_of(folder):
+            stop_guard(home.settings)  # that of a killed `up`: its PostgreSQL has stopped
         return {}, []
     from threefold.cli.shared import existing_database as database  # noqa: PLC0415
 
     return execute(database.after_stop(home, database.configured_primary(home)), output)
-
-
-async def _stop_up(folder: Path, pid: int | None, output: Output) -> None:
-    """Signal `threefold up` to stop, and wait until it or its watcher has stopped everything. Raises Unavailable."""
-    if pid is not None:
-        output.note(f"stopping `threefold up`, process {pid}")
-        with suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGCONT)
-            os.kill(pid, signal.SIGTERM)
-    clock = SystemClock()
-    deadline = clock.monotonic() + _TIMEOUT_S
-    while not is_free(folder):
-        if clock.monotonic() > deadline:
-            raise Unavailable(
-                f"`threefold up` of {folder} has not ended within {_TIMEOUT_S:g} s",
-                hint=f"kill it, and then run `threefold down` again: kill -9 {pid}",
-            )
-        await clock.sleep(_POLL_S)

@@ -19,37 +19,52 @@ from threefold.service import install
 from threefold.service.account import run_threefold
 from threefold.service.install import Installation
 from threefold.service.systemctl import systemd_runs
+from threefold.service.take_over import take_over
 from threefold.service.unit_folder import SYSTEM_UNITS
 from threefold.service.units import Runtime, Service
 
 
-def install_services(services: Sequence[Service], given: UnitOptions, *, first: Sequence[str] = (), check: str) -> None:
-    """``first``: a command that the user of the services runs before they start. ``check``: the next command."""
-    output, plan = given.output, install.plan_installation(services, _runtime(given), given.unit_dir or SYSTEM_UNITS)
+def install_services(
+    services: Sequence[Service],
+    given: UnitOptions,
+    *,
+    check: str,
+    first: Sequence[str] = (),
+    user: str = "threefold",
+    of_up: Path | None = None,
+) -> None:
+    """Install the services, and print the result, which ends with the command ``check``.
+
+    ``first``: a command that the user of the services runs before they start. ``user``: the default of --user.
+    ``of_up``: the folder whose running `threefold up` the services replace.
+    """
+    runtime = _runtime(given, given.user or user)
+    output, plan = given.output, install.plan_installation(services, runtime, given.unit_dir or SYSTEM_UNITS)
     started = False
     if given.dry_run:
         if not given.unit_dir and not install.check_installation(plan):
-            output.warn(f"the rights of the user {given.user} were not tested: that needs root and an existing user")
+            output.warn(f"the rights of the user {runtime.user} were not tested: that needs root and an existing user")
         texts = [f"[bold]# {plan.folder / name}[/]\n{text}" for name, text in plan.files.items()]
         lines = [*texts, *_summary(plan, "would create", "would remove"), "Nothing was changed."]
     elif given.unit_dir:
         install.write_units(plan)
         lines = [*_summary(plan, "to create:", "to remove:"), f"Only the files in {plan.folder} were written."]
     else:
-        started = _install(plan, output, first, start=not given.no_start)
-        end = f"The services run. Next:  {check}" if started else "The services start at the next boot."
+        started = _install(plan, output, first, of_up, start=not given.no_start)
+        end = f"The services run as {runtime.user}, and start at each boot. Next:\n  {check}"
+        end = end if started else "The services start at the next boot."
         lines = [*_summary(plan, "created", "removed"), end]
     output.result({**_facts(plan), "dry_run": given.dry_run, "started": started}, *lines)
 
 
-def _runtime(given: UnitOptions) -> Runtime:
-    if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_.-]{0,30}", given.user):
-        raise BadInput(f"invalid user name {given.user!r}", hint="use letters, digits and hyphens: --user threefold")
-    default = Path("/var/lib", "threefold" if given.user == "threefold" else f"threefold-{given.user}")
-    return Runtime(Path(sys.executable), given.user, (given.state_dir or default).resolve(), given.log.value)
+def _runtime(given: UnitOptions, user: str) -> Runtime:
+    if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_.-]{0,30}", user):
+        raise BadInput(f"invalid user name {user!r}", hint="use letters, digits and hyphens: --user threefold")
+    default = Path("/var/lib", "threefold" if user == "threefold" else f"threefold-{user}")
+    return Runtime(Path(sys.executable), user, (given.state_dir or default).resolve(), given.log.value)
 
 
-def _install(plan: Installation, output: Output, first: Sequence[str], *, start: bool) -> bool:
+def _install(plan: Installation, output: Output, first: Sequence[str], of_up: Path | None, *, start: bool) -> bool:
     """Returns whether the services were started."""
     if plan.replaced and not start and systemd_runs():
         raise Refused(f"--no-start would remove {plan.replaced[0]} without a successor", hint="omit --no-start")
@@ -60,11 +75,17 @@ def _install(plan: Installation, output: Output, first: Sequence[str], *, start:
     if start and not systemd_runs():
         output.warn("systemd is not running: the services are enabled, but not started")
         start = False
-    install.activate(plan, start=start)
+    install.enable(plan)
     if start:
-        output.note("waiting for the services to start")
-        execute(install.wait_until_started([each.enabled_unit for each in plan.services], SystemClock()), output)
+        execute(_start(plan, of_up, output), output)
     return start
+
+
+async def _start(plan: Installation, of_up: Path | None, output: Output) -> None:
+    clock = SystemClock()
+    install.start(plan, await take_over(of_up, plan.services, clock, output.note) if of_up else ())
+    output.note("waiting for the services to start")
+    await install.wait_until_started([each.enabled_unit for each in plan.services], clock)
 
 
 def _summary(plan: Installation, create: str, remove: str) -> Iterator[str]:

@@ -21,8 +21,13 @@ class UnitOptions(Options):
     """The options of the commands that write units."""
 
     user: Annotated[
-        str, typer.Option("--user", help="The user of the services, which is created if it is missing.", metavar="NAME")
-    ] = "threefold"
+        str | None,
+        typer.Option(
+            "--user",
+            help="The user of the services, created if it is missing. Default: threefold, or the owner of DIR.",
+            metavar="NAME",
+        ),
+    ] = None
     state_dir: Annotated[
         Path | None,
         typer.Option(
@@ -44,16 +49,20 @@ class UnitOptions(Options):
 
 
 class InstallOptions(UnitOptions, work="run:install"):
-    """Write the systemd units of a system, and enable and start them.
+    """Let systemd run a system, now and after each reboot.
 
-    By default these are the DRaaS server, the console, timers for snapshot, prune, scrub and drill, and what the
-    settings describe: the files agent if the files are on this host, local stores, a warm standby, a managed source,
-    the CRM, the plan. Variables for env: secrets come from /etc/threefold/NAME.env. A second run restarts only the
-    services whose units changed.
+    With DIR, a folder of `threefold init`, the services run all that `threefold up` would run. The folder stays where
+    it is, and they run as its owner, with this installation of Threefold. They take over from a running `up` while
+    commits continue. The command uses sudo unless root runs it.
+
+    By default the services are the DRaaS server, the guard, the console, timers for snapshot, prune, scrub and drill,
+    and what the settings describe: the files agent if the files are on this host, local stores, a warm standby, a
+    managed source, the CRM, the plan. Variables for env: secrets come from DIR/threefold.env or
+    /etc/threefold/NAME.env. A second run restarts only the services whose units changed.
 
     [bold]Examples:[/]
 
-    threefold service install crm
+    threefold service install ./dr
 
     threefold service install crm --role files
 
@@ -61,14 +70,18 @@ class InstallOptions(UnitOptions, work="run:install"):
     """
 
     name: Annotated[
-        str | None, typer.Argument(help="The system whose settings are /etc/threefold/NAME.toml.", metavar="NAME")
+        str | None,
+        typer.Argument(
+            help="A folder of `threefold init`, or the system whose settings are /etc/threefold/NAME.toml.",
+            metavar="DIR|NAME",
+        ),
     ] = None
     every: Annotated[bool, typer.Option("--all", help="All systems, with one DRaaS server and one console.")] = False
     role: Annotated[
         list[str] | None,
         typer.Option(
-            help="Only these roles, separated by commas: protect, files, stores, standby, sentinel, source, crm, "
-            "records, watch, plan, console, snapshot, prune, scrub, drill.",
+            help="Only these roles, separated by commas: protect, guard, files, stores, up, standby, sentinel, "
+            "source, crm, records, watch, plan, console, snapshot, prune, scrub, drill.",
             metavar="ROLES",
         ),
     ] = None
@@ -106,16 +119,33 @@ class InstallStorageOptions(UnitOptions, work="run:install_storage"):
     ] = None
 
 
+class RestartOptions(Options, work="run:restart"):
+    """Restart the running services one at a time, after an upgrade or a change of the settings.
+
+    Commits continue: a second process stands in for the DRaaS server and for the files agent, and two local stores
+    always answer. The command stops at a service that does not start again.
+
+    [bold]Example:[/] threefold service restart ./dr
+    """
+
+    name: Annotated[str | None, typer.Argument(help="A folder, a system or a storage server.", metavar="DIR|NAME")] = (
+        None
+    )
+    every: Annotated[bool, typer.Option("--all", help="All services of this machine.")] = False
+
+
 class UninstallOptions(Options, work="run:uninstall"):
     """Stop services and timers, and remove their units.
 
     Settings, keys, data and the user are kept, and a PostgreSQL that a service started keeps running. Commits wait
-    while no DRaaS server runs.
+    while no DRaaS server runs. To leave Threefold, and let commits return: threefold down DIR --release
 
     [bold]Example:[/] threefold service uninstall crm --role sentinel
     """
 
-    name: Annotated[str | None, typer.Argument(help="A system or a storage server.", metavar="NAME")] = None
+    name: Annotated[str | None, typer.Argument(help="A folder, a system or a storage server.", metavar="DIR|NAME")] = (
+        None
+    )
     every: Annotated[
         bool, typer.Option("--all", help="The units of all systems. Storage servers only with --role storage.")
     ] = False

@@ -2,43 +2,68 @@
 
 from __future__ import annotations
 
+import os
 import shlex
+import sys
+from pathlib import Path
+from typing import Final
 
 from rich.table import Table
 
+from threefold.cli.service.folder import folder_named, install_folder, up_to_replace
 from threefold.cli.service.install import install_services
-from threefold.cli.service.options import InstallOptions, InstallStorageOptions, ListOptions, UninstallOptions
+from threefold.cli.service.options import (
+    InstallOptions,
+    InstallStorageOptions,
+    ListOptions,
+    RestartOptions,
+    UninstallOptions,
+)
+from threefold.cli.shared.common import execute
 from threefold.cli.shared.find_settings import all_systems, system_file
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
-from threefold.service.install import remove_units, require_root
-from threefold.service.roles import Role, parse_roles
+from threefold.kernel.words import plural
+from threefold.service.install import remove_units, wait_until_started
+from threefold.service.roles import Role, is_bridge, parse_roles
 from threefold.service.storage_service import storage_service
+from threefold.service.sudo import as_root
 from threefold.service.system_services import shared_services, system_services
 from threefold.service.system_settings import read_system
-from threefold.service.systemctl import unit_states
-from threefold.service.unit_folder import SYSTEM_UNITS, installed_units
+from threefold.service.systemctl import systemctl, unit_states
+from threefold.service.unit_folder import SYSTEM_UNITS, installed_units, units_of
+
+# The guard is first, so that it runs while the others restart. The DRaaS server is last: it holds new formats back.
+_RESTART_ORDER: Final = {Role.GUARD: 0, Role.STORAGE: 1, Role.STORES: 1, Role.FILES: 3, Role.PROTECT: 4}
 
 
 def install(given: InstallOptions) -> None:
     _require_one(given.name, given.every, "install")
-    roles = parse_roles(given.role)
+    roles, of_up = parse_roles(given.role), None
     if given.name is None and given.agent:
         raise BadInput(
             "--agent applies to one system", hint="run: threefold service install NAME --role files --agent ..."
         )
-    if given.name is None:
+    named = given.name and folder_named(given.name)
+    if isinstance(named, Path):
+        if not (given.dry_run or given.unit_dir):
+            _become_root()
+        install_folder(named, roles, given)
+        return
+    if named is None:
         systems = [read_system(each, file) for each, file in all_systems(with_crm_only=True).items()]
         services, selection = shared_services(systems, roles, given.site), "--all"
     else:
-        file = system_file(given.name)
-        services = system_services(read_system(file.stem, file), roles, given.site, given.agent)
-        selection = f"--system {file.stem}"
+        file = system_file(named)
+        system = read_system(file.stem, file)
+        of_up, agent = up_to_replace(system, roles, given)
+        services, selection = system_services(system, roles, given.site, agent), f"--system {file.stem}"
     protects = any(service.arguments[0] in {"protect", "files"} for service in services)
     check = f"threefold status {selection}" if protects else "threefold service list"
     variables = sorted({str(path) for each in services for path in each.environment_files if path.exists()})
     if protects and len(variables) == 1:
         check = f"set -a; . {shlex.quote(variables[0])}; {check}"
-    install_services(services, given, check=check)
+    install_services(services, given, check=check, of_up=of_up)
 
 
 def install_storage(given: InstallStorageOptions) -> None:
@@ -53,26 +78,49 @@ def install_storage(given: InstallStorageOptions) -> None:
     install_services([service], given, first=first, check="threefold service list")
 
 
+def restart(given: RestartOptions) -> None:
+    _require_one(given.name, given.every, "restart")
+    output, name = given.output, _system_named(given.name)
+    units = [unit for unit in installed_units(SYSTEM_UNITS) if unit.is_server and (given.every or unit.system == name)]
+    states = unit_states([unit.name for unit in units])
+    running = [unit for unit in units if states[unit.name].word not in {"stopped", "unknown"}]
+    if not running:
+        raise BadInput(f"no service of {given.name or 'Threefold'} runs", hint="see: threefold service list")
+    _become_root()
+    names = [unit.name for unit in sorted(running, key=lambda unit: _RESTART_ORDER.get(unit.role, 2))]
+    for unit in names:
+        output.note(f"restarting {unit}")
+        systemctl("restart", "--no-block", unit)
+        execute(wait_until_started([unit], SystemClock()), output)
+    for shared in (unit for unit in installed_units(SYSTEM_UNITS) if name and unit.system is None):
+        output.warn(f"{shared.name} serves all systems, and is restarted only with --all")
+    output.result({"restarted": names}, f"Restarted {plural(len(names), 'service')}.")
+
+
 def uninstall(given: UninstallOptions) -> None:
     _require_one(given.name, given.every, "uninstall")
-    output = given.output
+    output, name = given.output, _system_named(given.name)
     roles = parse_roles(given.role) or [each for each in Role if given.name or each is not Role.STORAGE]
     installed = [unit for unit in installed_units(SYSTEM_UNITS) if unit.role in roles]
-    units = [unit for unit in installed if given.every or unit.system == given.name]
+    units = [unit for unit in installed if given.every or unit.system == name]
     names, removed_roles = [unit.name for unit in units], {unit.role for unit in units}
     if units and not given.dry_run:
-        require_root()
+        _become_root()
         remove_units(names)
     if Role.PROTECT in removed_roles:
         output.warn("commits wait until a DRaaS server runs, or synchronous_standby_names is reset on the primary")
+        if (folder := units[0].folder) and name and (folder / "threefold.toml").exists():
+            output.warn(f"to reset it: threefold down {shlex.quote(str(folder))} --release")
         output.warn("if Patroni or CloudNativePG manages it, reset it there, and remove the catch-up hook")
+    if Role.GUARD in removed_roles and Role.UP not in removed_roles:
+        output.warn("without the guard, max_wait does not limit the wait of commits")
     if Role.FILES in removed_roles:
         output.warn("commits wait until the files agent runs, or its name is removed from synchronous_standby_names")
     if Role.STANDBY in removed_roles:
         output.warn("a PostgreSQL that the services started keeps running, but does not start after a reboot")
     for unit in installed:
         if given.name and unit.system is None and Role.STORAGE not in removed_roles:
-            output.warn(f"{unit.name} serves {given.name} until you remove {given.name}.toml and reload that unit")
+            output.warn(f"{unit.name} serves {name} until you remove {name}.toml and reload that unit")
     lines = [f"{'would remove' if given.dry_run else 'removed'} {each}" for each in names]
     empty = "No such unit is installed. See:  threefold service list"
     output.result({"removed": names, "dry_run": given.dry_run}, *(lines or [empty]))
@@ -87,12 +135,28 @@ def list_units(given: ListOptions) -> None:
         facts = {"unit": unit.name, "role": unit.role, "system": unit.system}
         rows.append({**facts, "state": state.word, "restarts": state.restarts})
         has_timer = unit.name.endswith(".service") and f"{unit.name.removesuffix('.service')}.timer" in states
-        if not has_timer or state.word not in {"stopped", "unknown"}:  # a job is stopped between two runs
+        runs_rarely = has_timer or is_bridge(unit.name)
+        if not runs_rarely or state.word not in {"stopped", "unknown"}:
             table.add_row(unit.name, state.word, "" if state.restarts is None else str(state.restarts))
-    empty = "No service is installed. Begin with:  threefold service install NAME"
+    empty = "No service is installed. Begin with:  threefold service install DIR"
     given.output.result({"units": rows}, table if units else empty)
+
+
+def _system_named(name: str | None) -> str | None:
+    """The system of the installed units that a NAME or a DIR means."""
+    if name is None or any(unit.system == name for unit in installed_units(SYSTEM_UNITS)):
+        return name
+    return next((unit.system for unit in units_of(Path(name))), name)
+
+
+def _become_root() -> None:
+    """Continue as the same command under sudo. Raises BadInput."""
+    if os.geteuid() != 0:
+        command = as_root(sys.argv[1:])
+        os.execv(command[0], command)  # noqa: S606 - our own command
 
 
 def _require_one(name: str | None, every: bool, verb: str) -> None:
     if (name is not None) == every:
-        raise BadInput("either NAME or --all is required", hint=f"for example: threefold service {verb} crm")
+        hint = f"name the folder of `threefold init`, or a system: threefold service {verb} crm"
+        raise BadInput("either NAME or --all is required", hint=hint)

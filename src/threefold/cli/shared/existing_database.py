@@ -10,6 +10,7 @@ from typing import Any
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import primary_of
+from threefold.assembly.bootstrap.guard import guard_pid
 from threefold.assembly.local.administrator import Administrator
 from threefold.assembly.local.existing_primary import ExistingPrimary
 from threefold.assembly.local.home import Home
@@ -19,10 +20,10 @@ from threefold.cli.shared.common import ask_passphrase
 from threefold.cli.shared.output import Output
 from threefold.engine.health.manager import Tool
 from threefold.engine.health.manager_advice import REMOVE_HOOK, drop_slot
+from threefold.kernel import words
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM, STORES
-from threefold.kernel.sql_text import identifier
 
 
 def configured_primary(home: Home) -> ExistingPrimary:
@@ -73,28 +74,37 @@ async def after_stop(home: Home, primary: ExistingPrimary) -> tuple[dict[str, An
         stopped = [store.name for store in home.local_stores if not accepts_connections(home.address(store))()]
         absent = stopped if STORES - len(stopped) < QUORUM else []
     if absent:
-        return {"commits_wait": True}, [f"[bold red]Commits now wait[/] for {', '.join(absent)}.", *commands]
+        facts, lines = _waiting(home, absent)
+        return facts, [*lines, *commands]
     if commits.awaited:
         return {"commits_wait": False}, ["Another DRaaS server confirms the commits."]
-    manager = None
-    with suppress(ThreefoldError):
-        manager = await primary.manager()
-    return {"commits_wait": False}, [
-        "Commits do not wait for Threefold, and new changes are [bold]not protected[/].",
-        f"To protect them again:  threefold up {folder}{'' if manager else ' --admin postgres'}",
-        *([REMOVE_HOOK] if manager and manager.tool is Tool.PATRONI else []),
-        "Until then the primary keeps its WAL, which can fill its disk. To stop that:",
-        f"  {escape(drop_slot(manager, primary_of(home.settings).slot))}",
-        *([] if "user" not in primary.parameters else _role_removal(primary)),
+    return {"commits_wait": False}, await _unprotected(home, primary)
+
+
+def _waiting(home: Home, absent: list[str]) -> tuple[dict[str, Any], list[str]]:
+    """Say what commits do without these standbys, which depends on the guard."""
+    limit, names = home.settings.system.max_wait, ", ".join(absent)
+    guard = guard_pid(home.settings) if limit is not None else None
+    if limit is None or guard is None:
+        reason = [] if limit is None else ["max_wait ends that wait only while the guard runs, and none runs here."]
+        return {"commits_wait": True}, [f"[bold red]Commits now wait[/] for {names}.", *reason]
+    return {"commits_wait": True, "max_wait_s": limit.total_seconds(), "guard": guard}, [
+        f"Commits wait for up to {words.duration(limit.total_seconds())}, and then [bold red]go on unprotected[/].",
+        f"The guard keeps running for that, as process {guard}.",
     ]
 
 
-def _role_removal(primary: ExistingPrimary) -> list[str]:
-    """DROP OWNED revokes the role's rights. It would also drop its objects, so these get another owner first."""
-    role = escape(identifier(primary.role))
+async def _unprotected(home: Home, primary: ExistingPrimary) -> list[str]:
+    """Say what is left on a primary whose commits do not wait for Threefold."""
+    folder, manager, has_slot = escape(shlex.quote(str(home.folder))), None, True
+    slot = primary_of(home.settings).slot
+    with suppress(ThreefoldError):
+        manager, has_slot = await primary.manager(), await primary.has_slot(slot)
+    drop = escape(drop_slot(manager, slot)) if manager else f"threefold down {folder} --release --drop-slot"
     return [
-        "If nothing else uses its role, delete the role's lines in pg_hba.conf, and run",
-        f"in the database {escape(primary.database)}:",
-        f"  REASSIGN OWNED BY {role} TO CURRENT_USER;",
-        f"  DROP OWNED BY {role}; DROP ROLE {role};",
+        "Commits do not wait for Threefold, and new changes are [bold]not protected[/].",
+        f"To protect them again:  threefold up {folder}{'' if manager else ' --admin postgres'}",
+        *([REMOVE_HOOK] if manager and manager.tool is Tool.PATRONI else []),
+        *(["Until then the primary keeps its WAL, which can fill its disk. To stop that:"] if has_slot else []),
+        *([f"  {drop}"] if has_slot else []),
     ]

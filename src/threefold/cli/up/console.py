@@ -49,9 +49,9 @@ class UpConsole:
 
     async def facts(self) -> dict[str, str | None]:
         """Waits until it listens or has ended. ``url`` is None if it does not listen, and the links in a log."""
-        clock, child = SystemClock(), self._stack.children[CONSOLE]
+        clock, child = SystemClock(), self._stack.children.get(CONSOLE)  # None: a service runs it
         deadline = clock.monotonic() + _START_TIMEOUT_S
-        while not last_url(self._folder) and child.running and clock.monotonic() < deadline:
+        while not last_url(self._folder) and child and child.running and clock.monotonic() < deadline:
             await clock.sleep(_POLL_S)
         url = last_url(self._folder) if is_locked(self._folder / LOCK) else ""
         facts = {"url": url or None} | {f"{role}_link": None for role in Role}

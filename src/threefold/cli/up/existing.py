@@ -7,14 +7,22 @@ primary is a warning, and every server is restarted.
 from __future__ import annotations
 
 import asyncio
+import os
+import pwd
+from collections.abc import Sequence
 from contextlib import suppress
+from datetime import datetime
+from functools import partial
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import active_site_reader, open_parts, primary_of
 from threefold.assembly.bootstrap.drill_identity import system_id
+from threefold.assembly.bootstrap.setup_list import SetupItem, setup_list
 from threefold.assembly.bootstrap.status import open_for_status, read_status
+from threefold.assembly.local import hand_over
 from threefold.assembly.local.administrator import Administrator
 from threefold.assembly.local.existing_primary import Access, ExistingPrimary
 from threefold.assembly.local.home import Home
@@ -29,6 +37,7 @@ from threefold.cli.up import existing_text as text
 from threefold.cli.up.console import UpConsole
 from threefold.cli.up.foreground import begin_store, run, start_agents
 from threefold.cli.up.options import UpOptions
+from threefold.cli.up.services import Installer, missing_lines
 from threefold.engine.check.cluster_rules import SLOT
 from threefold.engine.health import manager_advice as advice
 from threefold.engine.health.active_site import APPLICATION_NAME
@@ -38,6 +47,9 @@ from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.operations.status.json_form import status_json
 from threefold.operations.status.system_status import SystemStatus
+from threefold.service.folder_services import user_for
+from threefold.service.systemctl import systemd_runs
+from threefold.storage.server.serve import create_bucket
 
 _LAST_STEP: Final = frozenset({"synchronous_standby_names", "synchronous_commit", "standby"})  # findings of `check`
 _OF_A_STORE: Final = ("store ", "lock on ")
@@ -48,13 +60,36 @@ _SETTLE_S: Final = 20.0  # the DRaaS server reports a changed setting within sec
 _POLL_S: Final = 0.5
 
 
-def protect(home: Home, given: UpOptions) -> None:
+def protect(home: Home, given: UpOptions, installer: Installer) -> None:
     output = given.output
     administrator = database.administrator(given.admin, home, output) if given.admin else None
     protection = _Protection(home, given, administrator)
-    execute(run(home, output, protection.run), output, logs=given.stores_only)  # which is also a service
+    work = partial(protection.run, installer=installer)
+    execute(run(home, output, work), output, logs=given.stores_only)  # which is also a service
+    if hand_over.requested(home.folder) is not None:
+        return
     facts, lines = execute(database.after_stop(home, protection.primary), output) if protection.began else ({}, [])
     output.result({"stopped": True, **facts}, "Threefold is stopped; no confirmed change is lost.", *lines)
+
+
+def beside_services(home: Home, given: UpOptions, services: Sequence[str]) -> None:
+    """Do what the services cannot: prepare the primary, as after a recovery. Starts no server, and returns."""
+    given.output.note(f"systemd already runs {home.folder}, so `threefold up` starts no server")
+    if given.new_store is not None:
+        _create_store(home, given.new_store)
+    administrator = database.administrator(given.admin, home, given.output) if given.admin else None
+    execute(_Protection(home, given, administrator).complete(services), given.output)
+
+
+def _create_store(home: Home, name: str) -> None:
+    """Create the bucket of a store that lost its disk. Its service keeps trying to start, and then succeeds."""
+    (store,) = (each for each in home.local_stores if each.name == name)
+    home.link_stores()
+    if not home.has_storage(name):
+        user = pwd.getpwnam(user_for(home))
+        create_bucket(disk := home.disk(store), urlsplit(store.url).netloc)
+        for path in (disk, *disk.rglob("*")) if os.geteuid() == 0 else ():
+            os.lchown(path, user.pw_uid, user.pw_gid)
 
 
 class _Protection:
@@ -68,7 +103,7 @@ class _Protection:
         self._clock = SystemClock()
         self._reports = RestartCallbacks(given.output.warn, given.output.note)
 
-    async def run(self, stack: Stack) -> None:
+    async def run(self, stack: Stack, installer: Installer) -> None:
         await self._start_stores(stack)
         if self._given.stores_only:
             facts = {
@@ -95,10 +130,22 @@ class _Protection:
         await self._first_snapshot(stack, schedule)
         jobs = asyncio.create_task(schedule.run(lambda job: _run_job(stack, job)))
         try:
-            await self._show(stack, schedule, await self._last_step())
+            await installer.offer(await self._show(stack, schedule.due, await self._last_step()))
             await jobs
         finally:
             await cancel_and_wait(jobs)
+
+    async def complete(self, services: Sequence[str]) -> None:
+        """Take the steps of `run` that need no server of its own. Without --admin, it waits for none of them."""
+        stack = Stack(self._home, self._clock, lambda *_: None)
+        last = text.LastStep()
+        await self._follow_active_site()
+        if self._administrator is not None:
+            await self._prepare(await self.primary.access())
+            await self.primary.until_confirming([APPLICATION_NAME], self._clock, self._output.note)
+            await self._first_snapshot(stack, None)
+            last = await self._last_step()
+        await self._show(stack, {}, last, services)
 
     async def _start_stores(self, stack: Stack) -> None:
         home, new = self._home, self._given.new_store
@@ -118,12 +165,7 @@ class _Protection:
         """
         settings, reported = self._home.settings, False
         while True:
-            system = ""
-            with suppress(ThreefoldError, TimeoutError):  # the check reports stores that do not answer
-                async with asyncio.timeout(_ACTIVE_SITE_TIMEOUT_S), open_parts(settings, verb="look") as parts:
-                    system = system_id(parts)
-                    if active := (await active_site_reader(parts)()).primary:
-                        self.primary = ExistingPrimary(active.dsn)
+            system = await self._follow_active_site()
             try:
                 access = await self.primary.access()
                 if isinstance(access.error, Unavailable) and await self.primary.waits_for_us():
@@ -144,6 +186,16 @@ class _Protection:
                     await console.start()
                     self._output.note("\n".join(console.lines(await console.facts())))
             await self._clock.sleep(_PRIMARY_POLL_S)
+
+    async def _follow_active_site(self) -> str:
+        """Use the primary of the active site. Returns the system's id; empty if the stores do not answer."""
+        system = ""
+        with suppress(ThreefoldError, TimeoutError):  # the check reports stores that do not answer
+            async with asyncio.timeout(_ACTIVE_SITE_TIMEOUT_S), open_parts(self._home.settings, verb="look") as parts:
+                system = system_id(parts)
+                if active := (await active_site_reader(parts)()).primary:
+                    self.primary = ExistingPrimary(active.dsn)
+        return system
 
     async def _prepare(self, access: Access) -> None:
         """Apply or show what the role needs. Raises Refused if it cannot work."""
@@ -208,8 +260,8 @@ class _Protection:
         await stack.start_alerts(self._reports)
         await UpConsole(stack, self._output).start()
 
-    async def _first_snapshot(self, stack: Stack, schedule: Schedule) -> None:
-        """Also after a recovery, so that the next one need not replay the earlier timeline."""
+    async def _first_snapshot(self, stack: Stack, schedule: Schedule | None) -> None:
+        """Take a snapshot unless this timeline has one: a recovery then need not replay an earlier timeline."""
         try:
             status = await stack.run("status")
             timeline = (status["leader"] or {}).get("timeline")
@@ -219,9 +271,13 @@ class _Protection:
                 return
             self._output.note(f"taking {'a' if status['snapshots'] else 'the first'} snapshot")
             await stack.run("snapshot")
-            schedule.done("snapshot")
+            if schedule:
+                schedule.done("snapshot")
         except ThreefoldError as error:
-            schedule.failed("snapshot", error)
+            if schedule:
+                schedule.failed("snapshot", error)
+            else:
+                self._output.warn(with_hint(error))
 
     async def _last_step(self) -> text.LastStep:
         """Make commits wait, if that was requested and the server has no manager. Returns what is left."""
@@ -241,17 +297,37 @@ class _Protection:
                 changes = {}
         except ThreefoldError as error:
             self._output.warn(with_hint(error))
+        limit = await self._limit_slots() if manager is None else None
         self._administrator = None
+        if manager is None:
+            return text.LastStep(setting_statements(changes) if changes else (), slot_limit=limit)
         if not changes:
             return text.LastStep(manager=manager)
-        if manager is None:
-            return text.LastStep(setting_statements(changes))
         steps = advice.change(manager, changes, slot=primary_of(settings).slot)
         note = advice.replaced_standbys(manager, commits.names, changes.get(advice.NAMES, commits.names))
         return text.LastStep(manager=manager, steps=steps.splitlines(), note=note)
 
-    async def _show(self, stack: Stack, schedule: Schedule, last: text.LastStep) -> None:
+    async def _limit_slots(self) -> str | None:
+        """Limit the WAL that the slot keeps while commits go on without the stores. Returns a proposal that is left."""
+        if self._home.settings.system.max_wait is None:
+            return None
+        proposal = None
+        try:
+            proposal = await self.primary.proposed_slot_limit()
+            if proposal is not None and self._administrator is not None:
+                self._output.note("limiting the WAL that the primary keeps during an outage")
+                await self._administrator.limit_slots(self.primary)
+                return None
+        except ThreefoldError as error:
+            self._output.warn(with_hint(error))
+        return proposal
+
+    async def _show(
+        self, stack: Stack, due: dict[str, datetime], last: text.LastStep, services: Sequence[str] = ()
+    ) -> list[SetupItem]:
+        """Print the report, and return its last part: what the system needs before it is left alone."""
         facts: dict[str, Any] = {"status": None}
+        status = None
         try:
             waits = bool((await self.primary.commits()).awaited)
             status = await self._measure(settle=waits and not last.is_open)
@@ -260,12 +336,19 @@ class _Protection:
         except ThreefoldError as error:
             waits, state = False, [f"[yellow]The state is unknown:[/] {escape(with_hint(error))}"]
         processes = {name: child.pid for name, child in stack.children.items()}
-        facts |= {"processes": processes, "schedule": schedule.due, "statements": list(last.statements)}
+        facts |= {"processes": processes, "schedule": due, "statements": list(last.statements)}
         facts |= {"manager": last.manager.record() if last.manager else None, "manager_steps": list(last.steps)}
         console = UpConsole(stack, self._output)
         facts["console"] = await console.facts()
         state += ["", *map(escape, console.lines(facts["console"]))]
-        self._output.result(facts, "", *state, "", *text.running(self._home, schedule.due, last, waits=waits))
+        setup = setup_list(self._home.settings, status.protection if status else None)
+        facts |= {"setup": [item.record() for item in setup], "services": list(services)}
+        facts["slot_statements"] = last.slot_statements
+        end = text.running(self._home, due, last, waits=waits, as_services=bool(services))
+        installs = self._given.service and systemd_runs() and not services
+        missing = [item for item in setup if not (item.key == "reboot" and installs)]
+        self._output.result(facts, "", *state, "", *end, *missing_lines(missing))
+        return setup
 
     async def _measure(self, *, settle: bool) -> SystemStatus:
         deadline = self._clock.monotonic() + _SETTLE_S

@@ -11,14 +11,16 @@ from typing import Any
 
 from rich.markup import escape
 
+from threefold.assembly.local import slot_limit
 from threefold.assembly.local.existing_primary import Access, ExistingPrimary
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.init_database.stores import Disk, limits_of
-from threefold.assembly.local.primary_steps import Rights, role_statements
+from threefold.assembly.local.primary_steps import Rights, role_statements, setting_statements
 from threefold.assembly.local.schedule import shown
 from threefold.cli.up.foreground import quoted
 from threefold.engine.health import manager_advice as advice
 from threefold.engine.health.manager import Manager
+from threefold.kernel import words
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.sql_text import identifier
 from threefold.postgres.hosts import has_several
@@ -26,12 +28,20 @@ from threefold.postgres.hosts import has_several
 
 @dataclass(frozen=True, slots=True)
 class LastStep:
-    """What is left to make commits wait: ``statements`` for a superuser, or ``steps`` in the ``manager``."""
+    """What is left to make commits wait: ``statements`` for a superuser, or ``steps`` in the ``manager``.
+
+    ``slot_limit``: the proposal for max_slot_wal_keep_size, empty if the free space is unknown. None: nothing is left.
+    """
 
     statements: Sequence[str] = ()
     manager: Manager | None = None
     steps: Sequence[str] = ()
     note: str = ""
+    slot_limit: str | None = None
+
+    @property
+    def slot_statements(self) -> list[str]:
+        return [] if self.slot_limit is None else setting_statements({slot_limit.NAME: self.slot_limit or "10GB"})
 
     @property
     def is_open(self) -> bool:
@@ -105,15 +115,23 @@ def _recovery(home: Home, primary: ExistingPrimary) -> list[str]:
     ]
 
 
-def running(home: Home, due: Mapping[str, datetime], last: LastStep, *, waits: bool) -> Iterator[str]:
+def running(
+    home: Home, due: Mapping[str, datetime], last: LastStep, *, waits: bool, as_services: bool
+) -> Iterator[str]:
     """The lines after the measured state."""
     disks = [Disk(store.name) for store in home.local_stores if home.has_storage(store.name)]
     if limits := limits_of(disks, home.folder):
         yield from (f"[yellow]{escape(line)}[/]" for line in textwrap.wrap(limits, 80, break_on_hyphens=False))
         yield ""
-    yield "Next runs:"
-    yield from (f"  {name:<9} {shown(time)}{', if one is due' * (name == 'drill')}" for name, time in due.items())
-    yield ""
+    if due:
+        yield "Next runs:"
+        yield from (f"  {name:<9} {shown(time)}{', if one is due' * (name == 'drill')}" for name, time in due.items())
+        yield ""
+    if last.slot_statements:
+        size = "" if last.slot_limit else ", with half of its free space"
+        yield "[yellow]A long outage can fill the primary's disk with WAL.[/]"
+        yield f"To limit that, run as a superuser{size}:"
+        yield from (*(f"  {escape(statement)}" for statement in last.slot_statements), "")
     if last.manager and last.steps:
         yield f"[bold yellow]One step is left.[/] To make commits wait for Threefold, tell {last.manager.tool}:"
         yield from (f"  {escape(step)}" for step in last.steps)
@@ -122,10 +140,14 @@ def running(home: Home, due: Mapping[str, datetime], last: LastStep, *, waits: b
         yield "[bold yellow]One step is left.[/] To make commits wait for Threefold, run as a superuser:"
         yield from (f"  {escape(statement)}" for statement in last.statements)
         yield f"Or stop this command, then:  threefold up {quoted(home.folder)} --admin postgres"
-    yield "[bold]Threefold is running.[/]" + (" Commits wait while it is stopped." if waits else "")
+    limit = home.settings.system.max_wait
+    how_long = "" if limit is None else f" for up to {words.duration(limit.total_seconds())}"
+    state = "[bold]Threefold is running as services.[/]" if as_services else "[bold]Threefold is running.[/]"
+    yield state + (f" Commits wait{how_long} while it is stopped." if waits and not as_services else "")
     yield f"  the state:              threefold status --config {quoted(home.config)}"
     if waits or last.is_open:
-        yield f"  to take the wait back:  threefold down {quoted(home.folder)} --release"
+        purpose = "to leave Threefold:" if as_services else "to take the wait back:"
+        yield f"  {purpose:<22}  threefold down {quoted(home.folder)} --release"
     yield ""
 
 

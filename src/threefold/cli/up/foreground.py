@@ -7,12 +7,16 @@ import os
 import shlex
 import signal
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from rich.markup import escape
 
+from threefold.assembly.bootstrap.guard import stop_guard
+from threefold.assembly.bootstrap.setup_list import setup_list
+from threefold.assembly.bootstrap.status import open_for_status, read_status
 from threefold.assembly.local.existing_primary import ExistingPrimary
 from threefold.assembly.local.file_agents import agent_names, local_agents, local_paths, unasked_agents
 from threefold.assembly.local.home import Home
@@ -21,10 +25,16 @@ from threefold.assembly.local.primary import places_of
 from threefold.assembly.local.primary_watch import watch_primary
 from threefold.assembly.local.restarts import RestartCallbacks
 from threefold.assembly.local.stack import Stack
+from threefold.assembly.local.up_lock import AS_SERVICE
 from threefold.cli.shared.output import Output, Terminal
 from threefold.cli.up.console import UpConsole
+from threefold.cli.up.guard import ensure_guard, keep_guard, runs_guard
+from threefold.cli.up.services import Installer, give_up_servers, missing_lines
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.tasks import cancel_and_wait
+from threefold.operations.status.system_status import ProtectionStatus
+from threefold.service.notify import notify_ready
 
 _COLOURS: Final = {"S1": "cyan", "S2": "magenta", "S3": "yellow", "protect": "green", "crm": "blue"}
 _STOPPED_HINT: Final = "all other servers were stopped; start them again with `threefold up`"
@@ -48,6 +58,9 @@ async def run(
     stop = asyncio.Event()
     _handle_signals(stop)
     stack = Stack(home, SystemClock(), print_log_line, pretty_logs=not output.as_json, logs_to_files=logs_to_files)
+    reports = RestartCallbacks(output.warn, output.note)
+    ensure_guard(home, reports)  # first: commits may be waiting already, and the stores may be away
+    beside = list(map(asyncio.create_task, (keep_guard(home, reports, SystemClock()), give_up_servers(stack))))
     stop_requested = asyncio.create_task(stop.wait())
     servers = asyncio.create_task(work(stack))
     try:
@@ -58,11 +71,14 @@ async def run(
         for task in (stop_requested, servers):
             task.cancel()
         await asyncio.gather(stop_requested, servers, return_exceptions=True)
+        await cancel_and_wait(*beside)
         try:
             if stack.started:
                 output.note(f"stopping: {', '.join(stack.started)}")
         finally:  # the note raises an error if the terminal is closed
             await stack.stop()
+            if home.owns_primary and runs_guard(home):  # its PostgreSQL has stopped too
+                stop_guard(home.settings)
     if stack.failure:
         raise Unavailable(stack.failure, hint=_STOPPED_HINT)
 
@@ -93,6 +109,7 @@ async def run_with_own_primary(
     agents: Sequence[str],
     stays: bool,
     prepare: Callable[[Stack], Awaitable[None]] | None = None,
+    installer: Installer | None = None,
 ) -> None:
     """``stays``: keep running when PostgreSQL, the DRaaS server or the CRM ends. ``prepare``: a last step."""
     output.note("starting three storage servers")
@@ -124,6 +141,7 @@ async def run_with_own_primary(
     links = await console.facts()
     home = stack.home
     port = stack.primary.place.port
+    setup = setup_list(home.settings, await _protection(home)) if installer else []
     facts = {
         "primary": {"port": port, "user": "postgres", "password_file": home.folder / "secrets/postgres.password"},
         "stores": {store.name: store.endpoint for store in home.settings.store},
@@ -131,7 +149,9 @@ async def run_with_own_primary(
         "crm": {"url": home.settings.crm.public_url, **people} if home.settings.crm else None,
         "plan": {"url": home.settings.plan.url()} if home.serves_plan else None,
         "console": links,
+        "setup": [item.record() for item in setup],
     }
+    notify_ready()
     output.result(
         facts,
         "",
@@ -147,10 +167,22 @@ async def run_with_own_primary(
         "To stop everything: Ctrl-C, or in another terminal:",
         f"  threefold down {quoted(home.folder)}",
         "",
+        *missing_lines(setup),
     )
-    if stays:
-        await watch_primary(stack, SystemClock(), reports, partial(_after_the_primary, stack))
-    raise Unavailable(await stack.wait_for_failure(), hint=_STOPPED_HINT)
+    offers = [asyncio.create_task(installer.offer(setup))] if installer else []
+    try:
+        if stays:
+            await watch_primary(stack, SystemClock(), reports, partial(_after_the_primary, stack))
+        raise Unavailable(await stack.wait_for_failure(), hint=_STOPPED_HINT)
+    finally:
+        await cancel_and_wait(*offers)
+
+
+async def _protection(home: Home) -> ProtectionStatus | None:
+    with suppress(ThreefoldError):
+        async with open_for_status(home.settings, None) as parts:
+            return (await read_status(parts, used_s=0)).protection
+    return None
 
 
 def _after_the_primary(stack: Stack) -> str:
@@ -210,11 +242,11 @@ async def _start_crm(stack: Stack, output: Output) -> dict[str, Any]:
         people = await stack.run("crm sample")
         output.note("starting the CRM")
         await stack.start_crm()
-        return people
+        return {} if AS_SERVICE in os.environ else people  # the links would stay in the journal
     output.note("starting the CRM")
     await stack.start_crm()
     try:
-        return await stack.run("crm links")
+        return {} if AS_SERVICE in os.environ else await stack.run("crm links")
     except ThreefoldError as error:  # the CRM works without them
         output.warn(f"cannot create new links for the CRM: {error.message}")
         return {}

@@ -20,6 +20,11 @@ class UpOptions(Options, work="run:up"):
     the setting that makes commits wait. --admin applies it. Commits then also wait while `up` is stopped, until:
     threefold down DIR --release
 
+    With [system] max_wait, `up` also starts the guard, which outlives it: commits then wait only that long.
+
+    [bold]To survive a reboot[/], add --service: systemd takes over, and `up` ends. On a terminal, `up` offers this. In
+    a folder that the services run, `up` only applies --admin and prints the state.
+
     With Patroni or CloudNativePG, --admin only prepares the role. The rest is shown in their terms.
 
     [bold]For a trial[/] (`threefold init` without --database) it also runs PostgreSQL, the CRM with a sample company,
@@ -33,7 +38,7 @@ class UpOptions(Options, work="run:up"):
 
     [bold]Examples:[/]
 
-    threefold up crm --admin postgres
+    threefold up crm --admin postgres --service
 
     threefold init trial && threefold up trial
     """
@@ -48,6 +53,10 @@ class UpOptions(Options, work="run:up"):
             metavar="LOGIN",
         ),
     ] = None
+    service: Annotated[
+        bool,
+        typer.Option("--service", help="Then hand over to systemd with `threefold service install DIR`, and end."),
+    ] = False
     agent: Annotated[
         list[str] | None,
         typer.Option(

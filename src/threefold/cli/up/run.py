@@ -2,32 +2,52 @@
 
 from __future__ import annotations
 
+import os
+import shlex
 import sys
 from functools import partial
+from typing import TYPE_CHECKING
 
+from rich.markup import escape
+
+from threefold.assembly.local import hand_over
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.preflight import refusal
 from threefold.assembly.local.survey import obstacles, standby_folder
-from threefold.assembly.local.up_lock import hold_up_lock
+from threefold.assembly.local.up_lock import AS_SERVICE, hold_up_lock
 from threefold.cli.shared.common import execute
 from threefold.cli.up.options import UpOptions
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import BadInput, Refused
+from threefold.service.folder_services import running_services
+
+if TYPE_CHECKING:
+    from threefold.cli.up.services import Installer
 
 
 def up(given: UpOptions) -> None:
-    output = given.output
     home = Home.at(given.folder, new_store=given.new_store)
     _check_options(given, home)
+    if services := _services_that_run(home, given):
+        _beside_services(home, given, services)
+        return
     with hold_up_lock(home.folder, standby_folder(home)):
+        hand_over.clear(home.folder)
         home.link_stores()
         error = refusal(obstacles(home, new_store=given.new_store, stores_only=given.stores_only))
         if error is not None:
             raise error
-        from threefold.cli.up import existing, foreground  # noqa: PLC0415 - takes a second, which a refusal does not need
+        installer = _run_servers(home, given)
+    if code := installer.wait():  # it continues when the lock is free
+        sys.exit(code)
 
-        if not home.owns_primary:
-            existing.protect(home, given)
-            return
+
+def _run_servers(home: Home, given: UpOptions) -> Installer:
+    from threefold.cli.up import existing, foreground  # noqa: PLC0415 - takes a second, which a refusal does not need
+    from threefold.cli.up.services import Installer  # noqa: PLC0415
+
+    output = given.output
+    installer = Installer(home, output, requested=given.service)
+    if home.owns_primary:
         work = partial(
             foreground.run_with_own_primary,
             output=output,
@@ -35,9 +55,42 @@ def up(given: UpOptions) -> None:
             new_store=given.new_store,
             agents=given.agent or (),
             stays=_stays(given, home),
+            installer=installer,
         )
         execute(foreground.run(home, output, work), output)
+    else:
+        existing.protect(home, given, installer)
+    if hand_over.requested(home.folder) is not None:
+        output.result({"stopped": True, "handed_over": True}, "The services take over, so `threefold up` ends.")
+    elif home.owns_primary:
         output.result({"stopped": True}, "everything is stopped; no confirmed change is lost")
+    return installer
+
+
+def _services_that_run(home: Home, given: UpOptions) -> list[str]:
+    """The services of the folder, unless this process is one of them."""
+    is_service = AS_SERVICE in os.environ or (given.stores_only and "NOTIFY_SOCKET" in os.environ)
+    return [] if is_service else running_services(home.folder)
+
+
+def _beside_services(home: Home, given: UpOptions, services: list[str]) -> None:
+    folder = shlex.quote(str(home.folder))
+    if home.owns_primary and (given.recover or given.new_store):
+        unit = f"threefold-up@{home.settings.system.name}"
+        raise Refused(
+            f"systemd runs {home.folder}", hint=f"systemctl stop {unit}, then repeat this command with --service"
+        )
+    if not (home.owns_primary or given.stores_only):
+        from threefold.cli.up import existing  # noqa: PLC0415 - a slow import
+
+        existing.beside_services(home, given, services)
+        return
+    given.output.result(
+        {"services": services},
+        f"systemd already runs {escape(folder)}, so nothing was started.",
+        "  the services:  threefold service list",
+        f"  the state:     threefold status --config {escape(shlex.quote(str(home.config)))}",
+    )
 
 
 def _stays(given: UpOptions, home: Home) -> bool:
@@ -51,7 +104,7 @@ def _check_options(given: UpOptions, home: Home) -> None:
         from threefold.assembly.local.file_agents import local_agents  # noqa: PLC0415 - a slow import
 
         local_agents(home.settings, given.agent)
-    if given.stores_only and (given.admin or given.new_store or given.agent):
+    if given.stores_only and (given.admin or given.new_store or given.agent or given.service):
         raise BadInput("--stores-only starts nothing but the stores that have data", hint="omit the other options")
     if home.owns_primary and (given.admin or given.stores_only):
         raise BadInput(

@@ -1,0 +1,98 @@
+"""`threefold down --release`: leaves Threefold. Each step can be repeated.
+
+The wait is taken back first, so that no commit waits for a process that a later step stops. The slot and the role come
+last, because running processes use them.
+"""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Callable
+from typing import Any
+
+from rich.markup import escape
+
+from threefold.assembly.bootstrap.components import primary_of
+from threefold.assembly.bootstrap.guard import stop_guard
+from threefold.assembly.local.administrator import Administrator
+from threefold.assembly.local.home import Home
+from threefold.cli.down.options import DownOptions
+from threefold.cli.shared import existing_database as database
+from threefold.cli.shared.common import execute
+from threefold.cli.shared.find_settings import systems_folder
+from threefold.cli.shared.output import Output
+from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.words import plural
+from threefold.service.sudo import as_root
+from threefold.service.unit_folder import SYSTEM_UNITS, installed_units, units_of
+
+
+def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
+    """``stop_servers`` stops `threefold up`, and returns the names of its servers."""
+    home, output = Home.at(given.folder), given.output
+    if home.owns_primary and (given.drop_slot or given.drop_role or not units_of(home.folder)):
+        hint = "omit --drop-slot and --drop-role" if units_of(home.folder) else "omit --release"
+        raise BadInput(f"the database of {given.folder} runs only with `threefold up`", hint=hint)
+    facts, administrator = ({}, None) if home.owns_primary else _release(home, given)
+    lines = ["The wait is taken back."] if facts.get("released") else []
+    removed = _remove_services(home, output)
+    stopped = stop_servers() + ["guard"] * stop_guard(home.settings)
+    lines += [f"Removed {plural(len(removed), 'unit')} of systemd."] if removed else []
+    lines += [f"Stopped: {', '.join(stopped)}. No confirmed change is lost."] if stopped else []
+    lines += [] if stopped or removed else [f"No server of {home.folder} runs."]
+    facts |= {"folder": home.folder, "stopped": stopped, "removed": removed}
+    if not home.owns_primary:
+        more_facts, more_lines = _clean_primary(home, given, administrator)
+        facts, lines = facts | more_facts, lines + more_lines
+    output.result(facts, *lines)
+
+
+def _release(home: Home, given: DownOptions) -> tuple[dict[str, Any], Administrator | None]:
+    """Take the wait back. Returns the JSON fields, and the administrator if one was needed."""
+    primary = database.configured_primary(home)
+    if (names := execute(database.released_by_manager(primary), given.output)) is not None:
+        return {"released": False, "synchronous_standby_names": names}, None
+    administrator = database.administrator(given.admin or "postgres", home, given.output)
+    before, after = execute(administrator.release(primary), given.output)
+    return {"released": before != after, "synchronous_standby_names": after}, administrator
+
+
+def _remove_services(home: Home, output: Output) -> list[str]:
+    """Remove the system's units, and return their names. Raises ThreefoldError."""
+    name, installed = home.settings.system.name, installed_units(SYSTEM_UNITS)
+    if installed and (file := systems_folder() / f"{name}.toml").resolve() == home.config:
+        for shared in (unit for unit in installed if unit.system is None):
+            output.warn(f"{shared.name} serves {name} until you remove {file} and reload that unit")
+    if not units_of(home.folder):
+        return []
+    output.note("removing the services")
+    try:
+        command = as_root(["service", "uninstall", name])
+    except BadInput as error:
+        raise BadInput(f"commits no longer wait, but {error.message}", hint=error.hint) from None
+    done = subprocess.run(command, capture_output=True, text=True, check=False)  # its warnings are about the wait
+    if done.returncode:
+        problem = " ".join(done.stderr.split()).removeprefix("error: ")
+        raise ThreefoldError(f"cannot remove the services: {problem}", hint="correct that, and run this command again")
+    return [unit.name for unit in installed if unit.system == name]
+
+
+def _clean_primary(
+    home: Home, given: DownOptions, administrator: Administrator | None
+) -> tuple[dict[str, Any], list[str]]:
+    """Drop what was requested, and say what the primary is left with."""
+    output, primary, slot = given.output, database.configured_primary(home), primary_of(home.settings).slot
+    dropped = {}
+    if given.drop_slot or given.drop_role:
+        administrator = administrator or database.administrator(given.admin or "postgres", home, output)
+        dropped["slot"] = given.drop_slot and execute(administrator.drop_slot(primary, slot), output)
+    facts, lines = execute(database.after_stop(home, primary), output)  # it logs in with the role
+    if administrator is not None and given.drop_role:
+        dropped["role"] = execute(administrator.drop_role(primary), output)
+        if facts["commits_wait"] is None:  # the role was gone before; the administrator has seen that nothing waits
+            facts, lines = {"commits_wait": False}, ["Commits do not wait for Threefold."]
+    elif not facts["commits_wait"]:
+        lines += ["To remove its role and that role's lines in pg_hba.conf, add --drop-role."]
+    names = {"slot": slot, "role": primary.parameters.get("user", "")}
+    done = [f"Dropped the {kind} {escape(names[kind])}." for kind in names if dropped.get(kind)]
+    return facts | {f"dropped_{kind}": bool(dropped.get(kind)) for kind in names}, [*done, *lines]

@@ -1,0 +1,103 @@
+"""`threefold service install DIR`: lets systemd run a folder of `threefold init` where it is."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from threefold.assembly.local.file_agents import agent_names, local_agents
+from threefold.assembly.local.home import Home
+from threefold.assembly.local.shutdown import servers
+from threefold.assembly.settings.sections import Settings
+from threefold.cli.service.install import install_services
+from threefold.cli.service.options import InstallOptions
+from threefold.cli.shared.common import execute
+from threefold.cli.shared.existing_database import configured_primary
+from threefold.cli.shared.find_settings import NAME, system_files
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError
+from threefold.service.folder_services import user_for
+from threefold.service.roles import Role
+from threefold.service.system_services import system_services
+from threefold.service.system_settings import SystemSettings, read_folder
+from threefold.service.take_over import up_runs
+from threefold.service.unit_folder import SYSTEM_UNITS, installed_units
+
+
+def folder_named(text: str) -> Path | str:
+    """Find what the argument of `install` means: a folder, or the name of a system in /etc/threefold."""
+    systems = {}
+    with suppress(BadInput):  # only root may be able to read that folder
+        systems = system_files()
+    if text.removesuffix(".toml") in systems:
+        return text
+    path = Path(text)
+    config = path if path.name == NAME else path / NAME
+    if os.path.lexists(config):
+        linked = (name for name, file in systems.items() if file.resolve() == config.resolve())
+        return next(linked, config.parent.resolve())
+    if "/" in text or os.path.isdir(text):  # noqa: PTH112 - `Path.is_dir` raises PermissionError
+        raise BadInput(f"there is no {NAME} in {text}", hint="name the folder that `threefold init` has created")
+    installed = (unit.folder for unit in installed_units(SYSTEM_UNITS) if unit.system == text and unit.folder)
+    return next((folder for folder in installed if os.path.lexists(folder / NAME)), text)
+
+
+def install_folder(folder: Path, roles: Sequence[Role], given: InstallOptions) -> None:
+    """Raises BadInput, Refused."""
+    system = read_folder(folder)
+    assert isinstance(system.settings, Settings)  # noqa: S101 - `read_folder` reads no other kind
+    home = Home(folder, system.settings)
+    _refuse_name_of_another(system, given.unit_dir or SYSTEM_UNITS)
+    of_up, agent = up_to_replace(system, roles, given)
+    services = system_services(system, roles, given.site, agent)
+    here = local_agents(home.settings, [agent] if agent else [])
+    for name in (each for each in agent_names(home.settings) if each not in here and not roles):
+        given.output.warn(f"the files agent {name} gets no service here. If its files are on this host: --agent {name}")
+    install_services(services, given, check=_next_command(home, given), user=user_for(home), of_up=of_up)
+
+
+def up_to_replace(
+    system: SystemSettings, roles: Sequence[Role], given: InstallOptions
+) -> tuple[Path | None, str | None]:
+    """Return the folder if its `threefold up` runs and has to end, and the files agent that the services need.
+
+    Raises Refused if `up` runs an agent that no service would replace: commits would wait for it.
+    """
+    settings = system.settings
+    if roles or not isinstance(settings, Settings) or system.file.resolve().name != NAME:
+        return None, given.agent
+    if not up_runs(settings.folder):
+        return None, given.agent
+    running = {each.name for each in servers(settings.folder)}
+    agents = [name for name in agent_names(settings) if name.removeprefix("threefold_") in running]
+    agent = given.agent or next(iter(agents), None)
+    if left := [name for name in agents if name != agent]:
+        raise Refused(
+            f"`threefold up` runs the files agent {left[0]}, which would get no service",
+            hint="the services of a host include one agent: give its [[files]] one standby name",
+        )
+    return settings.folder, agent
+
+
+def _refuse_name_of_another(system: SystemSettings, unit_dir: Path) -> None:
+    """Units are named after the system, so those of another folder with the same name would be overwritten."""
+    for unit in installed_units(unit_dir):
+        other = unit.folder if unit.system == system.name else None
+        if other and other != system.file.parent and other.exists():
+            raise Refused(
+                f"the services of the system {system.name} already run {other}",
+                hint=f"if that is no longer needed: threefold down {shlex.quote(str(other))} --release",
+            )
+
+
+def _next_command(home: Home, given: InstallOptions) -> str:
+    """The services do not prepare the primary. So unless its commits already wait, that comes next."""
+    status = f"threefold status --config {shlex.quote(str(home.config))}"
+    if home.owns_primary or given.dry_run or given.unit_dir:
+        return status
+    with suppress(ThreefoldError):
+        if execute(configured_primary(home).waits_for_us(), given.output):
+            return status
+    return f"threefold up {shlex.quote(str(home.folder))} --admin postgres    # commits do not wait for the stores yet"

@@ -1,0 +1,112 @@
+"""The way from `threefold up` to the services: the list of what is missing, the offer, and the hand-over."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import sys
+import termios
+import textwrap
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Final
+
+from rich.markup import escape
+
+from threefold.assembly.bootstrap.setup_list import SetupItem
+from threefold.assembly.local import hand_over
+from threefold.assembly.local.home import Home
+from threefold.assembly.local.restarts import with_hint
+from threefold.assembly.local.stack import Stack
+from threefold.cli.shared.output import Output
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import ThreefoldError
+from threefold.service.sudo import as_root
+from threefold.service.systemctl import systemd_runs
+
+_POLL_S: Final = 0.5
+_QUESTION: Final = "Install the services now, so that Threefold survives a reboot? [Y/n] "
+
+
+def missing_lines(items: Sequence[SetupItem]) -> Iterator[str]:
+    """The end of the report: the entries that are not done, each with its command."""
+    if missing := [item for item in items if not item.done]:
+        yield "[bold yellow]Still to do[/] before you leave it alone:"
+    for item in missing:
+        yield from map(escape, textwrap.wrap(item.text, 80, initial_indent="- ", subsequent_indent="  "))
+        yield from [f"    {escape(item.command)}"] if item.command else []
+    yield from [""] if missing else []
+
+
+async def give_up_servers(stack: Stack) -> None:
+    """Stop each server that `threefold service install` asks for, until cancelled."""
+    clock = SystemClock()
+    while True:
+        for name in hand_over.requested(stack.home.folder) or ():
+            if name in stack.children:
+                await stack.stop_process(name)
+                del stack.children[name]
+        await clock.sleep(_POLL_S)
+
+
+class Installer:
+    """Runs `threefold service install` beside `up`. That command ends `up` when the services are ready for it."""
+
+    def __init__(self, home: Home, output: Output, *, requested: bool) -> None:
+        """``requested``: --service was given."""
+        formats = ["--json"] * output.as_json + ["--quiet"] * output.quiet
+        self._arguments = ["service", "install", str(home.folder), *formats]
+        self._output = output
+        self._requested = requested
+        self._process: subprocess.Popen[bytes] | None = None
+
+    async def offer(self, items: Sequence[SetupItem]) -> None:
+        """Install if that was requested, or if the person at the terminal agrees. A failure leaves `up` running."""
+        is_missing = any(item.key == "reboot" and item.done is False for item in items)
+        if not (self._requested or (is_missing and self._may_ask() and await _agrees())):
+            return
+        if not systemd_runs():
+            self._output.warn("--service needs systemd, which does not run here, so `threefold up` keeps running")
+            return
+        try:
+            self._process = subprocess.Popen(as_root(self._arguments))  # noqa: ASYNC220 - it outlives the event loop
+        except (ThreefoldError, OSError) as error:
+            self._output.warn(with_hint(error))
+            return
+        while self._process.poll() is None:
+            await SystemClock().sleep(_POLL_S)
+        self._process = None
+        self._output.warn("the services have not taken over, so `threefold up` keeps running")
+
+    def wait(self) -> int | None:
+        """After the end of `up`: wait for the installation, and return its exit code. None if none runs."""
+        return self._process.wait() if self._process else None
+
+    def _may_ask(self) -> bool:
+        """A process in the background would be suspended when it reads the terminal, and commits wait for this one."""
+        if self._output.as_json or self._output.quiet or not (systemd_runs() and os.isatty(0) and os.isatty(2)):
+            return False
+        return _is_in_foreground()
+
+
+def _is_in_foreground() -> bool:
+    with suppress(OSError):
+        return os.tcgetpgrp(0) == os.getpgrp()
+    return False
+
+
+async def _agrees() -> bool:
+    """Ask without blocking the event loop, which keeps the servers running."""
+    loop, typed = asyncio.get_running_loop(), asyncio.Event()
+    termios.tcflush(0, termios.TCIFLUSH)  # an Enter during the long start is no answer
+    sys.stderr.write(_QUESTION)
+    sys.stderr.flush()
+    loop.add_reader(0, typed.set)
+    try:
+        await typed.wait()
+    finally:
+        loop.remove_reader(0)
+    with suppress(OSError):
+        return _is_in_foreground() and os.read(0, 1024).lower() in {b"\n", b"y\n", b"yes\n"}
+    return False

@@ -1,0 +1,57 @@
+"""Answers what systemd does for a folder of `threefold init`, and as which user its services have to run."""
+
+from __future__ import annotations
+
+import os
+import pwd
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from threefold.assembly.local.home import Home
+from threefold.kernel.errors import BadInput
+from threefold.service.roles import Role
+from threefold.service.systemctl import unit_states
+from threefold.service.unit_folder import units_of
+
+
+def running_services(folder: Path) -> list[str]:
+    """The servers that systemd runs for the folder; empty unless they include its DRaaS server."""
+    units = [unit for unit in units_of(folder) if unit.is_server]
+    states = unit_states([unit.name for unit in units])
+    active = [unit for unit in units if states[unit.name].word not in {"stopped", "unknown"}]
+    return [unit.name for unit in active] if any(unit.role in {Role.PROTECT, Role.UP} for unit in active) else []
+
+
+def has_guard_service(folder: Path) -> bool:
+    """Whether systemd runs the folder's guard, or is about to start it again."""
+    names = [unit.name for unit in units_of(folder) if unit.role is Role.GUARD]
+    return any(state.word not in {"stopped", "unknown"} for state in unit_states(names).values())
+
+
+def user_for(home: Home) -> str:
+    """Choose the user who can use the folder as it is, so that no owner has to change. Raises BadInput.
+
+    That is the user of the installed services, or else the folder's owner. If root has run `threefold up` there, some
+    files belong to root, and so the services run as root.
+    """
+    if units := [unit for unit in units_of(home.folder) if unit.user]:
+        return units[0].user
+    uid = 0 if 0 in set(_owners(home)) else home.config.stat().st_uid
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        raise BadInput(
+            f"{home.config} belongs to the user id {uid}, which has no name", hint="name a user with --user"
+        ) from None
+
+
+def _owners(home: Home) -> Iterator[int]:
+    """The owners of what the services write or keep secret. Mount points and their lost+found belong to root."""
+    written = [home.folder / name for name in ("keys", "secrets", "run", "log", "guard", "console", "drills")]
+    for folder in (*written, *map(home.disk, home.local_stores)):
+        with suppress(OSError), os.scandir(folder) as entries:
+            yield from (each.stat(follow_symlinks=False).st_uid for each in entries if each.name != "lost+found")
+    for name in ("up.lock", "schedule.json"):
+        with suppress(OSError):
+            yield (home.folder / name).stat().st_uid

@@ -1,0 +1,29 @@
+"""Runs a command of Threefold as root. `sudo threefold` would not find the program of a virtual environment."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import Sequence
+
+from threefold.kernel.errors import BadInput
+
+
+def as_root(arguments: Sequence[str]) -> list[str]:
+    """Return the command line that runs `threefold ARGUMENTS` as root. Raises BadInput if this user cannot do that."""
+    command = [sys.executable, "-P", "-m", "threefold", *arguments]
+    if os.geteuid() == 0:
+        return command
+    sudo = shutil.which("sudo")
+    if sudo and (os.isatty(0) or _needs_no_password(sudo)):
+        return [sudo, *command]
+    raise BadInput("only root can change the services", hint=f"run as root: {shlex.join(command)}")
+
+
+def _needs_no_password(sudo: str) -> bool:
+    return (
+        subprocess.run([sudo, "-n", "true"], stdin=subprocess.DEVNULL, capture_output=True, check=False).returncode == 0
+    )
