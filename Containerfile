@@ -39,7 +39,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends \
     && rm -rf /var/lib/apt/lists/* \
     && groupadd --gid 10001 threefold \
     && useradd --uid 10001 --gid 10001 --home-dir /var/lib/threefold --shell /usr/sbin/nologin threefold \
-    && install -d -o threefold -g threefold -m 700 /var/lib/threefold
+    && install -d -o threefold -g threefold -m 700 /var/lib/threefold /var/lib/threefold-guard
 COPY --from=dependencies /opt/threefold /opt/threefold
 # `protect` starts no agent: the end of its container would kill a promoted PostgreSQL.
 ENV PATH=/opt/threefold/bin:/usr/bin:/bin THREEFOLD_CONFIG=/etc/threefold/threefold.toml THREEFOLD_LOG=json \

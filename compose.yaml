@@ -5,6 +5,7 @@
 #                          for protect and crm: threefold.toml, its file: secrets, the writable folders spool and crm
 #   THREEFOLD_STORAGE_DIR  for storage: credentials, cert.pem and key.pem; the data is in the volume storage
 #   THREEFOLD_RECOVERED    for recover: it receives the database, in the folder data
+# The volume guard has what the guard must know after a restart: never remove it while the primary exists.
 # THREEFOLD_FILES has the application's files. They keep their path, and must be readable for user 10001 (group_add).
 name: threefold
 
@@ -27,15 +28,31 @@ x-health: &health
   timeout: 5s
   start_period: 1m
 
+x-guard: &guard
+  THREEFOLD_SYSTEM__GUARD_DIR: /var/lib/threefold-guard
+
 services:
+  # Lets commits go on after [system] max_wait, also while `up` or `protect` is down. Without that setting it only waits.
+  guard:
+    <<: *threefold
+    command: [guard]
+    environment: *guard
+    volumes:
+      - ${THREEFOLD_DIR:-/etc/threefold/crm}:/etc/threefold:ro
+      - guard:/var/lib/threefold-guard
+
   # Everything for an existing database in one container: `threefold up` on the folder of `threefold init --database`.
   up:
     <<: *threefold
     profiles: [up]
     command: [up, /etc/threefold, --json]
+    depends_on: [guard]
     environment:
+      <<: *guard
+      THREEFOLD_UP_GUARD: "0"  # a guard in this container would end with it
       TMPDIR: /var/lib/threefold  # a drill needs room for a copy of the database
     volumes:
+      - guard:/var/lib/threefold-guard
       - ${THREEFOLD_DIR:-/etc/threefold/crm}:/etc/threefold
       - ${THREEFOLD_FILES:-/srv/files}:${THREEFOLD_FILES:-/srv/files}:ro,rslave
       - work:/var/lib/threefold
@@ -59,7 +76,10 @@ services:
   protect:
     <<: *threefold
     command: [protect, --wait, --metrics-listen, "0.0.0.0:9780"]
+    depends_on: [guard]
+    environment: *guard
     volumes:
+      - guard:/var/lib/threefold-guard
       - ${THREEFOLD_DIR:-/etc/threefold/crm}:/etc/threefold:ro
       - ${THREEFOLD_DIR:-/etc/threefold/crm}/spool:/etc/threefold/spool
     ports: ["127.0.0.1:9780:9780"]
@@ -85,8 +105,10 @@ services:
     command: [console]
     network_mode: host
     environment:
+      <<: *guard
       TMPDIR: /var/lib/threefold
     volumes:
+      - guard:/var/lib/threefold-guard
       - ${THREEFOLD_DIR:-/etc/threefold/crm}:/etc/threefold  # drills and undos write their records there
       - console:/var/lib/threefold
 
@@ -125,5 +147,6 @@ services:
 
 volumes:
   console:
+  guard:
   storage:
   work:

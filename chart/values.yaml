@@ -27,6 +27,13 @@ protect:
     port: 8096
     annotations: {}
 
+# The guard runs if settings.system.max_wait is a duration. It lets commits go on, unprotected, after that time.
+guard:
+  size: 1Gi  # for what it must know after a restart
+  storageClass: ""
+  resources:
+    requests: {cpu: 50m, memory: 192Mi}
+
 # Without a schedule, a job starts in the same hours as its systemd timer, at a time that follows from system.name.
 # "retries" counts the repetitions of a failed run. Enable the jobs of a system in one release only.
 jobs:
@@ -92,7 +99,7 @@ metrics:
   rules: ""  # the output of `threefold alerts rules`, given with --set-file
   labels: {}  # by which your Prometheus selects both
 
-# For all pods. protect, console, storage and each job can have their own nodeSelector, tolerations
+# For all pods. protect, guard, console, storage and each job can have their own nodeSelector, tolerations
 # and priorityClassName.
 nodeSelector: {}
 tolerations: []

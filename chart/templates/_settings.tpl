@@ -23,6 +23,11 @@ through its group, and Threefold refuses a secret file that a group can read. Ce
 {{- if (default dict .Values.settings.catch_up).token }}true{{ end -}}
 {{- end -}}
 
+{{- define "threefold.hasGuard" -}}
+{{- $limit := (default dict .Values.settings.system).max_wait | default "forever" | toString | trim | lower -}}
+{{- if and .Values.protect.enabled (ne $limit "forever") }}true{{ end -}}
+{{- end -}}
+
 {{/* Changes "table" in place, and appends to "found". The keys are sorted, so that equal values restart no pod. */}}
 {{- define "threefold.replaceReferences" -}}
 {{- range $key := keys .table | sortAlpha -}}

@@ -24,6 +24,9 @@
   {{- if and (include "threefold.hasCatchUp" .) (not (or $settings.catch_up.tls_certificate $settings.catch_up.allow_http)) -}}
     {{- $faults = append $faults "settings.catch_up.tls_certificate is required; hint: to send WAL unencrypted, set settings.catch_up.allow_http" -}}
   {{- end -}}
+  {{- if and (include "threefold.hasGuard" .) (include "threefold.hasCatchUp" .) -}}
+    {{- $faults = append $faults "settings.system.max_wait cannot be used with settings.catch_up: a former primary is stopped only by its waiting commits; hint: remove one" -}}
+  {{- end -}}
 {{- else if not $storage.enabled -}}
   {{- $faults = append $faults "nothing to install; hint: set protect.enabled or storage.enabled" -}}
 {{- end -}}

@@ -90,6 +90,16 @@ def test_only_changed_settings_restart_the_servers() -> None:
     assert same == again != changed
 
 
+def test_a_limit_on_the_wait_adds_the_guard_with_a_volume() -> None:
+    name, limit = "StatefulSet/crm-threefold-guard", "--set=settings.system.max_wait="
+    assert name not in render(example("cloudnative-pg"), f"{limit}forever")
+    guard = render(example("cloudnative-pg"), f"{limit}30s")[name]
+    assert pod_of(guard)["containers"][0]["args"] == ["guard"]
+    assert variables_of(guard)["THREEFOLD_SYSTEM__GUARD_DIR"].startswith("/var/lib/threefold/")
+    assert guard["spec"]["volumeClaimTemplates"]
+    assert "max_wait cannot be used with settings.catch_up" in template(example("patroni"), f"{limit}30s").stderr
+
+
 def test_the_console_has_a_volume_and_leaves_its_pod_only_with_tls() -> None:
     values, name = example("patroni") | {"console": {"enabled": True}}, "crm-threefold-console"
     objects = render(values)
