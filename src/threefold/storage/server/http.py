@@ -150,6 +150,7 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, _exc: Exception | None) -> None:
         self._server.connections.discard(self)
         self._transport = None
+        self._parser = None  # it refers to this connection, and the server rarely collects cycles (serve.py)
         for waiter in (self._wake, self._drained):
             if waiter is not None and not waiter.done():
                 waiter.set_exception(Disconnected())
