@@ -25,9 +25,10 @@ _PREFIXES: Final = (
 _PERMANENT: Final = ("epochs", "log seals", "files/claims", "files/runs")  # invariant 4, and files/compaction.py
 _MAX_PERMANENT_KB_A_DAY: Final = 10
 _TOLERANCE: Final = 1.1
-# By how much a figure may also differ, by its unit. A storage server compacts its journal only above 64 MiB.
-_NOISE: Final = {"MB of memory": 2, "open files": 3, "threads": 3, "kB local": 4, "objects": 2, "kB stored": 50}
-_NOISE_OF_JOURNAL_MB: Final = 84
+# By how much a figure may also differ, by its unit. Each thread's heap keeps freed memory (kernel/malloc.py), and a
+# storage server compacts its journal only above 64 MiB.
+_NOISE: Final = {"MB of memory": 8, "open files": 1, "kB local": 4, "objects": 2, "kB stored": 50}
+_NOISE |= {"MB on disk": 84, "threads": (os.cpu_count() or 1) + 4}  # the threads of asyncio's pool start on demand
 _NOISE_OF_ENTRIES: Final = 100  # the log's entries and bundles since the last segment
 
 Figure = tuple[str, str]  # the unit, and what is measured
@@ -42,6 +43,7 @@ class Trend:
     name: str
     thirds: tuple[float, float, float]
     a_day: float  # the growth from the second third to the last
+    stays_higher: bool  # than on every earlier day, throughout the last third; a pool of connections only varies
 
     @property
     def is_permanent(self) -> bool:
@@ -51,10 +53,11 @@ class Trend:
     def grows(self) -> bool:
         if self.is_permanent:
             return self.unit == "kB stored" and self.a_day > _MAX_PERMANENT_KB_A_DAY
-        noise = _NOISE.get(self.unit, _NOISE_OF_JOURNAL_MB)
+        noise = _NOISE[self.unit]
         if self.name in {"log", "bundles"}:
             noise *= _NOISE_OF_ENTRIES
-        return self.thirds[2] > self.thirds[1] * _TOLERANCE + noise
+        is_higher = self.thirds[2] > self.thirds[1] * _TOLERANCE + noise
+        return is_higher and (self.stays_higher or self.unit == "MB of memory")
 
 
 def trends(samples: Sequence[Sample]) -> list[Trend]:
@@ -64,7 +67,9 @@ def trends(samples: Sequence[Sample]) -> list[Trend]:
     found = []
     for figure in sorted({figure for sample in samples for figure in sample}):
         first, second, last = (median(sample.get(figure, 0) for sample in third) for third in thirds)
-        found.append(Trend(*figure, (first, second, last), (last - second) / days))
+        values = [sample.get(figure, 0) for sample in samples]
+        stays_higher = min(values[-days:]) > max(values[:-days])
+        found.append(Trend(*figure, (first, second, last), (last - second) / days, stays_higher))
     return found
 
 
