@@ -102,7 +102,7 @@ async def test_a_console_on_another_machine_recovers_the_application() -> None:
         ada = Client(link.partition("/join")[0])
         assert (await asyncio.to_thread(ada.enrol, link.partition("#")[2], password="a long sentence")).status == 201
         async with _console(here, config) as running:
-            assert "The primary still answers" in (await running.get(f"/actions/{ACTION}")).text
+            assert "The database still answers" in (await running.get(f"/actions/{ACTION}")).text
         (here.home / "uploads/offer.pdf").write_bytes(b"an offer")
         saved = await asyncio.to_thread(ada.post, "/api/v1/accounts", {"name": "The last customer"})
         assert saved.status == 201, saved.body

@@ -10,8 +10,10 @@ from typing import Any
 
 import pytest
 
+from tests.console.states import ENDED, GOING_ON, NOBODY_SAVES, PROTECTED, SITE_LOST, STORE_DOWN, judged, with_standby
 from tests.support.statuses import NOW, status_of
 from threefold import console
+from threefold.assembly.bootstrap.setup_list import SetupItem
 from threefold.console.pages import overview, overview_facts, systems
 from threefold.console.pages.overview_charts import charts_of
 from threefold.console.pages.overview_flow import picture_of
@@ -26,7 +28,6 @@ from threefold.operations.status.system_status import ProtectionStatus
 from threefold.operations.status.watcher import Watcher
 
 MARKUP = '<img src=x onerror="alert(1)">'
-ENDED = LeaderSeen("streaming", "", 1.0, "(process 7) has ended")
 NOT_WAITING = Commits((CommitWaitProblem(Effect.UNCONFIRMED, "commits do not wait for the stores", "threefold check"),))
 NO_AGENT = assess_files([WantedSet("media", "/media", "threefold_files", True)], {}, Commits((), agents=()), NOW)
 
@@ -36,18 +37,23 @@ def _html(template: str, context: dict[str, Any], *, operator: bool = True) -> s
     return TEMPLATES.get_template(template).render(context, visit=visit)
 
 
-def _overview(status: ProtectionStatus, watcher: Watcher | None = None, *, operator: bool = True) -> str:
-    context = overview.context_of(status, ("north", "south"), overview_facts.UNKNOWN, watcher)
+def _overview(
+    status: ProtectionStatus, watcher: Watcher | None = None, *, operator: bool = True, done: tuple = ()
+) -> str:
+    setup = tuple(SetupItem("", "A goal", each, "A fact.", "threefold something", "a.md") for each in done)
+    given = overview.FromSettings(("north", "south"), True, setup)
+    context = overview.context_of(status, given, overview_facts.UNKNOWN, watcher)
     return _html("overview_live.html", context, operator=operator)
 
 
 @pytest.mark.parametrize(
     ("status", "into_leader", "to_stores", "primary"),
     [
-        (status_of(), "flows", "flows flows flows", "confirms commits"),
-        (status_of(silent=("S3",)), "flows", "flows flows stops", "confirms commits"),
-        (status_of(silent=("S2", "S3")), "flows", "flows stops stops", "commits wait"),
-        (status_of(seen=ENDED), "stops", "idle idle idle", "answers"),
+        (PROTECTED, "flows", "flows flows flows", "answers"),
+        (STORE_DOWN, "flows", "flows flows stops", "answers"),
+        (NOBODY_SAVES, "flows", "flows stops stops", "saves wait"),
+        (GOING_ON, "flows", "flows stops stops", "saves without protection"),
+        (judged(seen=ENDED), "stops", "idle idle idle", "saves wait"),
         (status_of(seen=LeaderSeen("streaming", "", 60.0)), "stops", "idle idle idle", "answers"),
         (
             status_of(seen=LeaderSeen("streaming", "", 60.0), silent=("S1", "S2", "S3")),
@@ -56,7 +62,7 @@ def _overview(status: ProtectionStatus, watcher: Watcher | None = None, *, opera
             "answers",
         ),
         (status_of(commits=Commits(None, "refused")), "idle", "idle idle idle", "no answer"),
-        (status_of(commits=NOT_WAITING), "flows", "flows flows flows", "commits do not wait"),
+        (status_of(commits=NOT_WAITING), "flows", "flows flows flows", "saves without protection"),
     ],
 )
 def test_the_picture_shows_where_the_data_stops(
@@ -74,16 +80,42 @@ def test_files_stop_at_an_agent_that_is_not_connected() -> None:
 
 
 def test_a_fault_has_its_cause_and_remedy_and_no_rpo() -> None:
-    html = _overview(status_of(seen=ENDED))
-    assert "<h2>Unprotected</h2>" in html
+    html = _overview(judged(seen=ENDED))
+    assert "<h2>Nobody can save</h2>" in html
+    assert "<dfn>DRaaS server:</dfn>" in html
+    assert all(each in html for each in (">threefold guard --now</code>", "--release</code>", "/actions/go-on"))
     assert "The DRaaS server (process 7) has ended: commits wait until one runs." in html
     assert ">threefold protect</code>" in html
     assert "would be lost" not in html
 
 
+def test_work_that_goes_on_unprotected_is_at_risk_and_needs_no_way_out() -> None:
+    html = _overview(GOING_ON)
+    assert "<h2>Unprotected</h2>" in html
+    assert re.search("The cause:</span> 1 of 3 stores take writes", html)
+    assert "All that was saved since work went on unprotected" in html
+    assert not re.search("guard --now|/actions/go-on", html)
+
+
+@pytest.mark.parametrize("status", [PROTECTED, STORE_DOWN, NOBODY_SAVES, GOING_ON, SITE_LOST, with_standby(SITE_LOST)])
+def test_the_overview_has_no_term_of_the_protocol(status: ProtectionStatus) -> None:
+    text = re.sub(r"<[^>]*>", " ", _overview(status))
+    assert not re.findall("(?i)epoch|LSN|timeline|leader|voting|beacon|quorum|RPO|streaming", text)
+
+
+def test_the_list_of_the_setup_is_prominent_only_while_something_is_missing_and_no_outage_is_shown() -> None:
+    assert '<h2 id="setup">' in _overview(PROTECTED, done=(True, False))
+    assert "<summary>Before you leave it alone: 1 of 2 done" in _overview(SITE_LOST, done=(True, False))
+    assert "<summary>Before you leave it alone: 1 of 2 done" in _overview(PROTECTED, done=(True, None))
+    assert "<summary>Ready to be left alone" in _overview(PROTECTED, done=(True, True))
+
+
 def test_messages_and_table_names_stay_text_and_a_viewer_gets_no_action() -> None:
     alert = Alert("1", 812, NOW.isoformat(), MARKUP, 9000, [], "", f"{MARKUP}: 9,000 rows", "", marks=[MARKUP])
-    status, watcher = status_of(silent=("S3",), reason=MARKUP), Watcher("watching", "", [alert], WatchState(""))
+    status, watcher = (
+        with_standby(status_of(silent=("S3",), reason=MARKUP)),
+        Watcher("watching", "", [alert], WatchState("")),
+    )
     html, viewed = _overview(status, watcher), _overview(status, watcher, operator=False)
     assert "<img" not in html + viewed
     assert all(each in html for each in ("/actions/drill", "/actions/failover", 'name="transaction" value="812"'))
@@ -92,11 +124,12 @@ def test_messages_and_table_names_stay_text_and_a_viewer_gets_no_action() -> Non
 
 
 def test_the_worst_system_is_first_and_an_unmeasured_one_claims_nothing() -> None:
-    statuses = {"a": status_of(), "b": status_of(silent=("S3",)), "d": status_of(seen=ENDED)}
+    statuses = {"a": status_of(), "b": status_of(silent=("S3",)), "d": GOING_ON, "e": NOBODY_SAVES}
     rows = [systems.row_of(replace(each, system=name), overview_facts.UNKNOWN) for name, each in statuses.items()]
     html = _html("systems_live.html", systems.context_of([*rows, systems.Row("c")]))
     shown = [re.findall(r'(?:<bdi>|class="pill[^"]*">)(\w+)', row)[:2] for row in html.split("<tr>")[2:]]
-    assert shown == [["d", "Unprotected"], ["b", "Degraded"], ["a", "Protected"], ["c", "Measuring"]]
+    assert shown == [["e", "Nobody"], ["d", "Unprotected"], ["b", "Degraded"], ["a", "Protected"], ["c", "Measuring"]]
+    assert "Nobody can save in e." in html
 
 
 def test_the_charts_mark_the_time_without_a_leader() -> None:

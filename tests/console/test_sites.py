@@ -63,10 +63,13 @@ def test_the_report_of_a_silent_agent_is_not_shown_as_current(settings: Settings
     agent = agent_status(verdict="healthy", sentence="<b>answers", position={"replayed": "0/5000", "streaming": True})
     current, silent = (_html(settings, agents={"cloud": agent}, ages={"cloud": age}) for age in (1, 60))
     assert "&lt;b&gt;answers" in current
-    assert "streams" in current
+    assert "follows the database" in current
+    assert "0/5000" not in current
+    assert "Fail over to cloud" in current
     assert "silent for 1 min" in silent
     assert "healthy" not in silent
-    assert "streams" not in silent
+    assert "follows the database" not in silent
+    assert "Fail over" not in silent
 
 
 def test_a_missing_standby_does_not_contradict_the_protection(settings: Settings) -> None:
@@ -100,7 +103,7 @@ def test_a_further_switch_is_possible_from_the_promotion_on(settings: Settings, 
         with (tmp_path / OUTPUT).open("a") as output:
             print(json.dumps({"type": "progress", "step": step}), file=output)
         assert {ACTIONS[name].blocks_group(job) for name in ("failover", "failback", "continue-switch")} == {blocks}
-        assert ("Fail over to office" in _html(settings, **_during(step))) is not blocks
+        assert ("restore and switch to office" in _html(settings, **_during(step))) is not blocks
     assert ACTIONS["recover-application"].blocks_group(job)
 
 

@@ -37,13 +37,13 @@ def _html(template: str, **context: Any) -> str:
     return TEMPLATES.get_template(template).render(context, visit=SimpleNamespace(is_operator=True, base="/l/s/crm"))
 
 
-def test_a_store_votes_only_while_it_answers_and_the_leader_runs(settings: Settings) -> None:
+def test_a_store_takes_writes_only_while_it_answers_and_the_leader_runs(settings: Settings) -> None:
     ended = LeaderSeen("streaming", "", 1.0, "(process 7) has ended")
     states = [
         [row.state.lead for row in rows_of(settings, status)]
         for status in (None, status_of(silent=("S3",)), status_of(seen=ended), status_of(seen=ended, stores=()))
     ]
-    assert states == [["measuring"] * 3, ["voting", "voting", "no answer"], ["answers"] * 3, ["unknown"] * 3]
+    assert states == [["measuring"] * 3, ["takes writes"] * 2 + ["no answer"], ["answers"] * 3, ["unknown"] * 3]
 
 
 def test_the_message_of_a_store_stays_text(settings: Settings) -> None:

@@ -44,12 +44,16 @@ class NotRecoverable(BadInput):
 
 @dataclass(frozen=True, slots=True)
 class PlannedRecovery:
-    """``files_bytes``: the present size of the sets; None: unknown."""
+    """``files_bytes``: the present size of the sets; None: unknown.
+
+    ``may_lack_work``: the recovery is to the newest state, and work may have gone on unprotected after it.
+    """
 
     plan: Plan
     files_bytes: int | None
     takes: str
     warnings: list[str]
+    may_lack_work: bool = False
 
     @property
     def bytes_needed(self) -> int:
@@ -59,7 +63,7 @@ class PlannedRecovery:
         snapshot = self.plan.snapshot
         return [
             f"restore the snapshot of {iso(snapshot.stopped)} into `{into}`. {self._disk(into)}",
-            f"replay the log up to {target_words(self.plan.target)}",
+            f"apply the later changes, up to {target_words(self.plan.target)}",
         ]
 
     def _disk(self, into: Path) -> str:
@@ -94,7 +98,7 @@ def target_text(target: Target) -> str:
 def target_words(target: Target) -> str:
     if isinstance(target, Time):
         return iso(target.at)
-    return "the last confirmed change" if isinstance(target, Latest) else f"`{target}`"
+    return "the last one in the stores" if isinstance(target, Latest) else f"`{target}`"
 
 
 async def plan_recovery(parts: Components, target: Target) -> PlannedRecovery:
@@ -107,9 +111,10 @@ async def plan_recovery(parts: Components, target: Target) -> PlannedRecovery:
         raise NotFound(f"the snapshot for this moment is not usable: {why}", hint="`threefold verify` shows the damage")
     newest_major = max(points.catalogue.summaries, key=lambda each: each.part).major
     await asyncio.to_thread(programs_for, plan.snapshot, newest_major, parts.binaries)
-    warnings = [*points.extent.notes, *["the snapshot has damaged pages"] * bool(plan.snapshot.damaged_pages)]
+    is_latest, damage = isinstance(target, Latest), "the snapshot has damaged pages" * bool(plan.snapshot.damaged_pages)
+    warnings = list(filter(None, [points.doubt * is_latest, *points.extent.notes, damage]))
     takes = _takes(plan.snapshot.size + plan.wal_bytes + (files_bytes or 0), basis)
-    return PlannedRecovery(plan, files_bytes, takes, warnings)
+    return PlannedRecovery(plan, files_bytes, takes, warnings, is_latest and bool(points.doubt or points.declared))
 
 
 def refusal_facts(error: ThreefoldError) -> dict[str, Any]:
@@ -125,7 +130,7 @@ def _points_for(all_parts: list[RecoveryPoints], target: Target) -> RecoveryPoin
             raise NotRecoverable(target.at, period.reason, _whole(nearest_recoverable(periods, target.at), target.at))
         return period.points
     if newest.extent is None:
-        raise NotFound("the stores have no log yet", hint="start `threefold protect` or `threefold up`")
+        raise NotFound("the stores have nothing to recover yet", hint="start `threefold protect` or `threefold up`")
     part = part_for(newest.catalogue.summaries, newest.extent, target)
     return next(each for each in all_parts if each.extent and each.extent.part == part)
 

@@ -16,7 +16,6 @@ from threefold.assembly.bootstrap.open_system import OpenSystem, SharedBySystems
 from threefold.assembly.bootstrap.status import read_again, unknown_status
 from threefold.assembly.settings.sections import Settings
 from threefold.console.reading import Reading
-from threefold.engine.health.protection import Protection
 from threefold.engine.undo.alerts.beacon import read_state
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound, ThreefoldError
@@ -34,10 +33,6 @@ _MIN_RARE_S: Final = 20.0  # how often the answers that change rarely are read
 _RARE_S_PER_SYSTEM: Final = 1.0
 _FOLDER_READ_S: Final = 5.0
 _AT_ONCE: Final = 8  # systems of the list; more would use up each other's time limits
-
-
-def claims_protection(status: ProtectionStatus) -> bool:
-    return status.assessment.protection in {Protection.PROTECTED, Protection.DEGRADED}
 
 
 class System:
@@ -77,7 +72,7 @@ class System:
     async def measure(self, wait_s: float | None = None) -> ProtectionStatus | None:
         """`shown`, after a measurement or after ``wait_s``. Without that, it waits only briefly if it has a fault."""
         asked = self._clock.monotonic()
-        if wait_s is None and (last := self.shown(asked)) and not claims_protection(last):
+        if wait_s is None and (last := self.shown(asked)) and not last.assessment.holds:
             wait_s = _FAULT_WAIT_S
         await self._status.wait(asked - CURRENT_S, wait_s)
         return self.shown(asked)
@@ -86,7 +81,7 @@ class System:
         """What a request of that time may show; None if there is nothing. An error is an unknown state."""
         last = self._status.value
         status = unknown_status(self.name, last) if isinstance(last, ThreefoldError) else last
-        max_age_s = CURRENT_S if status is None or claims_protection(status) else _FAULT_SHOWN_S
+        max_age_s = CURRENT_S if status is None or status.assessment.holds else _FAULT_SHOWN_S
         return status if self._status.began >= asked - max_age_s else None
 
     async def read_details(self, *, watcher: bool, wait_s: float | None = None) -> None:

@@ -15,6 +15,7 @@ from starlette.routing import Route
 from threefold.console.links import Role
 from threefold.console.state import Console
 from threefold.console.systems import System
+from threefold.console.words import TERMS
 from threefold.kernel.errors import Refused
 from threefold.kernel.words import duration, size
 from threefold.ui.web import assets
@@ -80,7 +81,7 @@ class Visit:
         return dict(parse_qsl((await self.request.body()).decode(errors="replace")))
 
     def page(self, template: str, status: int = 200, /, **context: Any) -> Response:
-        html = TEMPLATES.get_template(template).render(context, visit=self)
+        html = TEMPLATES.get_template(template).render(context, visit=self, terms=TERMS)
         return HTMLResponse(html.encode(errors="replace"), status)
 
     def redirect(self, path: str) -> Response:

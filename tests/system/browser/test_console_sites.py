@@ -94,7 +94,7 @@ async def test_a_drill_and_a_failover_from_the_passphrase(browser: Browser, tmp_
         assert "Verified: 1 report" in audit.stdout
 
         await page.goto(running.url("/sites"))
-        await _sees(person, "streams")
+        await _sees(person, "follows the database")
         await _sees(person, "healthy")
         await _check(person, "sites")
         await _follow(person, f"Fail over to {AWAY}")
@@ -116,7 +116,7 @@ async def test_a_drill_and_a_failover_from_the_passphrase(browser: Browser, tmp_
             await _check(person, "sites-lost")
             await page.goto(running.url())
             person.clicks = 0
-            await _follow(person, "Fail over")
+            await page.locator(".overview-actions .primary", has_text="Fail over").click()
             await _sees(person, "unplanned: ")
             await _sees(person, "Nothing that was confirmed")
             await _check(person, "failover-preview")
@@ -153,7 +153,7 @@ async def test_a_failback_after_a_switch_that_was_ordered_elsewhere(browser: Bro
             await clients.progress(10)
             await sites.agent(HOME, "--rebuild")
             await _follow(person, f"Fail back to {HOME}")
-            await _sees(person, f"The agent at {AWAY} shuts its PostgreSQL down cleanly")
+            await _sees(person, f"PostgreSQL at {AWAY} is shut down cleanly")
             await _sees(person, "Switch 1 of ")
             await _check(person, "failback-preview")
             await _confirm(person, "Fail back")
@@ -222,7 +222,7 @@ async def test_a_further_switch_follows_one_whose_target_died_during_its_promoti
                 return "job" in page.hidden_fields and "unplanned: " in page.text
 
             await until(is_offered, "a further switch")
-            assert f"Fail over to {HOME}" in (await running.get("/sites")).text
+            assert f"restore and switch to {HOME}" in (await running.get("/sites")).text
             assert "job" in (await running.get("/actions/recover-application")).hidden_fields
             await running.ended(await running.start("failover"))
             await sites.writes(HOME)

@@ -60,7 +60,7 @@ async def test_a_scrub_repairs_a_damaged_object(world: World) -> None:
                 path.write_bytes(flip_bit(body, 1000))
     assert await _packs(here, "S2") != whole
     await page.goto(world.running.url("/stores"))
-    await expect(page.locator("[data-store=S2]")).to_contain_text("Voting")
+    await expect(page.locator("[data-store=S2]")).to_contain_text("Takes writes")
     await expect(page.locator("main")).to_contain_text("No scrub yet")
     locks = page.get_by_role("table", name="Locks by store").locator("tbody tr")
     await expect(locks).to_contain_text(["Locked until", "Off", "Locked until"])

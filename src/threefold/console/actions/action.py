@@ -20,7 +20,8 @@ class Preview:
     ``arguments``: of `threefold`, without --json and --config. If they differ when the button is pressed, the preview
     is shown again. ``fields``: what the button sends, such as a relative time as an absolute one. ``facts``: JSON for
     templates/previews/ACTION.html, which is optional, and for the job. ``refusal``: why it cannot start now.
-    ``agreed``: what else must be unchanged when the button is pressed.
+    ``agreed``: what else must be unchanged when the button is pressed. ``consent``: the label of a box that the
+    operator must tick, if the action can lose saved work.
     """
 
     title: str
@@ -36,6 +37,7 @@ class Preview:
     facts: Mapping[str, Any] = field(default_factory=dict)
     costs: str = ""
     agreed: object = None
+    consent: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -44,7 +44,7 @@ async def _prepare_copy(visit: Visit, fields: Fields) -> Preview:
             *[f"restore the files of that moment into `{copy.files}`"] * bool(sets),
         ],
         takes=planned.takes,
-        loses="Nothing. Production, the log and the snapshots are not changed.",
+        loses="Nothing. Production and the stores are not changed.",
         warnings=planned.warnings,
         fields={"to": to},
         facts={"folder": str(copy.folder)},
@@ -79,12 +79,12 @@ async def _prepare_snapshot(visit: Visit, _: Fields) -> Preview:
         "Take the snapshot",
         ["snapshot"],
         happens=[
-            "read the database while it is in use, from the warm standby if there is one",
+            "read the database while it is in use, from the standby if there is one",
             "send the data that the stores do not have yet",
         ],
         takes=takes,
         loses="Nothing. The reading adds load to the database's server.",
-        refusal=Unavailable(f"a snapshot needs the log: {cause.text}", hint=cause.hint) if cause else None,
+        refusal=Unavailable(f"a snapshot needs a working protection: {cause.text}", hint=cause.hint) if cause else None,
     )
 
 

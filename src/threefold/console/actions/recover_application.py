@@ -61,8 +61,8 @@ async def _prepare(visit: Visit, fields: Fields) -> Preview:
         "--production",
         "--only-if-lost",
     ]
-    start = f"start it on `{site.listen}` as the new primary, with its subscriptions, scheduled jobs and archiving"
-    warm = "this system has a warm standby; if that still runs, a fail-over is faster"
+    start = f"start it on `{site.listen}` for production, with its subscriptions, scheduled jobs and archiving"
+    warm = "this system has a standby; if that still runs, a fail-over is faster"
     return Preview(
         _TITLE,
         _TITLE,
@@ -72,7 +72,7 @@ async def _prepare(visit: Visit, fields: Fields) -> Preview:
             *_files_steps(settings, into),
         ],
         takes=planned.takes,
-        loses=_loses(settings, target),
+        loses=_loses(settings, target, may_lack_work=planned.may_lack_work),
         warnings=[*planned.warnings, *[warm] * (settings.recovery.standby == "warm")],
         needs_name=True,
         fields={"to": to},
@@ -107,10 +107,10 @@ async def _refuse_working_primary(parts: Components) -> None:
     server = protected_server(parts)
     address, report = await asyncio.gather(server.answering(), server.last_report())
     if address:
-        raise Refused(f"the primary still answers at {address}", hint=_INSTEAD)
+        raise Refused(f"the database still answers at {address}", hint=_INSTEAD)
     if report and report.streaming and abs(parts.clock.now() - report.at) <= FRESH:
         hint = f"if both have just failed, reload this page in {FRESH.seconds} s; {_INSTEAD}"
-        raise Refused("the DRaaS server still reports that it receives the primary's log", hint=hint)
+        raise Refused("Threefold still receives the changes of the database", hint=hint)
 
 
 def _check_place(into: Path, site: Site) -> None:
@@ -138,12 +138,14 @@ def _files_steps(settings: Settings, into: Path) -> list[str]:
     ]
 
 
-def _loses(settings: Settings, target: Target) -> str:
+def _loses(settings: Settings, target: Target, *, may_lack_work: bool) -> str:
     if not isinstance(target, Latest):
         return f"The application continues without the changes after {target_words(target)}."
+    if may_lack_work:
+        return "Any work that was saved while the stores were not reached: see the warning. Nothing is overwritten."
     if settings.system.durability == "async":
-        return "The last changes before the disaster, because commits did not wait for the stores."
-    return "No change that was confirmed while the system was protected. Nothing is overwritten."
+        return "The last changes before the disaster, because saves did not wait for the stores."
+    return "No change that was saved while the system was protected. Nothing is overwritten."
 
 
 def _stop_unfinished(job: Job) -> None:

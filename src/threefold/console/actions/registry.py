@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from threefold.console.actions import drill, recover, recover_application, restore_file, scrub, switch
+from threefold.console.actions import drill, go_on, recover, recover_application, restore_file, scrub, switch
 from threefold.console.actions.action import Action
 
 _ALL: Final[list[Action]] = [
@@ -12,6 +12,7 @@ _ALL: Final[list[Action]] = [
     *recover.ACTIONS,
     *recover_application.ACTIONS,
     *switch.ACTIONS,
+    *go_on.ACTIONS,
     *drill.ACTIONS,
     *scrub.ACTIONS,
     *restore_file.ACTIONS,

@@ -24,7 +24,7 @@ _RATES: Final = {"20MB/s": 20e6, "100MB/s": 100e6, _NO_LIMIT: inf}  # the first 
 _ASSUMED_BYTES_S: Final = 50e6  # until a throughput was measured
 _START_S: Final = 3.0
 _OBJECTS_AT_ONCE: Final = 8
-_LOSES: Final = "Nothing. Commits continue, and a copy is replaced only by a verified one."
+_LOSES: Final = "Nothing. Work goes on, and a copy is replaced only by a verified one."
 
 
 async def _prepare_scrub(visit: Visit, fields: Fields) -> Preview:

@@ -15,19 +15,22 @@ from dataclasses import replace
 from typing import Final
 
 from threefold.assembly.bootstrap.components import Components, journal_of, site_of
+from threefold.assembly.bootstrap.health import setup_of
 from threefold.assembly.bootstrap.switch_host import is_carried_out_here, why_not_here
 from threefold.assembly.bootstrap.switch_request import cluster_warning, dry_run, read_request
 from threefold.console.actions.action import Action, Fields, Preview
 from threefold.console.visit import Visit
+from threefold.console.words import STEP_WORDS
 from threefold.engine.failover.switching.steps import StepKind
 from threefold.engine.failover.switching.switch_request import SwitchRequest, health_evidence, refusal
-from threefold.engine.failover.switching.switch_words import STEP_TEXTS, differences_text, remaining_steps
+from threefold.engine.failover.switching.switch_words import differences_text, remaining_steps
 from threefold.kernel.errors import Refused
 from threefold.kernel.words import sentence, size
 from threefold.operations.status.site_words import rebuild_command
 
 _REASON: Final = "--reason=a person ordered it in the console"
 _UNTIL_SERVING: Final = "--until=serving"
+_FIGURES: Final = re.compile(r"\d[\d.,]* \w+|\d")  # an amount or a time may advance after the preview
 _SEE_SITES: Final = "the page Sites shows the active site, and the steps of each switch"
 
 
@@ -41,7 +44,8 @@ async def _failover(visit: Visit, fields: Fields) -> Preview:
     """The switch is planned while the active site works, unless the field ``force`` is set."""
     async with visit.system.parts() as parts:
         request = await read_request(parts, journal_of(parts), planned=True)
-        title, healthy = f"Fail over to {request.to}", works(request)
+        title = f"Fail over to {request.to}" if request.warm else f"Restore and switch to {request.to}"
+        healthy = works(request)
         if request.running:
             return _during_a_switch(title, request)
         forced = healthy and "force" in fields
@@ -70,27 +74,46 @@ async def _failback(visit: Visit, _: Fields) -> Preview:
 async def _preview(
     parts: Components, request: SwitchRequest, title: str, arguments: list[str], *, forced: bool = False
 ) -> Preview:
-    plan = await dry_run(parts, journal_of(parts), request, forced=forced)
-    refused, waiting = refusal(request, forced=forced), plan["unconfirmed_bytes"]
+    """If saved work is at risk, the command accepts its loss, and the form asks for that consent."""
+    plan = await dry_run(parts, journal_of(parts), request, forced=forced, accepts_loss=True)
+    refused, waiting = refusal(request, forced=forced, accepts_loss=True), plan["unconfirmed_bytes"]
+    consent = f"I accept that work which was saved only at {request.active.site} is missing at {request.to}."
     warnings = [*_warnings(parts, request, forced=forced), await cluster_warning(parts.settings, request)]
-    first, *steps = plan["steps"]
     evidence = list(request.target.evidence) if request.target else []
     return Preview(
         title,
         title,
-        [*arguments, _REASON],
-        happens=[f"{first}, {_kind(request, forced=forced)}", *steps],
+        [*arguments, *["--accept-loss"] * bool(request.at_risk), _REASON],
+        happens=list(_steps(request, forced=forced)),
         takes=f"{sentence(plan['expected'] + ', until the new site accepts writes')} {plan['expected_basis']}",
-        loses=sentence(plan["lost"]) + (f" Not confirmed yet: {size(waiting)}." if waiting else ""),
+        loses=sentence(plan["lost"]) + (f" Saves that still wait: {size(waiting)}." if waiting else ""),
         warnings=[] if refused else list(filter(None, warnings)),
         needs_name=True,
         refusal=refused,
-        agreed=(request.active.switch_number, re.sub(r"\d[\d.,]* \w+", "", plan["lost"])),  # an amount may grow
+        agreed=(request.active.switch_number, _FIGURES.sub("", plan["lost"])),
+        consent=consent if request.at_risk else "",
         facts={
             "to": request.to,
-            "lists": {f"Evidence at {request.to}:": evidence, differences_text(request.to): plan["differences"]},
+            "lists": {differences_text(request.to): plan["differences"]},
+            "folded": {f"Evidence at {request.to}": evidence, "The steps in technical terms": plan["steps"]},
         },
     )
+
+
+def _steps(request: SwitchRequest, *, forced: bool) -> Iterator[str]:
+    """Say the steps of the dry run in plain words."""
+    source, target = request.active.site, request.to
+    yield f"the switch is {_kind(request, forced=forced)}"
+    if request.stops_source:
+        yield f"PostgreSQL at {source} is shut down cleanly"
+    yield f"the site {source} is locked out of the stores, which take no more changes from it"
+    if request.warm:
+        yield f"the standby at {target} gets the last changes from the stores"
+    else:
+        yield f"the database is restored from the stores at {target}"
+    yield from (f"the files {each['name']} are completed in `{each['path']}`" for each in request.copies)
+    yield f"the site {target} becomes active, and accepts writes. You then send the application there"
+    yield "the protection continues there, with a new snapshot"
 
 
 def _kind(request: SwitchRequest, *, forced: bool) -> str:
@@ -99,25 +122,31 @@ def _kind(request: SwitchRequest, *, forced: bool) -> str:
         return "planned" + (f", because {source} works: {health_evidence(request)}" if works(request) else "")
     if forced:
         return f"unplanned, although {source} looks healthy"
-    cause = request.target.sentence if request.target else f"no DRaaS server receives the changes of {source}"
+    cause = request.target.sentence if request.target else f"Threefold receives no changes from {source}"
     return f"unplanned: {cause or 'no diagnosis yet'}"
 
 
 def _warnings(parts: Components, request: SwitchRequest, *, forced: bool) -> Iterator[str]:
     source, target = request.active.site, request.to
+    if request.at_risk:
+        yield f"this switch can lose saved work. Keep the data folder at {source}, if it exists: it may have that work"
     if request.here:
-        folder = site_of(parts.settings, target).data_dir
-        yield f"no agent runs at {target}: the database will run on this machine, {socket.gethostname()}, in `{folder}`"
+        folder, host = site_of(parts.settings, target).data_dir, socket.gethostname()
+        yield f"no standby runs at {target}: the database will run on this machine, {host}, in `{folder}`"
     elif request.target is not None and not request.warm:
         yield f"the standby is not ready: {request.target.copy_why or 'it is being prepared'}"
+    afterwards = "saves there will hang: stop it after the switch"
+    if request.at_risk:
+        afterwards = "it may go on saving until it learns of the switch, and that work is lost: stop it first"
     if forced or (request.planned and not request.stops_source):
-        cause = "" if forced else ", because no agent runs there"
-        yield f"PostgreSQL at {source} is not shut down{cause}. Its commits will never return: stop it after the switch"
+        cause = "" if forced else ", because `threefold standby` does not run there"
+        yield f"PostgreSQL at {source} is not shut down{cause}, so {afterwards}"
     elif not request.planned:
-        yield f"if PostgreSQL still runs at {source}, its commits will never return: stop it after the switch"
+        yield f"if PostgreSQL still runs at {source}, {afterwards}"
     if request.leader is None or request.leader_silent:
         effect = "wait" if parts.settings.failover.strict else "do not reach the stores"
-        yield f"no DRaaS server reports. Commits at {target} {effect} until `threefold protect` runs"
+        start = setup_of(parts.settings).protect or "threefold protect"
+        yield f"Threefold copies no changes now. Saves at {target} {effect} until `{start}` runs"
 
 
 async def _continue(visit: Visit, _: Fields) -> Preview:
@@ -135,8 +164,8 @@ async def _continue(visit: Visit, _: Fields) -> Preview:
         if obstacle := await asyncio.to_thread(why_not_here, site, promoting=switch.took_over):
             return _refused(title, Refused(obstacle, hint=f"at {site.name} run `threefold standby --site {site.name}`"))
         preview = await _preview(parts, request, title, ["failover", f"--to={site.name}", "--here"])
-    steps = [STEP_TEXTS[kind] for kind in remaining_steps(switch)]
-    takes = "The copy is complete: only the promotion and a snapshot remain." if switch.took_over else preview.takes
+    steps = [STEP_WORDS[kind] for kind in remaining_steps(switch)]
+    takes = "The copy is complete: only its start and a snapshot remain." if switch.took_over else preview.takes
     return replace(preview, arguments=preview.arguments[:-1], happens=steps, takes=takes, loses="Nothing more.")
 
 
@@ -145,10 +174,12 @@ async def _abandon(visit: Visit, _: Fields) -> Preview:
     async with visit.system.parts() as parts:
         switch = (await journal_of(parts).read()).newest
     if switch is None or not switch.under_way:
-        return _refused(title, Refused("no switch can be abandoned: that ends with its promotion", hint=_SEE_SITES))
+        return _refused(
+            title, Refused("no switch can be abandoned: that ends when the new site takes over", hint=_SEE_SITES)
+        )
     happens = [
         f"switch {switch.number} to {switch.target} ends, and {switch.source} stays the active site",
-        f"commits continue when PostgreSQL runs at {switch.source}, and a DRaaS server has begun a new epoch",
+        f"users can save again when PostgreSQL runs at {switch.source}, and Threefold has reconnected to it",
     ]
     return Preview(
         title, title, ["failover", "--abandon"], happens, "About a second.", needs_name=True, agreed=switch.number

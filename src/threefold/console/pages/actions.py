@@ -14,7 +14,7 @@ from threefold.console.jobs.record import ID, Job, command_text
 from threefold.console.visit import SYSTEM, Visit, route
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
 
-_OWN_FIELDS = ("job", "shown", "name")
+_OWN_FIELDS = ("job", "shown", "name", "consent")
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +81,8 @@ def _running_in_group(visit: Visit, action: Action) -> Job | None:
 def _objection(visit: Visit, prepared: _Prepared) -> ThreefoldError | None:
     if prepared.fields.get("shown") != prepared.digest:
         return Refused("nothing was started: the situation has changed", hint="read the new preview below")
+    if prepared.preview.consent and not prepared.fields.get("consent"):
+        return BadInput("nothing was started: the possible loss is not accepted", hint="tick the box to accept it")
     if prepared.preview.needs_name and prepared.fields.get("name", "").strip() != visit.system_name:
         return BadInput("nothing was started: the name does not match", hint=f"type `{visit.system_name}`")
     return None

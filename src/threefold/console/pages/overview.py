@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, Final
 
 from starlette.responses import Response
 
+from threefold.assembly.bootstrap.setup_list import SetupItem, setup_list
+from threefold.console.next_action import offers_for, seems_lost
 from threefold.console.pages import overview_facts as facts
 from threefold.console.pages.overview_charts import charts_of
 from threefold.console.pages.overview_flow import picture_of
-from threefold.console.systems import System, claims_protection
+from threefold.console.systems import System
 from threefold.console.visit import SYSTEM, Visit, route
+from threefold.console.words import uncommon_terms
 from threefold.kernel.errors import ThreefoldError
 from threefold.operations.status import site_words, wording
 from threefold.operations.status.system_status import ProtectionStatus
@@ -21,6 +25,15 @@ from threefold.operations.status.watcher import Watcher, watcher_of
 _PAGE_WAIT_S: Final = 0.75  # then the page appears without the state, and console.js asks for it
 _DETAILS_WAIT_S: Final = 0.1
 _MAX_CHANGES: Final = 5
+
+
+@dataclass(frozen=True, slots=True)
+class FromSettings:
+    """What the overview takes from the settings. The defaults are for settings that cannot be read."""
+
+    site_names: tuple[str, ...] = ()
+    guard_allowed: bool = False
+    setup: tuple[SetupItem, ...] = ()
 
 
 async def _overview(visit: Visit) -> Response:
@@ -41,29 +54,36 @@ async def _context(system: System, wait_s: float | None) -> dict[str, Any]:
     if status is None:
         return {"status": None}
     await system.read_details(watcher=True, wait_s=_DETAILS_WAIT_S)
-    site_names: tuple[str, ...] = ()
+    given = FromSettings()
     with suppress(ThreefoldError):  # the status reports it
-        site_names = tuple(each.name for each in system.settings.sites())
-    return context_of(status, site_names, facts.last_snapshot(system.snapshots.value, status), system.watcher.value)
+        settings = system.settings
+        setup = tuple(setup_list(settings, status, system.config.absolute()))
+        given = FromSettings(tuple(each.name for each in settings.sites()), not settings.needs_unlimited_wait, setup)
+    return context_of(status, given, facts.last_snapshot(system.snapshots.value, status), system.watcher.value)
 
 
 def context_of(
     status: ProtectionStatus,
-    site_names: tuple[str, ...],
+    given: FromSettings,
     snapshot: facts.Fact,
     watcher: Watcher | ThreefoldError | None,
 ) -> dict[str, Any]:
     """``watcher`` is None until it is read."""
     watcher = watcher_of(watcher, status.at) if isinstance(watcher, ThreefoldError) else watcher
-    history, sites = status.leader and status.leader.history, status.sites
+    history, sites, headline = status.leader and status.leader.history, status.sites, wording.headline(status)
     decisions = [line for agent in site_words.reporting(sites).values() for line in site_words.decision_lines(agent)]
     return {
         "status": status,
-        "headline": wording.headline(status),
-        "claims": claims_protection(status),
+        "headline": headline,
+        "explained": uncommon_terms(headline.text),
+        "way_out": _way_out(headline.way_out),
+        "claims": status.assessment.holds,
+        "offers": offers_for(status, guard_allowed=given.guard_allowed),
+        "seems_lost": seems_lost(status),
+        "setup": given.setup,
         "notes": [*decisions, *site_words.switch_lines(sites), *site_words.former_lines(sites)],
         "since": [_start(status.at, each.since_s) for each in status.assessment.reasons],
-        "picture": picture_of(status, site_names) if status.stores else None,
+        "picture": picture_of(status, given.site_names) if status.stores else None,
         "rpo": facts.rpo(status),
         "snapshot": snapshot,
         "drill": facts.last_drill(status),
@@ -71,6 +91,11 @@ def context_of(
         "changes": [(each, _around(each.at)) for each in watcher.alerts[:_MAX_CHANGES]] if watcher else [],
         "watcher_lines": wording.watcher_lines(watcher) if watcher else [],
     }
+
+
+def _way_out(lines: str) -> list[tuple[str, str]]:
+    """Split each line into its words and its command, which is empty if it has none."""
+    return [(words, command) for words, _, command in (line.partition(": ") for line in lines.splitlines())]
 
 
 def _start(now: datetime, since_s: float | None) -> datetime | None:

@@ -49,6 +49,6 @@ def charts_of(history: History, now: float) -> tuple[Chart, ...]:
         return Chart(title, meaning, summary, duration(steps * STEP_S), steps, bars, gaps)
 
     return (
-        chart("Commit wait", "Mean time until two stores have a change", waits, _MIN_WAIT_SCALE_S, "no commits"),
+        chart("Wait of a save", "Mean time until two stores have a change", waits, _MIN_WAIT_SCALE_S, "no commits"),
         chart("Lag", "Age of the oldest change that is not on two stores", lags, _MIN_LAG_SCALE_S, ""),
     )

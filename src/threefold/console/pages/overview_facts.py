@@ -1,4 +1,4 @@
-"""The RPO, the last snapshot and the last drill, as the overview and the list of systems show them."""
+"""The data at risk, the last snapshot and the last drill, as the overview and the list of systems show them."""
 
 from __future__ import annotations
 
@@ -28,6 +28,8 @@ UNKNOWN: Final = Fact("unknown", Tone.UNKNOWN)
 
 
 def rpo(status: ProtectionStatus) -> Fact:
+    if status.assessment.goes_on:
+        return Fact("new work", Tone.BAD, wording.rpo_text(status))
     whole = status.assessment.protected and not status.applications
     text = wording.rpo_text(status) if whole else wording.database_rpo_text(status)
     if text == wording.UNKNOWN_RPO:

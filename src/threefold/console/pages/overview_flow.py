@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
+from threefold.console.next_action import receives_changes
+from threefold.console.words import store_words
 from threefold.engine.failover.agent_beacon import SILENCE_S
 from threefold.engine.health.commit_wait import Effect
 from threefold.engine.health.protection import GRAVEST, Protection
@@ -17,19 +19,18 @@ from threefold.operations.status.wording import TONES, Tone, store_state
 from threefold.storage.quorum.constants import QUORUM
 
 _OF_EFFECT: Final = {
-    Effect.UNCONFIRMED: (Tone.BAD, "commits do not wait"),
-    Effect.BLOCKED: (Tone.WARNING, "commits wait"),
-    Effect.BOUNDED: (Tone.WARNING, "asynchronous"),
+    Effect.UNCONFIRMED: (Tone.BAD, "saves without protection"),
+    Effect.BLOCKED: (Tone.WARNING, "saves wait"),
+    Effect.BOUNDED: (Tone.WARNING, "saves before the stores"),
     Effect.UNKNOWN: (Tone.UNKNOWN, "unknown"),
 }
 _OF_LEADER: Final = {
-    "streaming": (Tone.GOOD, "streaming"),
+    "streaming": (Tone.GOOD, "copies each change"),
     "waiting-for-stores": (Tone.WARNING, "waits for the stores"),
-    "spooling": (Tone.BAD, "writes to its spool"),
-    "waiting-for-primary": (Tone.WARNING, "waits for the primary"),
+    "spooling": (Tone.BAD, "copies only to its own disk"),
+    "waiting-for-primary": (Tone.WARNING, "waits for the database"),
     "between-epochs": (Tone.WARNING, "reconnects"),
 }
-_RECEIVING: Final = frozenset({"streaming", "waiting-for-stores", "spooling"})
 
 
 class Flow(StrEnum):
@@ -104,7 +105,7 @@ def _database_lane(status: ProtectionStatus, stores: tuple[Node, ...]) -> Lane:
     else:
         to_stores = (Flow.IDLE,) * len(stores)
     if (source := status.source) is None or source.promoted:
-        return Lane((_primary(status, "Primary", Flow.IDLE), leader), to_stores)
+        return Lane((_primary(status, "Database", Flow.IDLE), leader), to_stores)
     tone = TONES[source.faults[0].protection] if source.faults else Tone.GOOD
     flow = {Tone.BAD: Flow.STOPS, Tone.UNKNOWN: Flow.IDLE}.get(tone, Flow.FLOWS)
     lag = "" if source.rpo_s is None else f"lag {duration(source.rpo_s)}"
@@ -119,13 +120,11 @@ def _into(store: Node, *, sends: bool) -> Flow:
 def _primary(status: ProtectionStatus, title: str, inflow: Flow) -> Node:
     problems = status.commits.problems if status.commits else None
     effects = {each.effect for each in problems or ()}
-    healthy = (Tone.UNKNOWN, "no answer") if problems is None else (Tone.GOOD, "confirms commits")
+    healthy = (Tone.UNKNOWN, "no answer") if problems is None else (Tone.GOOD, "answers")
     tone, state = next((words for effect, words in _OF_EFFECT.items() if effect in effects), healthy)
-    database = status.database or status.assessment
-    if tone is Tone.GOOD and not database.protected:
-        waits = any(each.text.startswith("commits wait") for each in database.reasons)
-        tone, state = _OF_EFFECT[Effect.BLOCKED] if waits else (Tone.GOOD, "answers")
-    return Node("database", title, tone, state, str(status.manager or "PostgreSQL"), inflow)
+    if status.assessment.nobody_can_save:
+        tone, state = _OF_EFFECT[Effect.BLOCKED]
+    return Node("database", title, tone, state, f"{status.manager or 'PostgreSQL'}, the primary", inflow)
 
 
 def _leader(status: ProtectionStatus) -> Node:
@@ -140,7 +139,7 @@ def _leader(status: ProtectionStatus) -> Node:
     tone, state = _OF_LEADER.get(seen.state, (Tone.UNKNOWN, seen.state))
     if seen.age_s is None:
         return Node("server", title, Tone.UNKNOWN, "unknown", host)
-    if seen.state not in _RECEIVING:
+    if not receives_changes(status):
         return Node("server", title, tone, state, host, Flow.STOPS)
     primary_answers = status.commits is not None and status.commits.problems is not None
     return Node("server", title, tone, state, host, Flow.FLOWS if primary_answers else Flow.IDLE)
@@ -155,7 +154,7 @@ def _stores(status: ProtectionStatus) -> tuple[Node, ...]:
         well = state.tone is Tone.GOOD
         detail = milliseconds(line.p50_ms / 1000) if well and line and line.p50_ms else ""
         tone = Tone.UNKNOWN if seen.answers and not lives else state.tone  # the fault is not this store's
-        nodes.append(Node("store", seen.name, tone, "takes writes" if well else str(state), detail))
+        nodes.append(Node("store", seen.name, tone, store_words(state), detail))
     return tuple(nodes)
 
 
@@ -178,7 +177,9 @@ def _files_lane(status: ProtectionStatus, stores: tuple[Node, ...]) -> Lane | No
     if worst.protection is Protection.UNKNOWN:
         return Lane((files, Node("server", "Files agent", Tone.UNKNOWN, "unknown")), idle)
     fails, host = tone is Tone.BAD, worst.host and f"on {worst.host}"
-    agent = Node("server", "Files agent", *((Tone.BAD, "fails") if fails else (Tone.GOOD, "running")), host, Flow.FLOWS)
+    agent = Node(
+        "server", "Files agent", *((Tone.BAD, "fails") if fails else (Tone.GOOD, "copies each file")), host, Flow.FLOWS
+    )
     return Lane((files, agent), tuple(Flow.STOPS if fails else _into(each, sends=True) for each in stores))
 
 
@@ -192,8 +193,8 @@ def _standby(status: ProtectionStatus, site: str) -> Node:
     if sites.ages[site] >= SILENCE_S or agent.role != "standby":
         return Node("database", "Standby", role.tone, str(role))
     if not agent.copy_ready:
-        return Node("database", "Standby", Tone.WARNING, "does not replay", inflow=Flow.STOPS)
-    source = "streams from the primary" if agent.position.get("streaming") else "fed from the stores"
+        return Node("database", "Standby", Tone.WARNING, "not ready", inflow=Flow.STOPS)
+    source = "follows the database" if agent.position.get("streaming") else "follows the stores"
     return Node("database", "Standby", Tone.GOOD, "ready", source, Flow.FLOWS)
 
 

@@ -43,6 +43,8 @@ async def _axis(visit: Visit) -> Response:
         axis = Axis.of(_range(visit), (each.at for each in events), now)
         if "log" in visit.request.query_params:
             activity = await _activity(visit, parts, newest, axis, unknown)
+    may_lack = list(filter(None, [*newest.declared, newest.doubt]))
+    notes = [*unknown, *newest.catalogue.notes, *(newest.extent.notes if newest.extent else ())]
     return visit.page(
         "points_axis.html",
         axis=axis,
@@ -51,7 +53,8 @@ async def _axis(visit: Visit) -> Response:
         events=axis.events([*events, *_restore_points(activity)]),
         activity=activity,
         newest=newest,
-        notes=[*unknown, *newest.catalogue.notes, *(newest.extent.notes if newest.extent else ())],
+        may_lack=may_lack,
+        notes=[each for each in notes if each not in may_lack],
     )
 
 

@@ -9,13 +9,15 @@ from starlette.responses import Response
 
 from threefold.assembly.bootstrap.switch_host import is_carried_out_here
 from threefold.assembly.settings.sections import Settings
+from threefold.console.next_action import ready_standby, seems_lost
 from threefold.console.visit import SYSTEM, Visit, route
+from threefold.console.words import STEP_WORDS
 from threefold.engine.failover.agent_beacon import AgentStatus
 from threefold.engine.failover.switching import switch_words
 from threefold.engine.failover.switching.steps import Switch, is_automatic
 from threefold.engine.failover.switching.switch_request import bytes_behind
 from threefold.engine.health.beacon import SILENCE_S
-from threefold.kernel.words import size
+from threefold.kernel.words import duration, size
 from threefold.operations.status import site_words
 from threefold.operations.status.system_status import ProtectionStatus, Sites
 from threefold.operations.status.wording import Line
@@ -30,6 +32,7 @@ class SiteCard:
     is_active: bool
     role: Line | None
     agent: AgentStatus | None
+    copy: str
     lag: str
 
 
@@ -51,6 +54,9 @@ def context_of(status: ProtectionStatus, settings: Settings) -> dict[str, Any]:
         "original": original.name,
         "target": original.name if sites.active and sites.active.site == recovery.name else recovery.name,
         "has_second": bool(recovery.data_dir or settings.recovery.standby == "warm" or sites.agents),
+        "has_standby": ready_standby(sites) is not None,
+        "seems_lost": seems_lost(status),
+        "step_words": STEP_WORDS,
         "policy": settings.failover.policy,
         "progress": _progress(sites, settings),
         "is_automatic": is_automatic,
@@ -64,7 +70,17 @@ def _card(status: ProtectionStatus, name: str, address: str) -> SiteCard:
     role = site_words.role_line(sites.agents[name], sites.ages[name]) if name in sites.agents else None
     agent = site_words.reporting(sites).get(name)
     is_active = sites.active is not None and sites.active.site == name
-    return SiteCard(name, address, is_active, role, agent, _lag(status, agent))
+    return SiteCard(name, address, is_active, role, agent, _copy(agent) if agent else "", _lag(status, agent))
+
+
+def _copy(agent: AgentStatus) -> str:
+    """Say how the standby follows, or why it is not ready. `threefold status` also has its position."""
+    if "replayed" not in agent.position or agent.role != "standby":
+        return site_words.copy_text(agent)
+    source = "follows the database" if agent.position.get("streaming") else "follows the stores"
+    age_s = agent.position.get("replay_age_s")
+    age = "" if age_s is None else f"; its last change is {duration(age_s)} old"
+    return (source if agent.copy_ready else f"not ready: {agent.copy_why or 'it is being prepared'}") + age
 
 
 def _lag(status: ProtectionStatus, agent: AgentStatus | None) -> str:
@@ -74,7 +90,7 @@ def _lag(status: ProtectionStatus, agent: AgentStatus | None) -> str:
     if age_s is None or age_s > SILENCE_S or not agent.position.get("replayed"):
         return "unknown"
     behind = bytes_behind(status.leader, agent)
-    return f"{size(behind)} behind the log in the stores" if behind else "none: it has replayed the log in the stores"
+    return f"{size(behind)} behind the stores" if behind else "none: it has every change that the stores have"
 
 
 def _progress(sites: Sites, settings: Settings) -> Progress | None:

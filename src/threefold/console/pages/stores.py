@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from urllib.parse import urlsplit
 
 from starlette.responses import Response
@@ -11,6 +11,7 @@ from threefold.assembly.bootstrap.cost import measure_cost, prices_of
 from threefold.assembly.settings.sections import Settings
 from threefold.console.store_facts import answering, contents_of, newest_locks
 from threefold.console.visit import SYSTEM, Visit, route
+from threefold.console.words import store_words
 from threefold.kernel.words import exact_duration
 from threefold.operations.cost.objectives import Objectives
 from threefold.operations.cost.prices import money
@@ -48,7 +49,8 @@ def rows_of(settings: Settings, status: ProtectionStatus | None) -> list[StoreRo
         host = urlsplit(store.endpoint or "").netloc.rpartition("@")[2]
         address = f"{store.url} at {host}" if host else store.url
         write_ms = reported.p50_ms if reported and state.tone is not Tone.BAD else 0.0
-        rows.append(StoreRow(store.name, store.provider, address, state, reason, write_ms))
+        plain = replace(state, lead=store_words(state))
+        rows.append(StoreRow(store.name, store.provider, address, plain, reason, write_ms))
     return rows
 
 

@@ -8,7 +8,6 @@ from typing import Any, Final
 from starlette.responses import RedirectResponse, Response
 
 from threefold.console.pages import overview_facts as facts
-from threefold.console.systems import claims_protection
 from threefold.console.visit import Visit, route
 from threefold.engine.health.protection import GRAVEST
 from threefold.operations.status import wording
@@ -24,7 +23,7 @@ class Row:
     """``headline`` is None until the system is measured. ``rank``: the lowest is the worst."""
 
     name: str
-    rank: tuple[int, bool] = (len(GRAVEST) - 1, True)
+    rank: tuple[bool, int, bool] = (True, len(GRAVEST) - 1, True)
     headline: wording.Headline | None = None
     claims: bool = False
     rpo: facts.Fact = facts.UNKNOWN
@@ -33,16 +32,17 @@ class Row:
 
 
 def row_of(status: ProtectionStatus, snapshot: facts.Fact) -> Row:
-    headline = wording.headline(status)
-    rank = GRAVEST.index(status.assessment.protection), not (status.drill_faults or status.applications)
+    headline, assessment = wording.headline(status), status.assessment
+    rank = not headline.alarm, GRAVEST.index(assessment.protection), not (status.drill_faults or status.applications)
     shown = facts.rpo(status), snapshot, facts.last_drill(status)
-    return Row(status.system, rank, headline, claims_protection(status), *shown)
+    return Row(status.system, rank, headline, assessment.holds, *shown)
 
 
 def context_of(rows: list[Row]) -> dict[str, Any]:
     rows = sorted(rows, key=lambda row: (row.rank, row.name))
     states = (row.headline.state if row.headline else _MEASURING for row in rows)
-    return {"rows": rows, "summary": wording.systems_summary(states)}
+    stopped = [row.name for row in rows if row.headline and row.headline.alarm]
+    return {"rows": rows, "summary": wording.systems_summary(states), "stopped": stopped}
 
 
 async def _first_page(visit: Visit) -> Response:
