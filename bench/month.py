@@ -30,6 +30,7 @@ import psycopg
 
 from bench import short_days
 from bench.month_figures import Sample, Trend, take_sample, trends
+from threefold.assembly.bootstrap.guard import stop_guard
 from threefold.assembly.local.create import free_ports
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.processes import Child, start, wait_until_ready
@@ -104,6 +105,7 @@ async def run_month(
             await _command("drill", "run", "--config", str(home.config))
         finally:
             await up.stop(within=60, number=signal.SIGINT)
+            await asyncio.to_thread(stop_guard, home.settings)  # it outlives `up`
     return Month(trends(samples), output.jobs, output.problems, commits.total(), output.bytes)
 
 
@@ -132,7 +134,7 @@ async def _init(base: Path, dsn: str, day_s: float, ports: Callable[[int], int])
     (phrase := base / "passphrase").touch(mode=0o600)
     phrase.write_text("a passphrase only for a benchmark")
     options = ["--files", f"uploads={base / 'uploads'}", "--passphrase-file", str(phrase), "--port", str(ports(8))]
-    await _command("init", str(base / "dr"), "--database", dsn, *options)
+    await _command("init", str(base / "dr"), "--database", dsn, "--max-wait", "30s", *options)
     config = base / "dr/threefold.toml"
     others = re.sub(r"(?ms)^\[retention\]$.*?(?=^\[|\Z)", "", config.read_text())
     periods = f'pitr = "{day_s:.0f}s"\ngrace = "{day_s / 2:.0f}s"\ndaily = 0\nweekly = 0\nmonthly = 0'

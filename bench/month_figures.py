@@ -14,6 +14,7 @@ from typing import Final
 import psutil
 
 from threefold.assembly.bootstrap.components import open_stores
+from threefold.assembly.bootstrap.guard import guard_pid
 from threefold.assembly.local.home import Home
 from threefold.operations.upkeep.listing import union
 from threefold.storage.quorum.objects import SEAL_BYTES
@@ -84,14 +85,14 @@ async def take_sample(home: Home, up_pid: int) -> dict[Figure, float]:
 
 
 def _processes(home: Home, up_pid: int) -> Iterator[tuple[Figure, float]]:
-    pids = {"up": up_pid}
+    pids = {"up": up_pid} | ({"guard": guard} if (guard := guard_pid(home.settings)) else {})
     for file in home.pid_file("any").parent.glob("*.pid"):
         with suppress(OSError, ValueError):
             pids[file.stem] = int(file.read_text())
     for name, pid in pids.items():
         with suppress(psutil.Error):
             process = psutil.Process(pid)
-            if name == "up" or "--json" not in process.cmdline():  # a job ends by itself
+            if "--json" not in process.cmdline():  # a job ends by itself
                 yield ("MB of memory", name), process.memory_info().rss / 1e6
                 yield ("open files", name), process.num_fds()
                 yield ("threads", name), process.num_threads()

@@ -1,4 +1,4 @@
-"""Limits the size of the log files of `threefold up`: those in ``log/``, and those of a warm standby.
+"""Limits the size of the log files of `threefold up`: those in ``log/``, the guard's, and those of a warm standby.
 
 A full log is copied to ``NAME.1`` and emptied, as with `copytruncate` of logrotate. Its writer has opened it for
 appending, and needs no signal. Lines that are written at the end of the copy can be lost.

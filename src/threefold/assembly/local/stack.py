@@ -20,6 +20,7 @@ from urllib.parse import urlsplit
 import psutil
 
 from threefold.assembly.bootstrap.components import agent_lock, open_parts
+from threefold.assembly.bootstrap.guard import guard_files
 from threefold.assembly.bootstrap.offsite_plan import link_of
 from threefold.assembly.local.command_output import CommandOutput
 from threefold.assembly.local.file_agents import local_agents
@@ -125,8 +126,8 @@ class Stack:
             self._supervision = [asyncio.create_task(each) for each in work]
 
     def _log_files(self) -> list[Path]:
-        """Those in log/, and those of the recovery site: its PostgreSQL, its agent and its files agents."""
-        found = list((self.home.folder / "log").glob("*.log"))
+        """Those in log/, the guard's, and those of the recovery site: its PostgreSQL and its agents."""
+        found = [*(self.home.folder / "log").glob("*.log"), guard_files(self.home.settings).log]
         if standby := self._standby_folder:
             found += [standby.with_name(standby.name + suffix) for suffix in (".log", ".agent.log")]
         locks = switched_agents(*(place.folder for place in places_of(self.home)))
