@@ -8,7 +8,8 @@ from typing import Any
 
 from threefold.engine.failover.switching.steps import Switches
 from threefold.engine.health.beacon import LeaderStatus, StoreLine
-from threefold.engine.health.protection import Commits, LeaderSeen, StoreSeen, assess
+from threefold.engine.health.judgement import Core, Surroundings, judge
+from threefold.engine.health.protection import Commits, LeaderSeen, StoreSeen
 from threefold.kernel.lsn import Lsn
 from threefold.operations.status.system_status import ProtectionStatus, Sites
 
@@ -33,5 +34,6 @@ def status_of(
         StoreSeen(name, "voting", name not in silent, 60 if name in silent else 1, reason) for name in _NAMES
     )
     sites = Sites(Switches().active("north"), Switches(), {}, {}, "")
-    status = ProtectionStatus("crm", "north", NOW, assess(commits, seen, stores), sites, stores, leader, seen)
+    assessment = judge(Core(commits, seen, stores), Surroundings()).whole
+    status = ProtectionStatus("crm", "north", NOW, assessment, sites, stores, leader, seen)
     return replace(status, **{"leader": replace(leader, stores=lines), "commits": commits, **more})

@@ -20,6 +20,11 @@ _TURN_S = 1e-6  # each turn of the loop takes some time, so that no two of them 
 
 @pytest.fixture
 async def virtual_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    use_virtual_time(monkeypatch)
+
+
+def use_virtual_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Applies to the running loop."""
     loop: Any = asyncio.get_running_loop()
     select, run_in_executor = loop._selector.select, loop.run_in_executor
     began, date = loop.time(), SystemClock().now()

@@ -19,8 +19,7 @@ BULK = "CREATE TABLE bulk AS SELECT md5(n::text) FROM generate_series(1, 400000)
 
 async def _recovers_everything(system: Guarded, uploads: Uploads) -> dict:
     system.here.destroy_primary()
-    for process in system.here.processes:
-        process.kill()
+    system.lose_processes()
     system.uploads.rename(system.here.home / "lost")
     result = await system.here.recover()
     await uploads.check(system.here.primary, system.uploads)

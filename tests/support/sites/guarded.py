@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
 from pathlib import Path
+
+import psutil
 
 from tests.support.monitoring.receivers import Hook, webhook
 from tests.support.postgres.cluster import PASSWORD
@@ -30,13 +32,25 @@ class Guarded:
     protect: Process
     agent: Process | None = None
     guard: Process | None = None
+    guards: list[Process] = field(default_factory=list)
 
     @property
     def uploads(self) -> Path:
         return self.here.home / "uploads"
 
-    async def start_guard(self) -> Process:
+    def begin_guard(self) -> None:
         self.guard = self.here.run("guard", log="guard")
+        self.guards.append(self.guard)
+
+    def lose_processes(self) -> None:
+        """Kills all processes of the site. The guard's recorder would outlive the guard by some seconds."""
+        recorders = psutil.Process(self.guard.pid).children() if self.guard and self.guard.code is None else []
+        for process in (*self.here.processes, *recorders):
+            with suppress(psutil.NoSuchProcess):
+                process.kill()
+
+    async def start_guard(self) -> Process:
+        self.begin_guard()
         await guard_is_ready(self.here)
         return self.guard
 
@@ -52,7 +66,7 @@ class Guarded:
         def found() -> list[dict]:
             return [each for each in self.hook.accepted if (each["event"], each.get("fault")) == (event, fault)]
 
-        await until(lambda: len(found()) >= count, f"alert {event} {fault}", output=self.output)
+        await until(lambda: len(found()) >= count, f"alert {event} {fault}", 120, self.output)
         return found()[count - 1]
 
     async def protected_again(self) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from tests.system.simulation.protocol_faults import appender, claims, store_replacement, switching, takeover
+from tests.system.simulation.protocol_faults import appender, claims, guard, store_replacement, switching, takeover
 from tests.system.simulation.protocol_faults.patching import Patch
 
 
@@ -82,4 +82,11 @@ VARIANTS: dict[str, Variant] = {
         store_replacement.takes_over_with_old_settings, "replacing", seeds=400, known_seed=21
     ),
     "reads with old settings": Variant(store_replacement.reads_with_old_settings, "replacing"),
+    "the guard ignores the fence": Variant(guard.ignores_the_fence, "guard"),
+    "the guard needs no record of the limit": Variant(guard.needs_no_record_of_the_limit, "guard"),
+    "the guard ends a period without the files": Variant(guard.ends_a_period_without_the_files, "guard"),
+    "the guard continues a period after a gap": Variant(guard.continues_a_period_after_a_gap, "guard", seeds=1000),
+    "the guard leaves a frozen standby its place": Variant(guard.leaves_a_frozen_standby_its_place, "guard"),
+    "the guard acts at the first wait": Variant(guard.acts_at_the_first_wait, "guard"),
+    "the guard never leaves": Variant(guard.never_leaves, "guard"),
 }

@@ -7,12 +7,14 @@ this module opens and closes the components.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, suppress
 
 from psycopg.conninfo import conninfo_to_dict
 
-from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.bootstrap.components import Components, active_site_reader, primary_of
 from threefold.assembly.settings.sections import Settings
+from threefold.engine.guard.primary import Session
+from threefold.engine.guard.records import catches_up
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
 from threefold.storage.quorum.intake import StoreIntake
@@ -72,12 +74,24 @@ class DeferralStores:
         return await self._opened().read_first(name)
 
     async def remove(self, *names: str) -> None:
-        await self._opened().remove(*names)
+        """A guard can confirm the commit that has filed a request. Its copies then stay until the log has it too."""
+        intake, parts = self._opened(), self.parts
+        if parts is None or parts.settings.system.max_wait is None or await _log_has_caught_up(parts):
+            await intake.remove(*names)
 
     def _opened(self) -> StoreIntake:
         if self._intake is None:
             raise Unavailable("the stores are not open", hint="wait a moment and send the request again")
         return self._intake
+
+
+async def _log_has_caught_up(parts: Components) -> bool:
+    """Whether the stores have all that the primary has committed. False also if that is unknown."""
+    with suppress(ThreefoldError):
+        primary = (await active_site_reader(parts)()).primary or primary_of(parts.settings)
+        async with aclosing(await Session.open(primary.dsn, primary.slot, "threefold crm")) as session:
+            return await catches_up(await session.read(), session.read, parts.clock)
+    return False
 
 
 def site_names_by_address(settings: Settings) -> dict[str, str]:

@@ -17,9 +17,10 @@ from threefold.assembly.bootstrap.components import Components, active_site_read
 from threefold.assembly.bootstrap.guard import guard_files
 from threefold.assembly.bootstrap.health import setup_of
 from threefold.assembly.settings.sections import Settings
+from threefold.engine.guard.folder import Period
 from threefold.engine.guard.primary import Session
 from threefold.engine.guard.process_lock import is_running
-from threefold.engine.guard.records import GuardRecords, standing_of
+from threefold.engine.guard.records import GuardRecords, is_stored, standing_of
 from threefold.engine.guard.standing import Standing
 from threefold.engine.guard.watch import Order
 from threefold.engine.health.beacon import find_leader
@@ -27,7 +28,6 @@ from threefold.engine.health.forecast import room_text
 from threefold.engine.health.forecast_facts import read_primary_outlook
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.kernel.majority import QUORUM
 from threefold.kernel.report import log_event
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.operations.monitoring import guard_faults
@@ -117,10 +117,11 @@ class GuardRecorder:
             news = replace(news, allowed=not obstacle, obstacle=obstacle)
         self._learn(news)
         self._tell(self._standing, self._ended)
-        keys = [each.key for each in self._order.periods if len(declared.holders.get(each.key, ())) >= QUORUM]
-        if keys := [key for key in keys if key not in self._ended]:
-            ended = {key for key in keys if key not in declared.active() or self._is_superseded(key)}
-            ended |= await self._end(records, keys) if has_snapshot and not ended else set()
+        periods = [each for each in self._order.periods if each.key not in self._ended]
+        ended = {each.key for each in periods if is_stored(declared, each.key) and self._is_superseded(each.key)}
+        if periods and has_snapshot and not ended:
+            ended = await self._settle(records, periods, declared)
+        if ended:
             await self._announce(self._ended | ended)
             self._ended |= ended
             self._tell(self._standing, self._ended)
@@ -131,11 +132,11 @@ class GuardRecorder:
         await asyncio.gather(*(records.declare(each, declared) for each in self._order.periods))
         return declared
 
-    async def _end(self, records: GuardRecords, keys: list[str]) -> set[str]:
+    async def _settle(self, records: GuardRecords, periods: list[Period], declared: Declared) -> set[str]:
         primary = primary_of(self._settings, self._standing.dsn)
         with suppress(ThreefoldError):  # the guard logs that the primary does not answer
             async with aclosing(await Session.open(primary.dsn, primary.slot, _SESSION)) as session:
-                return await records.end_periods(keys, session.read)
+                return await records.settle(periods, declared, session.read)
         return set()
 
     def _is_superseded(self, key: str) -> bool:

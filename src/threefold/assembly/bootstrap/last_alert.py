@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable
-from contextlib import AsyncExitStack, closing, suppress
+from contextlib import closing, suppress
 from typing import Final, Self
 
 from threefold.assembly.bootstrap.alerts import channels_of
@@ -25,9 +25,10 @@ from threefold.operations.monitoring.stored_facts import StoreAccess
 
 _MIN_RUN_S: Final = 30.0  # a process that fails at each start must not send a message each time
 _TIMEOUT_S: Final = 10.0
-_STORES_S: Final = 1.0
+_STORES_S: Final = 4.0
 _POLL_S: Final = 0.1
 _OWN_SENDER_POLLS: Final = 3  # until the WAL sender of this process has ended
+_ABSENT_POLLS: Final = 5  # a waiting successor connects anew when it takes over
 _SUCCESSOR_POLLS: Final = 50
 
 
@@ -73,23 +74,23 @@ class LastAlert:
         state = await self._without_successor(primary_of(self._settings, self._dsn))
         if state is None:
             return
-        async with AsyncExitStack() as stack:
-            with suppress(ThreefoldError, TimeoutError):  # the fault log lets the next process report the end
-                async with asyncio.timeout(_STORES_S):
-                    parts = await stack.enter_async_context(open_parts(self._settings, two_suffice=True))
-                    notifier.access = StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock)
-                    await notifier.read_log()
-            await notifier.announce(faults.of_ended_standby(self._standby, state, setup_of(self._settings)))
+        await notifier.announce(faults.of_ended_standby(self._standby, state, setup_of(self._settings)))
+        async with asyncio.timeout(_STORES_S), open_parts(self._settings, two_suffice=True) as parts:
+            notifier.access = StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock)
+            await notifier.read_log()
+            await notifier.save_log()  # so that the next leader reports the end
 
     async def _without_successor(self, primary: PrimaryAddress) -> PrimaryState | None:
         """The primary's answer if its commits now wait for this name; else None. Raises ThreefoldError."""
         with closing(PrimaryLink(primary, self._clock, "last alert of threefold")) as link:
+            absent = 0
             for attempt in range(_SUCCESSOR_POLLS):
                 state = (await link.ask()).state
                 named = [each for each in state.senders if each.name == self._standby]
                 if state.in_recovery or state.stand_in or self._standby not in our_standbys(state.standby_names):
                     return None
-                if not named:
+                absent = 0 if named else absent + 1
+                if absent >= _ABSENT_POLLS:
                     break
                 if attempt >= _OWN_SENDER_POLLS and any(each.counts for each in named):
                     return None

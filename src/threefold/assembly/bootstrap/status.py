@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from contextlib import asynccontextmanager, closing
 from dataclasses import replace
@@ -34,7 +35,7 @@ from threefold.engine.health.applications import Application, lacking_files, may
 from threefold.engine.health.beacon import LEADER, LeaderStatus, decode_each
 from threefold.engine.health.files_beacon import find_agent
 from threefold.engine.health.files_condition import BeaconSeen, SetCondition, assess_files
-from threefold.engine.health.forecast import Forecast
+from threefold.engine.health.forecast import Forecast, for_observer
 from threefold.engine.health.judgement import Core, Surroundings, judge
 from threefold.engine.health.loss import Loss
 from threefold.engine.health.protection import GRAVEST, Assessment, Commits, Protection, Reason
@@ -201,7 +202,7 @@ class _Queries:
             source.cancel()
             query, source, hosts = self._ask_site(dsn)
         primary = await query
-        forecast = asyncio.create_task(self._read_forecast(dsn, primary))
+        forecast = asyncio.create_task(self._read_forecast(dsn, primary, leader))
         applications = asyncio.create_task(self._recognise(dsn, primary)) if recognises else None
         archiver = await self._before_deadline(self._query_archiver(dsn, primary), list[Finding]())
         seen = leader_seen(leader, primary, self._clock.now(), asked=asked)
@@ -409,12 +410,14 @@ class _Queries:
             faults = [*of_standbys(sites.agents, self._clock.now(), active=sites.active.site, warm=warm), *archiver]
         return reasons_of(faults)
 
-    async def _read_forecast(self, dsn: str, primary: PrimaryAnswer | ThreefoldError) -> Forecast:
+    async def _read_forecast(
+        self, dsn: str, primary: PrimaryAnswer | ThreefoldError, leader: LeaderStatus | None
+    ) -> Forecast:
         if isinstance(primary, Unavailable):  # further logins would only take time
             return {}
-        return await self._memory.recent.get(
-            "forecast", partial(forecast_of, self._settings, dsn, self._clock, _COPY_TIMEOUT_S)
-        )
+        read = partial(forecast_of, self._settings, dsn, self._clock, _COPY_TIMEOUT_S)
+        elsewhere = leader is not None and leader.host != socket.gethostname()
+        return for_observer(await self._memory.recent.get("forecast", read), elsewhere=elsewhere)
 
     async def _query_archiver(self, dsn: str, primary: PrimaryAnswer | ThreefoldError) -> list[Finding]:
         if isinstance(primary, ThreefoldError) or primary.archiver == "off":

@@ -29,6 +29,8 @@ _CATCH_UP_POLL_S: Final = 0.25
 _CATCH_UP_POLLS: Final = 8
 _NOWHERE: Final = Lsn(0)
 
+ReadPrimary = Callable[[], Awaitable[Reading]]
+
 
 @dataclass(frozen=True, slots=True)
 class GuardRecords:
@@ -47,7 +49,7 @@ class GuardRecords:
         if not declared.complete:
             raise _too_few()
         active = declared.active(LIMITS)
-        if any(len(declared.holders[key]) >= QUORUM for key in active):
+        if any(is_stored(declared, key) for key in active):
             return ""
         if obstacle := await gate(Feature.LIMITED_WAIT):
             return obstacle
@@ -60,28 +62,29 @@ class GuardRecords:
         return all([await self._write(self._declaration(key, end=_NOWHERE)) for key in declared.active(LIMITS)])
 
     async def declare(self, period: Period, declared: Declared) -> None:
-        """Write the period to the stores that lack it, unless they have its end."""
+        """Write the period to the stores that lack it, until two have it."""
         holders = declared.holders.get(period.key, ())
-        if len(holders) < QUORUM and period.key + DRAINED not in declared.holders:
+        if len(holders) < QUORUM:
             lacking = {name: store for name, store in self.stores.items() if name not in holders}
             await declare(replace(self._declaration(period.key), at=period.at), lacking, self.keyring, self.clock)
 
-    async def end_periods(self, keys: Collection[str], read: Callable[[], Awaitable[Reading]]) -> set[str]:
+    async def settle(self, periods: Collection[Period], declared: Declared, read: ReadPrimary) -> set[str]:
+        """End those of a guard's own periods that two stores know. Returns those whose end two stores have."""
+        keys = {each.key for each in periods if is_stored(declared, each.key)}
+        ended = {key for key in keys if is_stored(declared, key + DRAINED)}
+        return ended | (await self.end_periods(keys - ended, read) if keys - ended else set())
+
+    async def end_periods(self, keys: Collection[str], read: ReadPrimary) -> set[str]:
         """End those of these periods that the stores have caught up with. Returns those whose end two stores have.
 
         The periods existed before the first reading. If that shows no guard, they confirm nothing after its position.
         """
-        first = reading = await read()
+        first = await read()
         places = {key: place for key in keys if (place := place_of(key))}
         own = [key for key, at in places.items() if (at.system, at.timeline) == (first.system, first.timeline)]
-        if not own or any(each.stands_in for each in first.senders):
+        if not own or not await catches_up(first, read, self.clock):
             return set()
-        for _ in range(_CATCH_UP_POLLS):
-            if reading.has_stored(first.wal_end):
-                return {key for key in own if await self._write(self._declaration(key, end=Lsn(first.wal_end)))}
-            await self.clock.sleep(_CATCH_UP_POLL_S)
-            reading = await read()
-        return set()
+        return {key for key in own if await self._write(self._declaration(key, end=Lsn(first.wal_end)))}
 
     def _declaration(self, key: str, end: Lsn | None = None) -> Declaration:
         _, timeline, start = place_of(key) or (0, 0, _NOWHERE)
@@ -90,6 +93,22 @@ class GuardRecords:
 
     async def _write(self, declaration: Declaration) -> bool:
         return len(await declare(declaration, self.stores, self.keyring, self.clock, _TIMEOUT_S)) >= QUORUM
+
+
+async def catches_up(first: Reading, read: ReadPrimary, clock: Clock) -> bool:
+    """Whether no guard stood in at the first reading, and our standbys reach its position within about two seconds."""
+    reading = first
+    for _ in range(0 if any(each.stands_in for each in first.senders) else _CATCH_UP_POLLS):
+        if reading.has_stored(first.wal_end):
+            return True
+        await clock.sleep(_CATCH_UP_POLL_S)
+        reading = await read()
+    return False
+
+
+def is_stored(declared: Declared, key: str) -> bool:
+    """Whether two stores have listed this key."""
+    return len(declared.holders.get(key, ())) >= QUORUM
 
 
 def standing_of(active: ActiveSite, leader: LeaderStatus | None) -> Standing:

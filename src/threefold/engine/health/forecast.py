@@ -52,6 +52,16 @@ def of_rejected_login(message: str, hint: str) -> Reason:
     return Reason(Protection.DEGRADED, f"Threefold's role cannot log in, so {_STOPS}: {message}", hint)
 
 
+def for_observer(forecast: Forecast, *, elsewhere: bool) -> Forecast:
+    """Leave out a rejection that concerns only the asking process: it has no password, or its host is not admitted.
+
+    ``elsewhere``: it runs on another host than the DRaaS server.
+    """
+    text = reason.text if (reason := forecast.get(ROLE)) else ""
+    own = "no password supplied" in text or (elsewhere and "pg_hba.conf" in text)
+    return {subject: reason for subject, reason in forecast.items() if not (own and subject == ROLE)}
+
+
 def of_primary(outlook: PrimaryOutlook, own_slot: str) -> Forecast:
     return {ROLE: _of_password(outlook), SLOTS: next(_of_slots(outlook, own_slot), None)}
 

@@ -65,7 +65,7 @@ class Notifier:
                 finding, self._clock.new_id(), self._clock.now().timestamp(), self._sender, tuple(self.channels)
             )
             await self._deliver()
-            await self._save()
+            await self.save_log()
 
     async def run(self) -> None:
         while True:
@@ -85,9 +85,9 @@ class Notifier:
                 self.log.add(each, self._clock.new_id(), at, self._sender, tuple(self.channels))
             self._pause_s = 1.0
             self._mark_announced()
-            await self._save()
+            await self.save_log()
         await self._deliver()
-        await self._save()
+        await self.save_log()
         if self.access:
             await self._lock.release(self.access)
         self._retry_due = self._clock.monotonic() + self._pause_s
@@ -129,7 +129,7 @@ class Notifier:
         self._mark_announced()
         self.failures = {name: why for name, why in self.failures.items() if name in self._pending_channels()}
 
-    async def _save(self) -> None:
+    async def save_log(self) -> None:
         self._unsaved = self.access is None or not await write_entries(self.access, self.log.entries)
 
     async def _deliver(self) -> None:

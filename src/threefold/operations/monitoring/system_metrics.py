@@ -13,7 +13,7 @@ from threefold.operations.monitoring.stored_facts import StoreAccess
 
 _TASKS = {"snapshot": "snapshot", "scrub": "scrub", "drill": "passed drill or `threefold recover --start`"}
 
-PROTECTED = Metric("threefold_protected", "1 only if each confirmed commit, with its files, is measured on two stores.")
+PROTECTED = Metric("threefold_protected", "1 only if each confirmed commit was measured to be on two stores.")
 STATE = Metric("threefold_protection_state", "1 for the current state of the protection, 0 for the others.")
 NOBODY_CAN_SAVE = Metric("threefold_nobody_can_save", "1 if it was measured that no commit returns.")
 GOES_ON = Metric("threefold_guard_standing_in", "1 while the guard confirms commits without the stores.")
@@ -42,7 +42,7 @@ WATCHING = Metric("threefold_watcher_up", "1 if the watcher has recently checked
 
 
 def of_condition(condition: Condition) -> Iterator[Sample]:
-    yield PROTECTED.of(condition.assessment.protected)
+    yield PROTECTED.of(condition.health.commits.protected)
     yield NOBODY_CAN_SAVE.of(condition.assessment.nobody_can_save)
     yield GOES_ON.of(condition.assessment.goes_on)
     for state in Protection:

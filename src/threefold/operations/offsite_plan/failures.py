@@ -177,6 +177,7 @@ def _step(id_: str, home: Incident, switch: Switch, step: Step, protection: Json
         text = _STEP_TEXTS[step.kind].format(source=switch.source, target=switch.target, seconds=step.seconds)
         text += f" {sentence(str(step.facts['why']))}" if step.facts.get("why") else ""
     data = {"step": step.kind.value, "number": switch.number, "planned": switch.planned, "to": switch.target}
+    data |= {"accepted_loss": True} if switch.order.facts.get("accepted_loss") else {}
     return Entry(id_, home.id, time_of(step), "switch", text, AUTOMATIC, {**data, **protection})
 
 

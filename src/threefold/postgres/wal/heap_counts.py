@@ -112,6 +112,7 @@ class CountedBatch:
     """The commits of some WAL, in order.
 
     ``matches``: the number of matching transactions; ``large``: those of them with at least ``min_rows``.
+    ``latest``: the last of them, of any size; at least ``keep_latest`` if there are that many.
     ``undecided``: the transactions that change an UNKNOWN file, or create or drop files. The caller decides these.
     ``pg_class``: (database, compression, bytes) of the page images and rows of that catalog.
     """
@@ -119,6 +120,7 @@ class CountedBatch:
     def __init__(self) -> None:
         self.matches: i64 = 0
         self.large: list[CountedTransaction] = []
+        self.latest: list[CountedTransaction] = []
         self.undecided: list[CountedTransaction] = []
         self.pg_class: list[tuple[int, int, bytes]] = []
 
@@ -133,6 +135,7 @@ class ChangeCounter(HeapDecoder):
     def __init__(self, first_commit: int, min_rows: int = 1) -> None:
         super().__init__()
         self.min_rows: i64 = min_rows
+        self.keep_latest: i64 = 0
         self._first_commit: i64 = first_commit
         self._files: dict[int, RelationFile] = {}
         self._open: dict[int, CountedTransaction] = {}
@@ -232,6 +235,11 @@ class ChangeCounter(HeapDecoder):
             self._batch.matches += 1
             if transaction.rows >= self.min_rows:
                 self._batch.large.append(transaction)
+            if self.keep_latest:
+                latest = self._batch.latest
+                latest.append(transaction)
+                if len(latest) >= 2 * self.keep_latest:
+                    del latest[: self.keep_latest]
 
     def _transaction(self, xid: i64) -> CountedTransaction:
         if self._last_transaction.xid != xid:

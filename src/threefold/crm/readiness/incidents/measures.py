@@ -105,6 +105,8 @@ def _loss_in(steps: Sequence[Mapping[str, Any]]) -> Loss:
         return Loss(None, "Not known: with durability = async, changes are confirmed before they are on two stores.")
     if facts.get("without_quorum") == "spool":
         return Loss(None, "Not known: with without_quorum = spool, changes may have been only at the lost site.")
+    if facts.get("accepted_loss"):
+        return Loss(None, "Not known: with a limit on the wait, work may have gone on unprotected at the lost site.")
     if facts.get("durability") != "sync":
         return Loss(None, "Not known: the timeline does not say whether commits waited for the stores.")
     return Loss(0, "None: commits waited for two stores, and the new site replayed their log to its end.")

@@ -45,6 +45,7 @@ class _Ranking:
 
     def __init__(self, names: ServerNames, period: _Period, table: str | None, limit: int, *, final: bool) -> None:
         self.counter = wal_readers.ChangeCounter(period.first_commit)
+        self.counter.keep_latest = min(limit, 2**31)  # the compiled counter has 64 bits
         names.prepare(self.counter)
         self.total = 0
         self.overflowed = False
@@ -61,7 +62,9 @@ class _Ranking:
         self.total += batch.matches
         for transaction in batch.largest(self._limit):
             _keep(self._largest, (transaction.rows, transaction.start, transaction), self._limit)
-        for transaction in batch.large[-self._limit :]:
+        if len(self._largest) == self._limit:
+            self.counter.min_rows = self._largest[0][0]
+        for transaction in batch.latest:
             _keep(self._newest, (transaction.start, transaction), self._limit)
         for transaction in batch.undecided:
             self._decide(transaction)

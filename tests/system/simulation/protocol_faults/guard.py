@@ -1,0 +1,47 @@
+"""Deliberate faults of the guard, for the world "guard"."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+from unittest.mock import patch
+
+from tests.system.simulation.protocol_faults.patching import patched
+from threefold.engine.guard import policy
+from threefold.engine.guard.policy import Policy, Reading
+from threefold.engine.guard.standing import Standing
+from threefold.engine.guard.watch import Guard
+
+
+def ignores_the_fence() -> Any:
+    return patch.object(Standing, "deposed", lambda *_: "")
+
+
+def needs_no_record_of_the_limit() -> Any:
+    return patched(Standing, "refusal", lambda refusal: lambda *given, asked: refusal(*given, asked=True))
+
+
+def ends_a_period_without_the_files() -> Any:
+    def make(has_stored: Any) -> Any:
+        return lambda reading, position: has_stored(replace(reading, standby_names="threefold"), position)
+
+    return patched(Reading, "has_stored", make)
+
+
+def continues_a_period_after_a_gap() -> Any:
+    def make(begin: Any) -> Any:
+        return lambda guard, *given: None if guard._periods else begin(guard, *given)
+
+    return patched(Guard, "_begin_period", make)
+
+
+def leaves_a_frozen_standby_its_place() -> Any:
+    return patch.object(Policy, "_lags", lambda *_: False)
+
+
+def acts_at_the_first_wait() -> Any:
+    return patched(Policy, "waited_s", lambda waited_s: lambda *given: 10 * waited_s(*given))
+
+
+def never_leaves() -> Any:
+    return patch.object(policy, "_CALM_S", (1e9, 1e9))
