@@ -232,7 +232,7 @@ def _up(service: Service, system: SystemSettings, settings: Settings) -> Service
 def _guard(service: Service, system: SystemSettings, settings: Settings) -> Service:
     """The guard depends on no other unit, and not on the network: it has to act when these fail."""
     folders = (system.path(guard_folder(settings)),)
-    return replace(service, folders=folders, watchdog_s=_GUARD_WATCHDOG_S, waits_for_network=False)
+    return replace(service, folders=folders, watchdog_s=_GUARD_WATCHDOG_S, is_urgent=True)
 
 
 def _with_guard_folder(service: Service, system: SystemSettings, settings: Settings) -> Service:

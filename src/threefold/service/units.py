@@ -117,7 +117,7 @@ class Service:
     module: str = "threefold"  # the Python module that gets the arguments
     bridged: bool = False  # a second process may run beside it, and takes over when it ends
     turns: str = ""  # services with the same value restart one after the other
-    waits_for_network: bool = True
+    is_urgent: bool = False  # it does not wait for the network, and gets the processor before other services
 
     @property
     def enabled_unit(self) -> str:
@@ -171,7 +171,7 @@ def _bridge(service: Service, runtime: Runtime) -> Iterator[str]:
 
 def _head(service: Service, runtime: Runtime) -> Iterator[str]:
     yield from ("[Unit]", f"Description={_literal(service.description)}")
-    if service.waits_for_network:
+    if not service.is_urgent:
         yield "Wants=network-online.target"
         yield "After=network-online.target nss-lookup.target remote-fs.target"
     yield from (f"RequiresMountsFor={_word(str(path))}" for path in sorted({*service.folders, *service.data_dirs}))
@@ -212,6 +212,8 @@ def _server(service: Service, runtime: Runtime) -> Iterator[str]:
         yield f"RestartPreventExitStatus={service.final_exit_code}"
     if service.reloads:
         yield "ExecReload=/bin/sh -c 'kill -HUP ${MAINPID}'"
+    if service.is_urgent:
+        yield "CPUWeight=1000"
     yield from _restart_steps(service)
     yield from _kill_mode(service)
 

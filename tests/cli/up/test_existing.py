@@ -28,7 +28,7 @@ async def test_two_stores_continue_a_log_also_if_the_status_runs_out_of_time(
         return answer
 
     monkeypatch.setattr(existing_database, "configured_primary", lambda _: AsyncMock())
-    home: Any = SimpleNamespace(settings=SimpleNamespace(model_fields_set=set()))
+    home: Any = SimpleNamespace(settings=SimpleNamespace(system=SimpleNamespace(max_wait=None), model_fields_set=set()))
     stack: Any = SimpleNamespace(run=run)
     has_log = isinstance(listed, dict) and listed["log"]
     with nullcontext() if has_log else pytest.raises(Refused, match="failed checks: store S2"):

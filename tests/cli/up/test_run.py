@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from threefold.assembly.local.home import Home
-from threefold.assembly.settings.sections import Settings
+from threefold.assembly.settings.sections import Settings, System
 from threefold.cli.shared.output import Output
 from threefold.cli.up import foreground as up_run
 from threefold.kernel.errors import Refused
@@ -32,9 +32,8 @@ class _Stack:
 
 def _run(monkeypatch: pytest.MonkeyPatch, output: Output, started: list[str]) -> None:
     monkeypatch.setattr(up_run, "Stack", type("_Started", (_Stack,), {"started": started}))
-    asyncio.run(
-        up_run.run(Home(Path("/nowhere"), Settings.model_construct()), output, lambda stack: stack.start_stores())
-    )
+    home = Home(Path("/nowhere"), Settings.model_construct(system=System.model_construct()))
+    asyncio.run(up_run.run(home, output, lambda stack: stack.start_stores()))
 
 
 @pytest.mark.parametrize("broken", [BrokenPipeError(), SystemExit(1)])

@@ -22,7 +22,7 @@ from threefold.assembly.bootstrap.components import active_site_reader, open_par
 from threefold.assembly.bootstrap.drill_identity import system_id
 from threefold.assembly.bootstrap.setup_list import SetupItem, setup_list
 from threefold.assembly.bootstrap.status import open_for_status, read_status
-from threefold.assembly.local import hand_over
+from threefold.assembly.local import hand_over, slot_limit
 from threefold.assembly.local.administrator import Administrator
 from threefold.assembly.local.existing_primary import Access, ExistingPrimary
 from threefold.assembly.local.home import Home
@@ -64,8 +64,8 @@ def protect(home: Home, given: UpOptions, installer: Installer) -> None:
     output = given.output
     administrator = database.administrator(given.admin, home, output) if given.admin else None
     protection = _Protection(home, given, administrator)
-    work = partial(protection.run, installer=installer)
-    execute(run(home, output, work), output, logs=given.stores_only)  # which is also a service
+    work = run(home, output, partial(protection.run, installer=installer), with_guard=not given.stores_only)
+    execute(work, output, logs=given.stores_only)  # which is also a service
     if hand_over.requested(home.folder) is not None:
         return
     facts, lines = execute(database.after_stop(home, protection.primary), output) if protection.began else ({}, [])
@@ -232,6 +232,8 @@ class _Protection:
         ignored = _LAST_STEP if "recovery" in self._home.settings.model_fields_set else {*_LAST_STEP, "recovery site"}
         if not await self.primary.waits_for_us():  # the last step includes the slot
             ignored = {*ignored, SLOT}
+        if self._home.settings.system.max_wait is not None and await self._is_plain_and_unlimited():
+            ignored = {*ignored, slot_limit.NAME}  # the last step sets it, or shows how
         findings = [each for each in findings if each["level"] != "fine" and each["name"] not in ignored]
         for finding in findings:
             self._output.warn(text.finding(finding))
@@ -244,6 +246,11 @@ class _Protection:
                 f"not ready to protect; failed checks: {', '.join(failed)}",
                 hint="follow the instructions above, then start `threefold up` again",
             )
+
+    async def _is_plain_and_unlimited(self) -> bool:
+        with suppress(ThreefoldError):
+            return await self.primary.manager() is None and await self.primary.proposed_slot_limit() is not None
+        return False
 
     async def _start_servers(self, stack: Stack) -> None:
         if self.began:

@@ -41,7 +41,12 @@ _STOPPED_HINT: Final = "all other servers were stopped; start them again with `t
 
 
 async def run(
-    home: Home, output: Output, work: Callable[[Stack], Coroutine[Any, Any, None]], *, logs_to_files: bool = False
+    home: Home,
+    output: Output,
+    work: Callable[[Stack], Coroutine[Any, Any, None]],
+    *,
+    logs_to_files: bool = False,
+    with_guard: bool = True,
 ) -> None:
     """Run ``work``, which starts the servers, until it fails or a signal arrives. Then stop them.
 
@@ -59,8 +64,10 @@ async def run(
     _handle_signals(stop)
     stack = Stack(home, SystemClock(), print_log_line, pretty_logs=not output.as_json, logs_to_files=logs_to_files)
     reports = RestartCallbacks(output.warn, output.note)
-    ensure_guard(home, reports)  # first: commits may be waiting already, and the stores may be away
-    beside = list(map(asyncio.create_task, (keep_guard(home, reports, SystemClock()), give_up_servers(stack))))
+    beside = [asyncio.create_task(give_up_servers(home, stack))]
+    if with_guard:
+        ensure_guard(home, reports)  # first: commits may be waiting already, and the stores may be away
+        beside.append(asyncio.create_task(keep_guard(home, reports, SystemClock())))
     stop_requested = asyncio.create_task(stop.wait())
     servers = asyncio.create_task(work(stack))
     try:

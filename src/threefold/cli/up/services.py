@@ -39,11 +39,11 @@ def missing_lines(items: Sequence[SetupItem]) -> Iterator[str]:
     yield from [""] if missing else []
 
 
-async def give_up_servers(stack: Stack) -> None:
+async def give_up_servers(home: Home, stack: Stack) -> None:
     """Stop each server that `threefold service install` asks for, until cancelled."""
     clock = SystemClock()
     while True:
-        for name in hand_over.requested(stack.home.folder) or ():
+        for name in hand_over.requested(home.folder) or ():
             if name in stack.children:
                 await stack.stop_process(name)
                 del stack.children[name]
