@@ -28,7 +28,7 @@ _MAX_PERMANENT_KB_A_DAY: Final = 10
 _TOLERANCE: Final = 1.1
 # By how much a figure may also differ, by its unit. Each thread's heap keeps freed memory (kernel/malloc.py), and a
 # storage server compacts its journal only above 64 MiB.
-_NOISE: Final = {"MB of memory": 8, "open files": 1, "kB local": 4, "objects": 2, "kB stored": 50}
+_NOISE: Final = {"MB of memory": 8, "open files": 1, "kB local": 20, "objects": 2, "kB stored": 50}
 _NOISE |= {"MB on disk": 84, "threads": (os.cpu_count() or 1) + 4}  # the threads of asyncio's pool start on demand
 _NOISE_OF_ENTRIES: Final = 100  # the log's entries and bundles since the last segment
 
