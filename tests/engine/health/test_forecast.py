@@ -42,5 +42,7 @@ async def test_a_role_that_will_fail_is_reported_while_its_connections_work() ->
             assert (await check.ended(), words in check.output) == (1, True), check.output
             await answers(system.protect, "/metrics", 200, 'state="degraded",system="crm"} 1')
             if words == "expires in":
-                assert any(words in each["detail"] for each in (await here.done("check"))["findings"])
+                findings = here.run("check", "--json")
+                await findings.ended()
+                assert words in findings.output
                 assert words in (await system.alert("fault_began", "role"))["summary"]

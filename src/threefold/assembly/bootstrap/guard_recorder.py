@@ -169,7 +169,8 @@ class GuardRecorder:
             order, notifier = self._order, self._notifier
             unended = [each for each in order.periods if each.key not in ended]
             if unended and guard_faults.GOES_ON not in notifier.log.open_faults():
-                await notifier.announce(guard_faults.going_on(unended[-1].cause, await self._room()))
+                cause = unended[-1].cause + (f" ({self._failure})" if self._failure else "")
+                await notifier.announce(guard_faults.going_on(cause, await self._room()))
             elif order.periods and not unended:
                 left = any(map(self._is_superseded, (each.key for each in order.periods)))
                 await notifier.announce(guard_faults.period_ended(caught_up=not left))

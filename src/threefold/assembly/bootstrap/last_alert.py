@@ -77,8 +77,7 @@ class LastAlert:
         await notifier.announce(faults.of_ended_standby(self._standby, state, setup_of(self._settings)))
         async with asyncio.timeout(_STORES_S), open_parts(self._settings, two_suffice=True) as parts:
             notifier.access = StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock)
-            await notifier.read_log()
-            await notifier.save_log()  # so that the next leader reports the end
+            await notifier.store_news()  # so that the next leader reports the end
 
     async def _without_successor(self, primary: PrimaryAddress) -> PrimaryState | None:
         """The primary's answer if its commits now wait for this name; else None. Raises ThreefoldError."""

@@ -131,6 +131,8 @@ def _lines(settings: Settings, config: Path, facts: dict[str, Any]) -> Iterator[
     yield "[yellow]This machine has no timer for drills.[/] To start them here without attention:"
     if config.absolute().parent == systems_folder():
         yield f"  with systemd:  threefold service install {shlex.quote(config.stem)} --role drill"
+    elif config.name == "threefold.toml":
+        yield f"  with systemd:  threefold service install {shlex.quote(str(config.absolute().parent))}"
     else:
         yield f"  with systemd:  keep the settings as {systems_folder() / settings.system.name}.toml, and run"
         yield f"                 threefold service install {settings.system.name} --role drill"

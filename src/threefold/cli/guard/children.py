@@ -65,3 +65,4 @@ if __name__ == "__main__":
         print_plan(Path(sys.argv[2]))
     else:
         asyncio.run(record())
+        os._exit(0)  # the threads of a store's client may still wait for answers, and fail in a finalising interpreter

@@ -63,7 +63,7 @@ class Setup:
     @property
     def way_out(self) -> str:
         go_on = f"to go on unprotected until the protection is back: {self.go_on}\n" if self.go_on else ""
-        return f"{go_on}to stop waiting for Threefold altogether: {self.release}"
+        return f"{go_on}to end the protection for good: {self.release}"
 
 
 @dataclass(frozen=True, slots=True)

@@ -65,7 +65,12 @@ class Notifier:
                 finding, self._clock.new_id(), self._clock.now().timestamp(), self._sender, tuple(self.channels)
             )
             await self._deliver()
-            await self.save_log()
+            await self.store_news()
+
+    async def store_news(self) -> None:
+        """Add this process's entries to the log in the stores, and keep those of the other processes."""
+        await self._read()
+        await self._save()
 
     async def run(self) -> None:
         while True:
@@ -74,10 +79,10 @@ class Notifier:
             self._wake.clear()
 
     async def _round(self) -> None:
-        await self.read_log()
+        await self._read()
         if not self._has_work() or (self.access and not await self._lock.acquire(self.access)):
             return
-        await self.read_log()
+        await self._read()
         if news := self._news():
             offset = self._clock.now().timestamp() - self._clock.monotonic()
             for each in news:
@@ -85,9 +90,9 @@ class Notifier:
                 self.log.add(each, self._clock.new_id(), at, self._sender, tuple(self.channels))
             self._pause_s = 1.0
             self._mark_announced()
-            await self.save_log()
+            await self._save()
         await self._deliver()
-        await self.save_log()
+        await self._save()
         if self.access:
             await self._lock.release(self.access)
         self._retry_due = self._clock.monotonic() + self._pause_s
@@ -115,8 +120,7 @@ class Notifier:
         open_faults = self.log.open_faults()
         self._announced |= {each.fault: start for each, start in self._findings.items() if each.fault in open_faults}
 
-    async def read_log(self) -> None:
-        """Learn which faults the other processes have reported."""
+    async def _read(self) -> None:
         if self.access is None:
             return
         self._read_due = self._clock.monotonic() + _READ_INTERVAL_S
@@ -129,7 +133,7 @@ class Notifier:
         self._mark_announced()
         self.failures = {name: why for name, why in self.failures.items() if name in self._pending_channels()}
 
-    async def save_log(self) -> None:
+    async def _save(self) -> None:
         self._unsaved = self.access is None or not await write_entries(self.access, self.log.entries)
 
     async def _deliver(self) -> None:
