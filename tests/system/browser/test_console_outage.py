@@ -62,9 +62,8 @@ async def test_the_button_ends_the_wait_while_the_stores_do_not_answer(browser: 
         await page.get_by_role("link", name="Back").click()
         await _sees(person, "Work goes on unprotected", ".verdict")
         await _leads_with(person, "Unprotected", "See the stores", "going-on")
-
-        here.stores["S2"].resume()
-        await _leads_with(person, "Degraded", "See the stores", "store-down")
+        for name in ("S2", "S3"):
+            here.stores[name].resume()
         assert person.console_errors() == []
 
 

@@ -37,7 +37,7 @@ def preview_of(settings: Settings, status: ProtectionStatus | None) -> Preview:
             "the waiting saves complete, and new ones no longer wait for the stores",
             "when the fault is repaired, the stores catch up, and the protection returns by itself",
         ],
-        takes="Usually a few seconds, until users can save again.",
+        takes="Usually less than half a minute, until users can save again.",
         loses="Nothing now. If this site is lost before the protection is back, everything that was saved in the "
         "meantime is lost, with its files, although the application reported success.",
         warnings=list(_warnings(settings, status)),
