@@ -54,7 +54,7 @@ def _overview(
         (NOBODY_SAVES, "flows", "flows stops stops", "saves wait"),
         (GOING_ON, "flows", "flows stops stops", "saves without protection"),
         (judged(seen=ENDED), "stops", "idle idle idle", "saves wait"),
-        (status_of(seen=LeaderSeen("streaming", "", 60.0)), "stops", "idle idle idle", "answers"),
+        (status_of(seen=LeaderSeen("streaming", "", 60.0)), "stops", "idle idle idle", "saves wait"),
         (
             status_of(seen=LeaderSeen("streaming", "", 60.0), silent=("S1", "S2", "S3")),
             "idle",
