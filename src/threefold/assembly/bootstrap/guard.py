@@ -22,7 +22,10 @@ from threefold.kernel.threads import in_own_thread
 
 _MAX_LOG_BYTES: Final = 2**20
 _FROZEN_AFTER_S: Final = 15.0
-_OF_A_SERVICE: Final = frozenset({"NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID", "JOURNAL_STREAM"})
+# They belong to the caller's service, or are a person's secrets, which a process that stays for months must not keep.
+_NOT_INHERITED: Final = frozenset(
+    {"NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID", "JOURNAL_STREAM", "THREEFOLD_PASSPHRASE"}
+)
 
 
 def guard_folder(settings: Settings) -> Path:
@@ -56,7 +59,7 @@ def start_guard(settings: Settings, config: Path) -> int:
     It replaces a running one. Without a limit in the settings, it ends when the protection is back.
     """
     files = guard_files(settings)
-    environment = {name: value for name, value in os.environ.items() if name not in _OF_A_SERVICE} | {DETACHED: "1"}
+    environment = {name: value for name, value in os.environ.items() if name not in _NOT_INHERITED} | {DETACHED: "1"}
     try:
         files.create()
         with suppress(FileNotFoundError):

@@ -43,7 +43,7 @@ _PHASES = {
 }
 _UNCONFIRMED = (
     "an upload whose commit was still waiting at the end of the log can have a row without its file, or with an "
-    "incomplete one; that commit was never confirmed"
+    "incomplete one; that commit was never confirmed by the stores"
 )
 
 

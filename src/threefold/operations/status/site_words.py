@@ -93,7 +93,7 @@ def former_lines(sites: Sites) -> list[Line]:
         return []
     site, folder = sites.former
     lead = f"{folder} holds the database that {site} served before switch {sites.active.made_active}."
-    text = "The stores refuse its changes, so its commits never return. Stop it, and turn it into a standby: "
+    text = "The stores refuse its changes, so they are lost. Stop it, and turn it into a standby: "
     return [Line(Tone.WARNING, text + rebuild_command(site), lead)]
 
 
