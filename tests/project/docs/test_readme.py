@@ -11,6 +11,7 @@ from tests.support.docs.guide import Guide
 from tests.support.docs.own_site import application
 from tests.support.docs.terminal import UP, Terminal
 from tests.support.invariant import check_invariant
+from tests.support.ports import free_port
 
 # What a change of the primary would show in, except for the slots and pg_hba.conf.
 STATE = """
@@ -31,6 +32,8 @@ async def test_the_readme_protects_and_recovers_an_application() -> None:
         words["pip install"] = "pip install --no-deps --no-build-isolation --no-index --target installed"
         for scheme, store in zip(("s3", "gs", "az"), here.stores.values(), strict=True):
             words[f"{scheme}://acme-dr/crm"] = f"'s3://crm-dr/crm?endpoint=http://127.0.0.1:{store.port}'"
+        words["https://chat.example.com"] = f"http://127.0.0.1:{free_port()}"
+        words[" --service"] = ""  # tests/system/containers/test_unattended.py runs it with systemd
         guide = Guide("README.md", shell, words)
         before = set(await here.primary.sql(STATE))
 
@@ -41,7 +44,7 @@ async def test_the_readme_protects_and_recovers_an_application() -> None:
         check_invariant(not (found := await changed()), f"init has changed the primary: {found}")
         up = await guide.start(UP)
         assert ": protected" in up.output
-        stated = ["role threefold", "setting synchronous_standby_names"]
+        stated = ["role threefold", "setting max_slot_wal_keep_size", "setting synchronous_standby_names"]
         check_invariant((found := await changed()) == stated, f"up --admin has changed {found}")
         offer = shell.home / "srv/uploads/offer.txt"
         offer.write_text("accepted")
@@ -58,6 +61,7 @@ async def test_the_readme_protects_and_recovers_an_application() -> None:
         assert ("offer.txt",) in await here.primary.sql("TABLE documents")
         assert await here.primary.sql("SHOW synchronous_standby_names") == [("FIRST 2 (threefold, threefold_files)",)]
         await again.interrupt()
+        assert (await shell.run("threefold down dr --release")).code == 0  # which stops the guard
         guide.skip("threefold init crm && threefold up crm")  # tests/system/acceptance/test_commands.py runs it
         await guide.rest()
 

@@ -2,6 +2,9 @@
 
 - The units, under systemd: `install`, the user, the read-only file system, `kill -9` of `protect`, `files` and
   `stores`, the watchdog, a boot, all four jobs from their timers, and `uninstall`.
+- The README, under systemd and from a home folder: a reboot, stores that are cut off during uploads, each process
+  killed and frozen, and a recovery, with and without a limit on the wait. Also the hand-over from a running `up`, a
+  restart, leaving, and the included CRM as a service.
 - The image, built by Podman and run by podman-compose 1.0: every service but the console. A PostgreSQL container and
   its files are destroyed during commits, and recovered without loss. Drills and recoveries run for PostgreSQL 15 to 18.
   The base images come from `debootstrap`, with PostgreSQL from Debian and conda-forge.

@@ -1,0 +1,229 @@
+"""The commands of README.md and docs/howto/leave.md on a machine with systemd, which then suffers all our faults."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+
+from tests.support.containers.images import threefold_image
+from tests.support.containers.machine import INSTALL, USER, Machine, machine
+from tests.support.containers.network import inspect, log, wait_for_log
+from tests.support.containers.podman import podman
+from tests.support.docs.pages import commands
+from tests.support.invariant import check_invariant
+from tests.support.waiting import Polls
+
+pytestmark = [pytest.mark.extra, pytest.mark.podman]
+MAX_COMMIT_S = 15  # with max_wait = "10s"
+GUARD, PROTECT, FILES, CONSOLE, WATCH = (
+    f"threefold-{role}@crm" for role in ("guard", "protect", "files", "console", "watch")
+)
+_KEYS = {f"S{number}_{part}": f"{part}-of-the-stores" for number in (1, 2, 3) for part in ("KEY", "SECRET")}
+_STORES = """
+export THREEFOLD_STORAGE_ACCESS_KEY_ID=KEY-of-the-stores THREEFOLD_STORAGE_SECRET_ACCESS_KEY=SECRET-of-the-stores
+for n in 1 2 3; do threefold storage serve --data /tmp/$n --bucket acme-dr --listen 0.0.0.0:910$n --allow-http & done
+wait
+"""
+_WEBHOOK = """
+import http.server
+class Hook(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        print(self.rfile.read(int(self.headers["content-length"])).decode(), flush=True)
+        self.send_response(204)
+        self.end_headers()
+    def log_message(self, *_): pass
+server = http.server.HTTPServer(("", 8000), Hook)
+print("listening", flush=True)
+server.serve_forever()
+"""
+_UP_ON_A_TERMINAL = """
+import os, pty, sys
+def read(terminal):
+    if b"[Y/n]" in (data := os.read(terminal, 65536)):
+        os.write(terminal, b"y\\n")
+    return data
+os.dup2(os.pipe()[0], 0)
+sys.exit(os.waitstatus_to_exitcode(pty.spawn(["threefold", "up", "crm"], read)))
+"""
+
+
+class Site:
+    """A machine, and the stores and the webhook elsewhere. ``left``: the commands of the README that have not run."""
+
+    def __init__(self, here: Machine, max_wait: str) -> None:
+        self.here = here
+        self._stores, stores = self._start("stores", "sh", "-c", _STORES)
+        self._hook, hook = self._start("hook", "python3", "-c", _WEBHOOK)
+        for text in ("/tmp/1 on", "/tmp/2 on", "/tmp/3 on"):
+            wait_for_log(self._stores, text)
+        wait_for_log(self._hook, "listening")
+        words = {"pip install .": INSTALL, "30s": max_wait, "https://chat.example.com": f"http://{hook}:8000"}
+        for number, scheme in enumerate(("s3", "gs", "az"), 1):
+            url = f"s3://acme-dr/crm?endpoint=http://{stores}:910{number}&allow_http=true&provider=p{number}"
+            words[f"--store {scheme}://acme-dr/crm"] = f"--store '{url}'"
+        self.left = [command.text for command in commands("README.md")]
+        for word, replacement in words.items():
+            self.left = [text.replace(word, replacement) for text in self.left]
+
+    def _start(self, role: str, program: str, *arguments: str) -> tuple[str, str]:
+        name, net = f"{self.here.net.name}_{role}", self.here.net.default
+        options = [f"--name={name}", f"--network={net}", f"--entrypoint={program}"]
+        podman("run", "--detach", *options, threefold_image(), *arguments)
+        return name, inspect(name)["NetworkSettings"]["Networks"][net]["IPAddress"]
+
+    def follow_readme(self) -> str:
+        """Run the commands up to the next `threefold up`, and return its output."""
+        while True:
+            text = self.left.pop(0)
+            print(output := self.here.user(text, _KEYS))
+            if text.startswith("threefold up"):
+                return output
+
+    @contextmanager
+    def stores_cut_off(self) -> Iterator[None]:
+        podman("pause", self._stores)
+        try:
+            yield
+        finally:
+            podman("unpause", self._stores)
+
+    def alerts(self) -> list[str]:
+        return log(self._hook).splitlines()
+
+    def set_up_and_reboot(self) -> None:
+        report = self.follow_readme()
+        assert "The services run as alice, and start at each boot" in report
+        assert "threefold drill run" in report
+        self.here.reboot()
+        self.here.order()
+        self.here.wait_until_protected()
+        assert self.here.root(f"stat -c %U /proc/{self.here.pid(PROTECT)}/") == USER
+        setup = self.here.result("threefold up dr")["setup"]
+        assert {each["key"] for each in setup if each["done"]} == {"reboot", "alerts"}
+
+    def destroy_and_recover(self) -> None:
+        self.here.wait_until_protected()
+        self.here.root("systemctl kill -s KILL postgresql; systemctl disable --now postgresql")
+        self.here.wait_for("journalctl --since -30s -u threefold-files@crm | grep waiting")
+        self.here.root("rm -r /var/lib/postgresql/data /srv/uploads/* /tmp/.s.PGSQL.*")
+        assert "systemd already runs" in self.follow_readme()
+        self.here.check_ledger()
+        self.here.wait_until_protected()
+
+
+@pytest.fixture
+def here() -> Iterator[Machine]:
+    with machine() as made:
+        yield made
+        print(made.journal()[-12000:])
+
+
+def _kill(here: Machine, unit: str) -> None:
+    here.root(f"kill -KILL {(pid := here.pid(unit))}")
+    here.wait_until_replaced(unit, pid)
+
+
+@contextmanager
+def _frozen(here: Machine, unit: str) -> Iterator[None]:
+    here.root(f"kill -STOP {(pid := here.pid(unit))}")
+    yield
+    here.root(f"kill -CONT {pid} || true")  # the watchdog may have ended it
+
+
+def _until_a_commit_waits(here: Machine, seconds: int) -> None:
+    query = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND now() - query_start > %s * interval '1 s'"
+    for _ in Polls("a commit that waits", every=1):
+        if here.sql(query, seconds):
+            return
+
+
+def test_with_a_limit_work_goes_on_loudly_and_nothing_is_lost(here: Machine) -> None:
+    site = Site(here, "10s")
+    site.set_up_and_reboot()
+    here.commit_s.clear()
+    with here.uploading():
+        before = len(site.alerts())
+        with site.stores_cut_off():
+            _until_a_commit_waits(here, 2)
+            here.progress()
+            for _ in Polls("an alert", output=here.journal, every=1):
+                if any("unprotected" in each for each in site.alerts()[before:]):
+                    break
+        for unit in (PROTECT, FILES, CONSOLE, WATCH, GUARD):
+            here.wait_until_protected()
+            _kill(here, unit)
+            here.progress()
+            here.wait_until_protected()
+            with _frozen(here, unit):
+                here.progress()
+        here.root(f"kill -STOP {(pid := here.pid(GUARD))}")
+        here.wait_until_replaced(GUARD, pid)
+    assert max(here.commit_s) < MAX_COMMIT_S
+    print(f"the longest commits: {sorted(here.commit_s)[-5:]}")
+    site.destroy_and_recover()
+
+
+def test_with_forever_nothing_is_confirmed_without_two_stores(here: Machine) -> None:
+    site = Site(here, "forever")
+    site.set_up_and_reboot()
+    alerts = len(site.alerts())
+    with here.uploading():
+        here.user("threefold service restart dr")
+        here.progress()
+        assert "has ended" not in "".join(site.alerts()[alerts:]), "a restart is no fault"
+        with site.stores_cut_off():
+            _until_a_commit_waits(here, 2)
+            confirmed = len(here.confirmed)
+            for unit in (PROTECT, FILES, CONSOLE, WATCH, GUARD):
+                _kill(here, unit)
+            _until_a_commit_waits(here, 20)
+            check_invariant(len(here.confirmed) == confirmed, "a commit was confirmed without the stores")
+        for unit in (PROTECT, FILES):
+            here.progress()
+            with _frozen(here, unit):
+                _until_a_commit_waits(here, 12)
+    site.destroy_and_recover()
+
+
+def test_services_take_over_from_up_and_leaving_removes_them(here: Machine) -> None:
+    """With local stores, which move one at a time, and with the rights of root, who has run `up`."""
+    here.user(f"{INSTALL}threefold init dr --database postgresql://crm@localhost/crm --files /srv/uploads")
+    rules = here.root("cat /var/lib/postgresql/data/pg_hba.conf")
+    here.root(f"systemd-run --unit=terminal /home/{USER}/.venv/bin/threefold up /home/{USER}/dr --admin postgres")
+    here.wait_for("journalctl -u terminal | grep 'threefold service install'")
+    with here.uploading():
+        print(output := here.user("sudo ~/.venv/bin/threefold service install ./dr"))
+        assert "moving store S3 to its service" in output
+        assert "The services run as root" in output
+        here.wait_for("journalctl -u terminal | grep 'The services take over'")
+        pids = [here.pid(unit) for unit in (PROTECT, FILES)]
+        here.user("threefold service restart ./dr")
+        assert not {here.pid(unit) for unit in (PROTECT, FILES)} & set(pids)
+        assert "Started threefold-protect-bridge@crm" in here.root("journalctl -u threefold-protect-bridge@crm")
+        assert "bridge" not in here.user("threefold service list")
+        assert "nothing was stopped" in here.user("threefold down dr")
+
+    (leave,) = commands("docs/howto/leave.md")
+    for _ in range(2):
+        print(here.user(f"sudo ~/.venv/bin/{leave.text}"))
+    here.order()
+    assert here.root("find /etc/systemd -name '*threefold*'; pgrep -af 'm [t]hreefold' || true") == ""
+    assert here.sql("SELECT 1 FROM pg_replication_slots UNION SELECT 2 FROM pg_roles WHERE rolname = 'threefold'") == []
+    assert here.root("cat /var/lib/postgresql/data/pg_hba.conf") == rules
+
+
+def test_the_included_crm_survives_a_reboot(here: Machine) -> None:
+    """Here `up` offers the services on a terminal."""
+    print(here.user(f"{INSTALL}threefold init crm --port 8100; python3 -c {shlex.quote(_UP_ON_A_TERMINAL)}"))
+    here.reboot()
+    here.wait_for("systemctl is-active threefold-up@crm")
+    here.wait_until_protected()
+    assert "/join#" not in here.journal()
+    assert "systemd already runs" in here.user("threefold up crm")
+    removed = json.loads(here.user("threefold down crm --release --json").splitlines()[-1])["removed"]
+    assert "threefold-up@crm.service" in removed
+    assert here.root(f"pgrep -a -u {USER} || true") == ""
