@@ -29,13 +29,13 @@ class SlotRoom:
         return cls(row["unlimited"], row["folder"], row["kept"])
 
     def limit(self, free: int) -> str:
-        """Allow half of the free bytes beyond what is kept now, so that no slot of another program is lost at once."""
+        """Allow half of the free bytes beyond what is kept now, so that the slots of other programs stay valid."""
         megabytes = max(-(-self.kept // 2**20) + free // 2 // 2**20, _MIN_MB)
         return f"{megabytes // 1024}GB" if free >= 20 * 2**30 else f"{megabytes}MB"
 
 
 def free_bytes(df_lines: list[str]) -> int:
-    """Read the output of `df -Pk FOLDER`, whose first column can contain spaces. Raises ValueError."""
+    """Read the output of `df -Pk FOLDER`. Its first column can contain spaces. Raises ValueError."""
     columns = df_lines[-1].split() if df_lines else []
     share = next((index for index, each in enumerate(columns) if index >= 4 and each.endswith("%")), None)
     if share is None:

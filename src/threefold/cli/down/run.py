@@ -50,7 +50,7 @@ def down(given: DownOptions) -> None:
 
 
 def _services_without_up(home: Path) -> list[str]:
-    """The folder's running services, unless a `threefold up` runs beside them."""
+    """List the folder's running services. The list is empty if a `threefold up` runs too."""
     if not units_of(home):
         return []
     from threefold.service.folder_services import running_services  # noqa: PLC0415 - slow imports

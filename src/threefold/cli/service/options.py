@@ -122,8 +122,8 @@ class InstallStorageOptions(UnitOptions, work="run:install_storage"):
 class RestartOptions(Options, work="run:restart"):
     """Restart the running services one at a time, after an upgrade or a change of the settings.
 
-    Commits continue: a second process stands in for the DRaaS server and for the files agent, and two local stores
-    always answer. The command stops at a service that does not start again.
+    Commits continue: second processes do the work of the DRaaS server and the files agent meanwhile, and two local
+    stores always answer. The command stops at a service that does not start again.
 
     [bold]Example:[/] threefold service restart ./dr
     """

@@ -10,7 +10,7 @@ from typing import Any
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import primary_of
-from threefold.assembly.bootstrap.guard import guard_pid
+from threefold.assembly.bootstrap.guard import guard_files, guard_pid
 from threefold.assembly.local.administrator import Administrator
 from threefold.assembly.local.existing_primary import ExistingPrimary
 from threefold.assembly.local.home import Home
@@ -18,6 +18,7 @@ from threefold.assembly.local.primary_steps import release_refusal, released_nam
 from threefold.assembly.local.processes import accepts_connections
 from threefold.cli.shared.common import ask_passphrase
 from threefold.cli.shared.output import Output
+from threefold.engine.guard import process_lock
 from threefold.engine.health.manager import Tool
 from threefold.engine.health.manager_advice import REMOVE_HOOK, drop_slot
 from threefold.kernel import words
@@ -84,13 +85,13 @@ async def after_stop(home: Home, primary: ExistingPrimary) -> tuple[dict[str, An
 def _waiting(home: Home, absent: list[str]) -> tuple[dict[str, Any], list[str]]:
     """Say what commits do without these standbys, which depends on the guard."""
     limit, names = home.settings.system.max_wait, ", ".join(absent)
-    guard = guard_pid(home.settings) if limit is not None else None
-    if limit is None or guard is None:
+    guard = guard_pid(home.settings)  # None also for one in another container
+    if limit is None or not process_lock.is_running(guard_files(home.settings)):
         reason = [] if limit is None else ["max_wait ends that wait only while the guard runs, and none runs here."]
         return {"commits_wait": True}, [f"[bold red]Commits now wait[/] for {names}.", *reason]
     return {"commits_wait": True, "max_wait_s": limit.total_seconds(), "guard": guard}, [
         f"Commits wait for up to {words.duration(limit.total_seconds())}, and then [bold red]go on unprotected[/].",
-        f"The guard keeps running for that, as process {guard}.",
+        f"The guard keeps running for that{f', as process {guard}' if guard else ''}.",
     ]
 
 
