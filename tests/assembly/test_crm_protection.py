@@ -17,7 +17,8 @@ from threefold.crm.model.serving_site import ServingSite
 from threefold.engine.failover.switching.steps import Switches
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.commit_wait import CommitWaitProblem, Effect
-from threefold.engine.health.protection import Commits, LeaderSeen, StoreSeen, assess
+from threefold.engine.health.judgement import Core, Surroundings, judge
+from threefold.engine.health.protection import Commits, LeaderSeen, StoreSeen
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.lsn import Lsn
@@ -38,7 +39,7 @@ def _status(state: str = "streaming", stores: int = 3, *problems: CommitWaitProb
     leader = LeaderStatus(1, "", "", "", 1, 1, "", state, "", _SYSTEM, 1, Lsn(0), Lsn(0), "sync", 0.0)
     lines = tuple(StoreSeen(f"S{n}", "voting", n < stores, 0.0 if n < stores else 60.0) for n in range(3))
     commits, seen, sites = Commits(problems), LeaderSeen(state, "", 0.0), Sites(None, Switches(), {}, {}, "")
-    found = assess(commits, seen, lines)
+    found = judge(Core(commits, seen, lines), Surroundings()).whole
     return ProtectionStatus("crm", "", _CLOCK.now(), found, sites, lines, leader, seen, commits=commits)
 
 

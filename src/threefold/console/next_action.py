@@ -1,4 +1,4 @@
-"""Decides which actions the overview offers in a state, and which of them leads. Pure.
+"""Decides which actions the overview offers in a state, and which of them leads. No I/O.
 
 The state and its reasons come from the judgement of health. An offer only opens a page or a preview, which checks again
 whether the action is possible.

@@ -8,6 +8,7 @@ import signal
 import psycopg
 import pytest
 
+from tests.support.postgres.cluster import PASSWORD
 from tests.support.sites.guarded import declared, guard_is_ready, guarded
 from tests.support.waiting import until
 from threefold.assembly.bootstrap.guard import guard_pid
@@ -115,3 +116,20 @@ async def test_the_guard_follows_its_settings_and_says_when_it_ends() -> None:
         here.config.write_text(limited)
         await guard_is_ready(here)
         assert (await declared(here)).limited
+
+
+@pytest.mark.extra
+async def test_a_guard_that_cannot_log_in_says_so_and_takes_the_new_password() -> None:
+    async with guarded(files=False) as system:
+        here, file = system.here, system.here.home / "password"
+        file.touch(mode=0o600)
+        file.write_text(PASSWORD)
+        here.config.write_text(here.config.read_text().replace("env:PRIMARY_PASSWORD", "file:password"))
+        await until(lambda: system.guard.output.count('"guarding"') == 2, "new settings")
+        await here.primary.sql("ALTER ROLE threefold PASSWORD 'rotated'")
+        system.protect.kill()
+        commit = await here.primary.begin_unconfirmed("INSERT INTO uploads VALUES ('waits')")
+        assert "cannot take a standby's place" in (await system.alert("fault_began", "guard-not-acting"))["summary"]
+        file.write_text("rotated")
+        await commit
+        assert "cannot watch the primary" not in system.guard.output

@@ -79,7 +79,7 @@ async def test_a_switch_needs_consent_and_ends_the_guard_of_the_former_primary()
         guard = here.run("guard", log="guard")
         async for _ in Polls("refusal"):
             assert not commit.done(), "a deposed primary has confirmed a commit"
-            if "the guard must not end that" in guard.output:
+            if "the guard does not end that" in guard.output:
                 break
         assert "has taken over" in (await here.refused("guard", "--now"))["error"]
         for store in here.stores.values():

@@ -117,7 +117,9 @@ class ModelPrimary:
             for each in self.places
             if each
         )
-        return Reading(SYSTEM, TIMELINE, self.names, self.wal_end, len(self.waiting), senders, self.slot)
+        return Reading(
+            SYSTEM, TIMELINE, self.names, self.wal_end, tuple(map(str, reversed(self.waiting))), senders, self.slot
+        )
 
     async def latency(self) -> None:
         await delay(self._rng.uniform(0.001, 0.03))

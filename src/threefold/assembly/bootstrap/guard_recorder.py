@@ -54,6 +54,7 @@ class GuardRecorder:
         self._tell = tell
         self._order = Order()
         self._ordered = asyncio.Event()
+        self._has_confirmed = False  # otherwise the periods are those of an earlier guard, and may have ended
         self._changed_at = clock.monotonic()
         self._standing = guard_files(settings).standing() or Standing()
         self._ended: set[str] = set()
@@ -65,6 +66,7 @@ class GuardRecorder:
 
     def set_order(self, order: Order) -> None:
         self._order, self._changed_at = order, self._clock.monotonic()
+        self._has_confirmed = self._has_confirmed or order.confirms
         self._ordered.set()
 
     async def run(self, stop: asyncio.Event) -> None:
@@ -168,7 +170,7 @@ class GuardRecorder:
         async with self._alerting:
             order, notifier = self._order, self._notifier
             unended = [each for each in order.periods if each.key not in ended]
-            if unended and guard_faults.GOES_ON not in notifier.log.open_faults():
+            if unended and self._has_confirmed and guard_faults.GOES_ON not in notifier.log.open_faults():
                 cause = unended[-1].cause + (f" ({self._failure})" if self._failure else "")
                 await notifier.announce(guard_faults.going_on(cause, await self._room()))
             elif order.periods and not unended:

@@ -30,6 +30,7 @@ from threefold.storage.quorum.degraded import concerns
 from threefold.storage.quorum.period_keys import PERIODS
 
 _POLL_S: Final = 1.0  # of the leader's status in memory
+_WITHDRAW_AFTER_S: Final = 60.0  # without a guard; one with other settings may only be connecting again
 _RETRY_S: Final = (2.0, 60.0)
 
 
@@ -44,6 +45,7 @@ class GuardUpkeep:
         self._records = GuardRecords(parts.stores, parts.keyring, parts.clock, socket.gethostname())
         self._limited = parts.settings.system.max_wait is not None
         self._obstacle: str | None = None  # why the stores lack the record of the limit; None: not tried yet
+        self._guard_seen_at = parts.clock.monotonic()  # or when that was last unknown
         self._told: tuple[Standing, str | None] | None = None
 
     async def read_active_site(self) -> ActiveSite:
@@ -56,6 +58,8 @@ class GuardUpkeep:
         while True:
             await self._tell_guard()
             status = self._feed.status if self._feed.leads(clock.monotonic()) else None
+            if status is None or status.commits is None or status.commits.guard != "" or status.commits.error:
+                self._guard_seen_at = clock.monotonic()
             if status is None or status.commits is None or status.commits.answered_s is None:
                 due = min(due, clock.monotonic())
             elif guard_stands_in(status.commits.problems):
@@ -72,13 +76,13 @@ class GuardUpkeep:
         declared = await self._records.listed()
         if not declared.complete or self._active is None or self._active.primary is None:
             return False
-        done = await self._settle_limit(declared, leader)
+        done = await self._settle_limit(declared)
         keys = [key for key in declared.active(PERIODS) if concerns(key, leader.system_identifier, leader.timeline)]
         if keys and not leader.snapshot_pending:
             keys = sorted(set(keys) - await self._end(keys, self._active.primary))
         return done and not keys
 
-    async def _settle_limit(self, declared: Declared, leader: LeaderStatus) -> bool:
+    async def _settle_limit(self, declared: Declared) -> bool:
         if self._limited:
             obstacle = await self._records.allow_limit(declared, self._parts.registry.gate)
             if obstacle and obstacle != self._obstacle:
@@ -87,9 +91,14 @@ class GuardUpkeep:
             return not obstacle
         if not declared.limited:
             return True
+        files = guard_files(self._parts.settings)
+        is_used = is_running(files) and (files.standing() or Standing()).allowed  # its settings may be newer
+        if is_used or self._parts.clock.monotonic() - self._guard_seen_at < _WITHDRAW_AFTER_S:
+            return False
         self._obstacle = "the settings of the DRaaS server have no max_wait"
         await self._tell_guard()
-        return not (leader.commits and leader.commits.guard) and await self._records.withdraw_limit(declared)
+        self._obstacle = None  # a guard that records the limit again must keep that knowledge
+        return await self._records.withdraw_limit(declared)
 
     async def _end(self, keys: list[str], primary: PrimaryAddress) -> set[str]:
         async with aclosing(await Session.open(primary.dsn, primary.slot, "threefold recorder")) as session:
@@ -108,5 +117,5 @@ class GuardUpkeep:
         files = guard_files(self._parts.settings)
         if self._limited or files.path.is_dir():
             known = files.standing() or Standing()
-            allowed = known.allowed if obstacle is None or (not self._limited and is_running(files)) else not obstacle
+            allowed = known.allowed if obstacle is None else not obstacle
             files.learn(replace(news, allowed=allowed, obstacle=known.obstacle if obstacle is None else obstacle))

@@ -21,7 +21,9 @@ from threefold.cli.guard.recorder_process import CHILD, RecorderProcess
 from threefold.engine.guard.folder import GuardFolder
 from threefold.engine.guard.plan import DETACHED, GuardPlan
 from threefold.engine.guard.primary import Session
+from threefold.engine.guard.standing import Standing
 from threefold.engine.guard.watch import Guard
+from threefold.engine.health.active_site import HELD_GUARD_SESSION
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.report import log_event
 from threefold.kernel.tasks import cancel_and_wait
@@ -54,6 +56,7 @@ class _Resident:
         self._guard = Guard(
             self._connect, self._recorder, GuardFolder(Path(plan.folder), plan.system), clock, log_event
         )
+        self._session: Session | None = None
         self._stop = asyncio.Event()
 
     async def run(self) -> None:
@@ -75,8 +78,12 @@ class _Resident:
             await cancel_and_wait(recording)
             log_event("the guard has stopped")
 
-    async def _connect(self, dsn: str, name: str) -> Session:
-        return await Session.open(self._plan.conninfo(dsn), self._plan.slot, name)
+    async def _connect(self, dsn: str, standing: Standing) -> Session:
+        plan = self._plan
+        self._session = await Session.open(
+            plan.conninfo(dsn), plan.slot, HELD_GUARD_SESSION, timeline=standing.timeline
+        )
+        return self._session
 
     async def _steps(self) -> None:
         while True:
@@ -89,6 +96,8 @@ class _Resident:
         self._plan = self._recorder.plan = plan
         self._guard.limit_s = inf if plan.limit_s is None else plan.limit_s
         self._guard.address = plan.dsn
+        if self._session is not None:
+            self._session.use_password(plan.password)
         limit = "forever" if plan.limit_s is None else exact_duration(plan.limit_s)
         log_event("guarding", system=plan.system, max_wait=limit)
 

@@ -79,6 +79,8 @@ class SiteEvaluator:
     async def _needs_consent(self) -> str:
         """Another host's settings may have a limit on the wait. The primary could then go on beside its successor."""
         declared = await list_declarations(self._deps.stores, self._deps.keyring)
+        if not (declared := await declared.completed()).complete:
+            return "too few stores answer to know whether the wait has a limit"
         return "the wait has a limit, so a switch needs `threefold failover --accept-loss`" * declared.limited
 
     def _advise(self, hold: str = "", cluster: ClusterSeen | None = None) -> None:

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Collection
 from dataclasses import dataclass
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 from threefold.engine.health.active_site import APPLICATION_NAME
 from threefold.engine.health.agent_links import WalSender
@@ -23,20 +23,25 @@ from threefold.engine.health.commit_rules import our_standbys, parse_standby_nam
 RESUME_S: Final = 1.0  # the limit while work is already meant to go on
 _TROUBLE_S: Final = 1.5  # a longer wait or absence is no part of normal work
 _IN_STEP_S: Final = 2.0  # a standby that confirms WAL within this time keeps up
+_MAX_SLOW_S: Final = 15.0  # so does one that needs half of the limit, up to this, if it has for three times as long
 _CALM_S: Final = (3.0, 60.0)  # how long the standbys must keep up; it doubles when they soon fail again
 _SOON_S: Final = 300.0
+_MAX_WAITS: Final = 2000
 _STREAMS: Final = frozenset({"streaming", "stopping"})
 
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """One answer of the primary. ``waiting``: the number of commits that wait. ``stored``: the slot's position."""
+    """One answer of the primary. ``waiting``: names for the commits that wait, the newest first.
+
+    ``stored``: the position of the DRaaS server's slot.
+    """
 
     system: int
     timeline: int
     standby_names: str
     wal_end: int
-    waiting: int
+    waiting: tuple[str, ...]
     senders: tuple[WalSender, ...] = ()
     stored: int = 0
 
@@ -70,36 +75,63 @@ class StandIn:
     evict: tuple[int, ...] = ()
 
 
+class _Wait(NamedTuple):
+    """At this time, commits waited for WAL up to ``position``. ``commit``: the newest of them."""
+
+    at: float
+    position: int
+    commit: str
+
+
 class Policy:
-    """Follows the readings of one connection to the primary."""
+    """Follows the readings of the primary."""
 
     def __init__(self) -> None:
-        self._waits: deque[tuple[float, int]] = deque()  # when commits waited for which position, still unconfirmed
-        self._ends: deque[tuple[float, int]] = deque()  # the end of the WAL during the last `_IN_STEP_S`
+        self._waits: deque[_Wait] = deque()  # those that are not known to be confirmed
+        self._connected: set[str] = set()  # our standbys at the last reading
+        self._ends: deque[tuple[float, int]] = deque()  # the end of the WAL during the last `_MAX_SLOW_S`
         self._name = ""  # under which the guard stands in
-        self._absent_since = self._in_step_since = inf
+        self._absent_since = self._in_step_since = self._slow_since = inf
+        self._slow_s = _IN_STEP_S
         self._left_at = -inf
         self._calm_s = _CALM_S[0]
         self._doubted: Reading | None = None
 
-    def observe(self, reading: Reading, now: float) -> None:
-        awaited = self._awaited(reading)
-        confirmed = min((reading.released(name) for name in awaited), default=inf)
-        if reading.waiting and not (self._waits and self._waits[-1][1] == reading.wal_end):
-            self._waits.append((now, reading.wal_end))
-        while self._waits and self._waits[0][1] <= confirmed:
-            self._waits.popleft()
+    def observe(self, reading: Reading, now: float, limit_s: float) -> None:
+        """``limit_s``: that of the settings."""
+        self._observe_waits(reading, now)
         self._ends.append((now, reading.wal_end))
-        while len(self._ends) > 1 and now - self._ends[1][0] >= _IN_STEP_S:
+        while len(self._ends) > 1 and now - self._ends[1][0] >= _MAX_SLOW_S:
             self._ends.popleft()
         absent = any(not reading.released(name) for name in reading.ours)
         self._absent_since = min(self._absent_since, now) if absent else inf
-        in_step = all(self._keeps_up(reading, name) for name in reading.ours)
+        self._slow_s = min(limit_s / 2, _MAX_SLOW_S)
+        in_step, slow = (self._keep_up(reading, now - lag_s) for lag_s in (_IN_STEP_S, self._slow_s))
         self._in_step_since = min(self._in_step_since, now) if in_step else inf
+        self._slow_since = min(self._slow_since, now) if slow else inf
+
+    def interrupted(self, now: float) -> None:
+        """The session has ended. Of the waits, only those count on whose commits the next reading still shows."""
+        self.left(now)
+        self._ends.clear()
+        self._connected = {""}
+        self._absent_since = self._in_step_since = self._slow_since = inf
+
+    def _observe_waits(self, reading: Reading, now: float) -> None:
+        """A wait counts until its position is confirmed, also if its client has given up: the next one would too."""
+        before, self._connected = self._connected, {name for name in reading.ours if reading.released(name)}
+        if before - self._connected:  # the last confirmation of a standby that has left is unknown
+            self._waits = deque(each for each in self._waits if each.commit in reading.waiting)
+        is_known = bool(self._waits) and self._waits[-1].position == reading.wal_end
+        if reading.waiting and not is_known and len(self._waits) < _MAX_WAITS:
+            self._waits.append(_Wait(now, reading.wal_end, reading.waiting[0]))
+        confirmed = min((reading.released(name) for name in self._awaited(reading)), default=inf)
+        while self._waits and self._waits[0].position <= confirmed:
+            self._waits.popleft()
 
     def waited_s(self, now: float) -> float:
         """For how long our standbys have left a commit unconfirmed."""
-        return now - self._waits[0][0] if self._waits else 0.0
+        return now - self._waits[0].at if self._waits else 0.0
 
     def has_trouble(self, now: float) -> bool:
         """Whether the guard may have to act soon, so that it needs to know what the stores say."""
@@ -107,16 +139,16 @@ class Policy:
 
     def doubt(self, reading: Reading) -> None:
         """From now on, a standby counts as back only with a new connection or newer WAL: an idle one proves nothing."""
-        self._doubted, self._in_step_since = reading, inf
+        self._doubted, self._in_step_since, self._slow_since = reading, inf, inf
 
     def is_protected_again(self, now: float) -> bool:
-        return now - self._in_step_since >= self._calm_s
+        return now - self._in_step_since >= self._calm_s or now - self._slow_since >= self._calm_s + 3 * self._slow_s
 
     def wanted(self, reading: Reading, now: float, limit_s: float, own: Collection[int]) -> StandIn | None:
         """The connections that the guard needs now. ``own``: the process ids of those that it has."""
         name = self._name if self._name in reading.ours else ""
         if reading.waiting and self._waits and self.waited_s(now) >= limit_s:
-            name = next((each for each in reading.ours if reading.released(each) < self._waits[0][1]), name)
+            name = next((each for each in reading.ours if reading.released(each) < self._waits[0].position), name)
         if not name:
             return None
         covered = reading.ours[reading.ours.index(name) :]
@@ -136,7 +168,7 @@ class Policy:
         if not self._name:
             soon = now - self._left_at < _SOON_S
             self._calm_s = min(2 * self._calm_s, _CALM_S[1]) if soon else _CALM_S[0]
-            self._in_step_since = inf
+            self._in_step_since = self._slow_since = inf
         self._name = name
 
     def left(self, now: float) -> None:
@@ -151,10 +183,13 @@ class Policy:
         """Whether this connection lacks WAL that existed at the reading before."""
         return (sender.written or 0) < self._ends[max(len(self._ends) - 2, 0)][1]
 
-    def _keeps_up(self, reading: Reading, name: str) -> bool:
-        position, before = reading.released(name), self._doubted
-        if before is not None and position <= before.wal_end:
-            same = {each.pid for each in before.real(name)} & {each.pid for each in reading.real(name)}
-            if same and position <= before.released(name):
-                return False
-        return position >= self._ends[0][1]
+    def _keep_up(self, reading: Reading, since: float) -> bool:
+        """Whether all our standbys have the WAL that existed at this time."""
+        end = next((position for at, position in reversed(self._ends) if at <= since), self._ends[0][1])
+        return all(reading.released(name) >= end and not self._is_doubted(reading, name) for name in reading.ours)
+
+    def _is_doubted(self, reading: Reading, name: str) -> bool:
+        before = self._doubted
+        if before is None or reading.released(name) > before.released(name):
+            return False
+        return bool({each.pid for each in before.real(name)} & {each.pid for each in reading.real(name)})

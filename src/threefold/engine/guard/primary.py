@@ -32,7 +32,8 @@ SELECT (SELECT system_identifier FROM pg_control_system()) AS system, pg_has_rol
 """
 # The commits first: each one that waits has flushed its WAL, so the position that follows covers it.
 _READING: Final = """
-SELECT (SELECT count(*) FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep') AS waiting,
+SELECT ARRAY(SELECT concat_ws(' ', pid, query_start) FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep'
+              ORDER BY query_start DESC) AS waiting,
        (pg_current_wal_flush_lsn() - '0/0')::int8 AS wal_end, current_setting('synchronous_standby_names') AS names,
        (SELECT (restart_lsn - '0/0')::int8 FROM pg_replication_slots WHERE slot_name = {slot}) AS stored,
        (SELECT coalesce(json_agg(json_build_array(application_name, state, sync_state, false, (flush_lsn - '0/0')::int8,
@@ -54,9 +55,9 @@ class Session:
         self._system = self._timeline = 0
 
     @classmethod
-    async def open(cls, dsn: str, slot: str, name: str) -> Self:
-        """Connect, with ``name`` as application_name. Of several hosts, this takes the primary."""
-        server = await primary_dsn(dsn, timeout_s=_TIMEOUT_S)
+    async def open(cls, dsn: str, slot: str, name: str, *, timeline: int = 0) -> Self:
+        """Connect, with ``name`` as application_name. Of several hosts, this takes a primary from ``timeline`` on."""
+        server = await primary_dsn(dsn, timeout_s=_TIMEOUT_S, timeline=timeline)
         try:
             connection = await _connect(server, application_name=name)
         except Unavailable:  # waiting commits may have taken all connections; WAL senders have a limit of their own
@@ -73,7 +74,13 @@ class Session:
         (row,) = await self._rows(self._reading)
         senders = tuple(WalSender(name or "", state, sync or "", *more) for name, state, sync, *more in row["senders"])
         stored = row["stored"] or 0
-        return Reading(self._system, self._timeline, row["names"], row["wal_end"], row["waiting"], senders, stored)
+        return Reading(
+            self._system, self._timeline, row["names"], row["wal_end"], tuple(row["waiting"]), senders, stored
+        )
+
+    def use_password(self, password: str | None) -> None:
+        """Use another password for the stand-ins. The session itself needs no new login."""
+        self._dsn = make_conninfo(self._dsn, password=password)
 
     async def rename(self, name: str) -> None:
         if name != self._name:

@@ -34,6 +34,7 @@ _BUSY_POLL_S: Final = 0.25
 _VISIBLE_POLL_S: Final = 0.02
 _VISIBLE_POLLS: Final = 100
 _NEWS_WAIT_S: Final = 2.5  # for the recorder's first attempt to read the stores, beyond the limit
+_LOOK_AGAIN_S: Final = 10.0
 _UNREACHABLE_S: Final = 5.0  # a primary that is away for this long may have been replaced
 
 
@@ -90,11 +91,11 @@ class Recorder(Protocol):
 
 
 class Guard:
-    """``limit_s``: [system] max_wait; infinite for "forever". ``connect`` takes a site's address and a session name."""
+    """``limit_s``: [system] max_wait; infinite for "forever". ``connect`` opens a session at a site's address."""
 
     def __init__(
         self,
-        connect: Callable[[str, str], Awaitable[Primary]],
+        connect: Callable[[str, Standing], Awaitable[Primary]],
         recorder: Recorder,
         folder: GuardFolder,
         clock: Clock,
@@ -109,12 +110,14 @@ class Guard:
         self._report = report
         self._primary: Primary | None = None
         self._address = ""  # of that session
+        self._connected_at = 0.0
+        self._deposed = ""  # why the server of that session must not confirm commits
         self._links: list[Link] = []
         self._policy = Policy()
         self._standing = self._stored = folder.standing() or Standing()
         self._periods = folder.periods()
         self._going_on: GoingOn = ""
-        self._verified = False  # the stores were read since this process began
+        self._verified = False  # the stores were read since that session began
         self._answered_at = clock.monotonic()
         self._logged: dict[str, str] = {}
 
@@ -130,7 +133,7 @@ class Guard:
         try:
             if self.limit_s < inf or self._going_on or self._folder.going_on(self._clock.now()):
                 refusal = await self._guard()
-                trouble = self._policy.has_trouble(self._clock.monotonic())
+                trouble = self._policy.has_trouble(self._clock.monotonic()) or bool(self._deposed)
             else:
                 await self.disconnect()
             self._log_once("primary", "", "")
@@ -142,14 +145,16 @@ class Guard:
         needed = trouble or unrecorded or bool(self._periods)
         self._recorder.set_order(Order(tuple(self._periods), bool(self._links), refusal) if needed else None)
         self._folder.show_life(going_on=bool(self._going_on))
-        return _BUSY_POLL_S if self._links or self._policy.waited_s(self._clock.monotonic()) else _CALM_POLL_S
+        is_busy = self._links or (self._primary and not refusal and self._policy.waited_s(self._clock.monotonic()))
+        return _BUSY_POLL_S if is_busy else _CALM_POLL_S
 
     async def disconnect(self) -> None:
         """Close all connections. Commits then wait for the real standbys again."""
         if self._links:
             self._report("the guard no longer confirms commits", level="warning")
         await self._leave()
-        primary, self._primary, self._policy = self._primary, None, Policy()
+        self._policy.interrupted(self._clock.monotonic())
+        primary, self._primary = self._primary, None
         if primary is not None:
             await primary.aclose()
 
@@ -171,33 +176,46 @@ class Guard:
         """Returns why commits wait beyond the limit; "" if they do not."""
         primary = await self._session()
         reading, now = await primary.read(), self._clock.monotonic()
-        self._answered_at = now
+        self._answered_at, self._deposed = now, self._standing.deposed(reading.system, reading.timeline)
+        self._log_once("deposed", "the guard is held back", self._deposed, "threefold status")
         self._follow_decision(reading)
-        self._policy.observe(reading, now)
+        self._policy.observe(reading, now, self.limit_s)
         if self._going_on and self._policy.is_protected_again(now):
             await self._return_to_protection()
         await self._drop_ended_links()
         refusal = self._standing.refusal(reading.system, reading.timeline, asked=self._going_on == "asked")
-        await primary.rename(HELD_GUARD_SESSION if refusal else GUARD_SESSION)
         limit_s = RESUME_S if self._going_on else self.limit_s
         limit_s += 0.0 if self._links or self._recorder.has_tried else _NEWS_WAIT_S
         wanted = self._policy.wanted(reading, now, limit_s, [each.pid for each in self._links])
         if wanted is None or refusal:
             await self._leave()
         else:
-            await self._stand_in(primary, reading, wanted)
+            refusal = await self._try_to_stand_in(primary, reading, wanted)
+        await primary.rename(HELD_GUARD_SESSION if refusal else GUARD_SESSION)
         refusal = refusal if wanted else ""
-        self._log_once("refusal", "commits wait, and the guard must not end that", refusal, "threefold status", "error")
+        self._log_once("refusal", "commits wait, and the guard does not end that", refusal, "threefold status", "error")
         return refusal
 
     async def _session(self) -> Primary:
-        address = self._standing.dsn or self.address
-        if self._address != address:
-            await self.disconnect()
+        address, now = self._standing.dsn or self.address, self._clock.monotonic()
+        if self._address != address or (self._deposed and now - self._connected_at > _LOOK_AGAIN_S):
+            await self.disconnect()  # another of the address's hosts may be the primary now
         if self._primary is None:
-            self._primary, self._address = await self._connect(address, HELD_GUARD_SESSION), address
+            self._primary = await self._connect(address, self._standing)
+            self._address, self._connected_at = address, now
+            self._verified = False  # a DRaaS server that saw no guard may have withdrawn the limit
             self._going_on = "" if self._folder.going_on(self._clock.now()) else self._going_on  # it is noticed anew
         return self._primary
+
+    async def _try_to_stand_in(self, primary: Primary, reading: Reading, wanted: StandIn) -> str:
+        """Returns why it has failed, or ""."""
+        earlier = list(self._links)
+        try:
+            await self._stand_in(primary, reading, wanted)
+        except ThreefoldError as error:
+            await self._close([each for each in self._links if each not in earlier])  # no period covers them
+            return f"the guard cannot take a standby's place: {error.message}"
+        return ""
 
     def _follow_decision(self, reading: Reading) -> None:
         """Notice `threefold guard --now`, and a period that a restart of the guard or the primary has interrupted."""

@@ -15,6 +15,7 @@ This process may be killed at any moment: PostgreSQL keeps running, and `prepare
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 
 from threefold.engine.recover.configure import write_files
 from threefold.engine.recover.destination import MARKER, disk_errors, read_marker, write_durably
@@ -73,6 +74,7 @@ class Standby:
             await self.runner.stop()
         await asyncio.to_thread(self.data_dir.mkdir, mode=0o700, parents=True, exist_ok=True)
         made = await make_copy(self._deps, self.data_dir, rebuild=replace)
+        self._deps = dataclasses.replace(self._deps, accepts_loss=False)  # the consent was for this folder
         self.runner.forget_replay(new_files=True)
         await self.settings.adapt()
         return made

@@ -18,7 +18,6 @@ from threefold.operations.monitoring.slow_facts import Cached
 from threefold.operations.monitoring.stored_facts import StoreAccess
 
 _MAX_INTERVAL_S: Final = 20.0
-_STARTING_S: Final = 2.0
 _LAG: Final = "lag"
 _ENDED: Final[dict[str, str]] = {
     _LAG: "their lag is within max_files_lag again",
@@ -55,7 +54,7 @@ class FilesFaults:
 
         while True:
             for name, cached in self._beacons.items() if leads() else ():
-                await cached.refresh(partial(read, name), _STARTING_S if self._is_starting(name) else self._interval_s)
+                await cached.refresh(partial(read, name), self._interval_s, force=self._is_starting(name))
             await self._clock.sleep(1.0)
 
     def _is_starting(self, standby: str) -> bool:

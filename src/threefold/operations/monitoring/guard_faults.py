@@ -21,7 +21,11 @@ def going_on(cause: str, room: str) -> Finding:
 
 def period_ended(*, caught_up: bool) -> Finding:
     if caught_up:
-        return Finding(GOES_ON, False, "the stores have caught up: commits wait for them again, and none was lost")
+        return Finding(
+            GOES_ON,
+            False,
+            "the stores have caught up: they have all that the primary has, and commits wait for them again",
+        )
     text = "another primary has taken over: it may lack the commits of the unprotected period"
     return Finding(GOES_ON, False, text, "keep the former primary's data folder: it has them")
 

@@ -43,8 +43,9 @@ WATCHING = Metric("threefold_watcher_up", "1 if the watcher has recently checked
 
 def of_condition(condition: Condition) -> Iterator[Sample]:
     yield PROTECTED.of(condition.health.commits.protected)
-    yield NOBODY_CAN_SAVE.of(condition.assessment.nobody_can_save)
-    yield GOES_ON.of(condition.assessment.goes_on)
+    if condition.store_problems is not None:  # without a leader's report, both are unknown
+        yield NOBODY_CAN_SAVE.of(condition.assessment.nobody_can_save)
+        yield GOES_ON.of(condition.assessment.goes_on)
     for state in Protection:
         yield STATE.of(state is condition.assessment.protection, state=state.value)
     for name, problem in (condition.store_problems or {}).items():
