@@ -174,7 +174,7 @@ class GuardRun:
         self.set_order(None)
 
     def _start_guard(self) -> None:
-        async def connect(_address: str, _standing: Standing) -> ModelSession:
+        async def connect(_address: str) -> ModelSession:
             return ModelSession(self._primary)
 
         async def steps() -> None:

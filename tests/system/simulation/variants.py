@@ -84,7 +84,7 @@ VARIANTS: dict[str, Variant] = {
     "reads with old settings": Variant(store_replacement.reads_with_old_settings, "replacing"),
     "the guard ignores the fence": Variant(guard.ignores_the_fence, "guard", known_seed=3),
     "the guard needs no record of the limit": Variant(guard.needs_no_record_of_the_limit, "guard", known_seed=7),
-    "the guard ends a period without the files": Variant(guard.ends_a_period_without_the_files, "guard", known_seed=17),
+    "the guard ends a period without the files": Variant(guard.ends_a_period_without_the_files, "guard", known_seed=7),
     "the guard continues a period after a gap": Variant(guard.continues_a_period_after_a_gap, "guard", known_seed=4),
     "the guard leaves a frozen standby its place": Variant(guard.leaves_a_frozen_standby_its_place, "guard"),
     "the guard acts at the first wait": Variant(guard.acts_at_the_first_wait, "guard"),

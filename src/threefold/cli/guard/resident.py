@@ -21,7 +21,6 @@ from threefold.cli.guard.recorder_process import CHILD, RecorderProcess
 from threefold.engine.guard.folder import GuardFolder
 from threefold.engine.guard.plan import DETACHED, GuardPlan
 from threefold.engine.guard.primary import Session
-from threefold.engine.guard.standing import Standing
 from threefold.engine.guard.watch import Guard
 from threefold.engine.health.active_site import HELD_GUARD_SESSION
 from threefold.kernel.clock import Clock, SystemClock
@@ -78,11 +77,8 @@ class _Resident:
             await cancel_and_wait(recording)
             log_event("the guard has stopped")
 
-    async def _connect(self, dsn: str, standing: Standing) -> Session:
-        plan = self._plan
-        self._session = await Session.open(
-            plan.conninfo(dsn), plan.slot, HELD_GUARD_SESSION, timeline=standing.timeline
-        )
+    async def _connect(self, dsn: str) -> Session:
+        self._session = await Session.open(self._plan.conninfo(dsn), self._plan.slot, HELD_GUARD_SESSION)
         return self._session
 
     async def _steps(self) -> None:

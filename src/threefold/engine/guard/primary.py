@@ -55,9 +55,9 @@ class Session:
         self._system = self._timeline = 0
 
     @classmethod
-    async def open(cls, dsn: str, slot: str, name: str, *, timeline: int = 0) -> Self:
-        """Connect, with ``name`` as application_name. Of several hosts, this takes a primary from ``timeline`` on."""
-        server = await primary_dsn(dsn, timeout_s=_TIMEOUT_S, timeline=timeline)
+    async def open(cls, dsn: str, slot: str, name: str) -> Self:
+        """Connect, with ``name`` as application_name. Of several hosts, this takes the newest primary."""
+        server = await primary_dsn(dsn, timeout_s=_TIMEOUT_S)
         try:
             connection = await _connect(server, application_name=name)
         except Unavailable:  # waiting commits may have taken all connections; WAL senders have a limit of their own

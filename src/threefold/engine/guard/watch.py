@@ -95,7 +95,7 @@ class Guard:
 
     def __init__(
         self,
-        connect: Callable[[str, Standing], Awaitable[Primary]],
+        connect: Callable[[str], Awaitable[Primary]],
         recorder: Recorder,
         folder: GuardFolder,
         clock: Clock,
@@ -201,7 +201,7 @@ class Guard:
         if self._address != address or (self._deposed and now - self._connected_at > _LOOK_AGAIN_S):
             await self.disconnect()  # another of the address's hosts may be the primary now
         if self._primary is None:
-            self._primary = await self._connect(address, self._standing)
+            self._primary = await self._connect(address)
             self._address, self._connected_at = address, now
             self._verified = False  # a DRaaS server that saw no guard may have withdrawn the limit
             self._going_on = "" if self._folder.going_on(self._clock.now()) else self._going_on  # it is noticed anew
