@@ -15,7 +15,7 @@
     run/S1.pid ...          process ids, for example to kill a process in a test
     log/                    PostgreSQL's log
     primary.log             PostgreSQL's log during the recovery of a lost primary
-    schedule.json           for an existing database: when each regular job is due
+    schedule.json           when each regular job is due
 
 For an existing database the folder has no ``primary/``, and ``storage/`` has only the stores that run on this machine,
 each as a folder, or as a link to the ``folder`` of its [[store]].

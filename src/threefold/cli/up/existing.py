@@ -28,14 +28,14 @@ from threefold.assembly.local.existing_primary import Access, ExistingPrimary
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.primary_steps import setting_statements, wait_settings
 from threefold.assembly.local.restarts import RestartCallbacks, with_hint
-from threefold.assembly.local.schedule import Job, Schedule
+from threefold.assembly.local.schedule import Schedule
 from threefold.assembly.local.stack import CRM, PROTECT, SOURCE, Stack
 from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
 from threefold.cli.status import view
 from threefold.cli.up import existing_text as text
 from threefold.cli.up.console import UpConsole
-from threefold.cli.up.foreground import begin_store, run, start_agents
+from threefold.cli.up.foreground import begin_store, run, run_job, start_agents
 from threefold.cli.up.options import UpOptions
 from threefold.cli.up.services import Installer, missing_lines
 from threefold.engine.check.cluster_rules import SLOT
@@ -128,7 +128,7 @@ class _Protection:
             self._home.folder / "schedule.json", self._home.settings.system.name, self._clock, self._reports
         )
         await self._first_snapshot(stack, schedule)
-        jobs = asyncio.create_task(schedule.run(lambda job: _run_job(stack, job)))
+        jobs = asyncio.create_task(schedule.run(lambda job: run_job(stack, job)))
         try:
             await installer.offer(await self._show(stack, schedule.due, await self._last_step()))
             await jobs
@@ -373,8 +373,3 @@ async def _has_log(stack: Stack) -> bool:
         return bool((await stack.run("list"))["log"])
     except ThreefoldError:
         return False
-
-
-async def _run_job(stack: Stack, job: Job) -> str:
-    result = await stack.run(job.verb, *job.options)
-    return "not due" if result.get("due") is False else "done"

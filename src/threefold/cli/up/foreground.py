@@ -24,6 +24,7 @@ from threefold.assembly.local.lost_primary import FolderContents, check_primary_
 from threefold.assembly.local.primary import places_of
 from threefold.assembly.local.primary_watch import watch_primary
 from threefold.assembly.local.restarts import RestartCallbacks
+from threefold.assembly.local.schedule import Job, Schedule
 from threefold.assembly.local.stack import Stack
 from threefold.assembly.local.up_lock import AS_SERVICE
 from threefold.cli.shared.output import Output, Terminal
@@ -176,13 +177,21 @@ async def run_with_own_primary(
         "",
         *missing_lines(setup),
     )
-    offers = [asyncio.create_task(installer.offer(setup))] if installer else []
+    background = [asyncio.create_task(installer.offer(setup))] if installer else []
+    if AS_SERVICE not in os.environ:  # the services have timers
+        schedule = Schedule(home.folder / "schedule.json", home.settings.system.name, SystemClock(), reports)
+        background.append(asyncio.create_task(schedule.run(partial(run_job, stack))))
     try:
         if stays:
             await watch_primary(stack, SystemClock(), reports, partial(_after_the_primary, stack))
         raise Unavailable(await stack.wait_for_failure(), hint=_STOPPED_HINT)
     finally:
-        await cancel_and_wait(*offers)
+        await cancel_and_wait(*background)
+
+
+async def run_job(stack: Stack, job: Job) -> str:
+    result = await stack.run(job.verb, *job.options)
+    return "not due" if result.get("due") is False else "done"
 
 
 async def _protection(home: Home) -> ProtectionStatus | None:
