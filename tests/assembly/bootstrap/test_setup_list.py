@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from threefold.assembly.bootstrap import setup_list
+from threefold.assembly.bootstrap.health import setup_of
 from threefold.assembly.bootstrap.setup_list import Host, SetupItem, decide
 from threefold.assembly.settings.sections import load
 from threefold.operations.drill.reports.schedule import History
@@ -61,3 +63,16 @@ def test_a_limit_on_the_wait_needs_the_guard_at_boot(tmp_path: Path) -> None:
 )
 def test_two_stores_in_one_place_are_not_independent(tmp_path: Path, stores: tuple[str, ...], text: str) -> None:
     assert text in _items(tmp_path, Host(), stores)["stores"].text
+
+
+def test_hints_name_the_way_in_which_this_user_starts_threefold(tmp_path, monkeypatch) -> None:
+    _items(tmp_path, Host())
+    monkeypatch.setattr(setup_list, "_STARTED_AT_BOOT", tmp_path)
+    settings = load(tmp_path / "threefold.toml")
+    assert setup_of(settings).protect == ""  # the hints keep `threefold protect`
+    (tmp_path / "up.lock").touch()
+    assert setup_of(settings).protect == setup_of(settings).guard == f"threefold up {tmp_path}"
+    (tmp_path / "threefold-protect@crm.service").write_text("ExecStart=threefold protect --config /other/folder")
+    assert setup_of(settings).protect == f"threefold up {tmp_path}"
+    (tmp_path / "threefold-protect@crm.service").write_text(f"ExecStart=threefold protect --config {tmp_path}")
+    assert setup_of(settings).protect == "sudo systemctl restart threefold-protect@crm"

@@ -6,6 +6,7 @@ from pathlib import Path
 from shlex import quote
 
 from threefold.assembly.bootstrap.components import primary_of
+from threefold.assembly.bootstrap.setup_list import enabled_units
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.health.forecast import Forecast
 from threefold.engine.health.forecast_facts import read_forecast
@@ -20,12 +21,14 @@ def setup_of(settings: Settings) -> Setup:
     file = next((path for each in (name, "threefold") if _exists(path := folder / f"{each}.toml")), None)
     config = f" --config {quote(str(file))}" if file else ""
     has_home = file is not None and file.name == "threefold.toml"
-    start = f"threefold up {quote(str(folder))}" if has_home and _exists(folder / "up.lock") else ""
+    up = f"threefold up {quote(str(folder))}" if has_home and _exists(folder / "up.lock") else ""
+    services = {role: f"sudo systemctl restart {unit}" for role, unit in enabled_units(settings).items()}
+    start = services.get("up", up)
     return Setup(
         limit_s=limit.total_seconds() if limit else None,
-        protect=start,
-        files=start,
-        guard=start or f"threefold guard{config}",
+        protect=services.get("protect", start),
+        files=services.get("files", start),
+        guard=services.get("guard", up or f"threefold guard{config}"),
         go_on="" if settings.needs_unlimited_wait else f"threefold guard --now{config}",
         release=f"threefold down {quote(str(folder))} --release"
         if has_home

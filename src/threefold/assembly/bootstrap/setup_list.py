@@ -61,7 +61,7 @@ def setup_list(settings: Settings, status: ProtectionStatus | None, config: Path
     """Return the four entries, without a request. ``config``: the settings file, by default the folder's own."""
     leader = status.leader.host if status and status.leader else ""
     host = Host(
-        enabled=_enabled_roles(settings),
+        enabled=frozenset(enabled_units(settings)),
         has_systemd=Path("/run/systemd/system").is_dir(),
         is_container="THREEFOLD_IMAGE" in os.environ,  # set by the Containerfile
         leader_elsewhere=leader if leader != socket.gethostname() else "",
@@ -83,19 +83,20 @@ def decide(
     ]
 
 
-def _enabled_roles(settings: Settings) -> frozenset[str]:
-    """Find the units that start at boot. A unit of the same name may belong to another folder."""
-    name, roles = settings.system.name, set()
-    for role in ("protect", "up", "guard"):
+def enabled_units(settings: Settings) -> dict[str, str]:
+    """Find the units that start at boot, by their roles. A unit of the same name may belong to another folder."""
+    units = {}
+    for role in ("protect", "files", "up", "guard"):
+        unit = f"threefold-{role}@{settings.system.name}"
         try:
-            text = (_STARTED_AT_BOOT / f"threefold-{role}@{name}.service").read_text(encoding="utf-8")
+            text = (_STARTED_AT_BOOT / f"{unit}.service").read_text(encoding="utf-8")
         except (OSError, UnicodeError):
             continue
         if str(settings.folder.resolve()) in text or _is_system_of_host(settings):
-            roles.add(role)
+            units[role] = unit
     if os.path.lexists(_STARTED_AT_BOOT / "threefold-protect-all.service") and _is_system_of_host(settings):
-        roles.add("protect")
-    return frozenset(roles)
+        units.setdefault("protect", "threefold-protect-all")
+    return units
 
 
 def _is_system_of_host(settings: Settings) -> bool:
