@@ -14,7 +14,9 @@ from threefold.cli.main import make_app
 
 def _names(command: Any) -> Iterator[str]:
     for each in command.params:
-        yield from [*each.opts, *each.secondary_opts] if each.param_type_name == "option" else [each.metavar]
+        yield from (
+            [*each.opts, *each.secondary_opts] if each.param_type_name == "option" else str(each.metavar).split("|")
+        )
         yield from [f"${each.envvar}"] if each.envvar else []
 
 
