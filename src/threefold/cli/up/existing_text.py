@@ -145,6 +145,9 @@ def running(
     state = "[bold]Threefold is running as services.[/]" if as_services else "[bold]Threefold is running.[/]"
     yield state + (f" Commits wait{how_long} while it is stopped." if waits and not as_services else "")
     yield f"  the state:              threefold status --config {quoted(home.config)}"
+    yield f"  to undo a mistake:      threefold records changes --config {quoted(home.config)}"
+    if not home.settings.records.dsn:
+        yield "                          (an undo asks for the application's database login)"
     if waits or last.is_open:
         purpose = "to leave Threefold:" if as_services else "to take the wait back:"
         yield f"  {purpose:<22}  threefold down {quoted(home.folder)} --release"
