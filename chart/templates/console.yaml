@@ -4,6 +4,7 @@
 {{- $toml := (include "threefold.settings" . | fromJson).toml }}
 {{- $access := include "threefold.access" (list . (list "system" "keys" "store" "records" "console")) | fromJson }}
 {{- $env := list (dict "name" "TMPDIR" "value" "/var/lib/threefold") }}
+{{- $env = append $env (dict "name" "THREEFOLD_SYSTEM__GUARD_DIR" "value" "/var/lib/threefold/guard") }}
 {{- if not (default dict .Values.settings.records).audit }}
 {{- $env = append $env (dict "name" "THREEFOLD_RECORDS__AUDIT" "value" "/var/lib/threefold/records-audit.jsonl") }}
 {{- end }}

@@ -10,6 +10,10 @@ if flags := os.environ.pop("THREEFOLD_GUARD_RESIDENT", ""):
 
     stay(*map(int, flags.split()))
 else:
+    if "THREEFOLD_VARIABLES_FILE" in os.environ:
+        from threefold.service.system_settings import load_variables
+
+        load_variables()
     from threefold.cli.main import run
 
     run()

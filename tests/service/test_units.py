@@ -15,9 +15,9 @@ from tests.support.postgres.cluster import folder
 from tests.support.service.command import Done, threefold, write_secret
 from threefold.kernel.errors import BadInput
 from threefold.service import account
-from threefold.service.system_settings import read_variables
+from threefold.service.system_settings import VARIABLES_FILE, read_variables
 from threefold.service.unit_folder import delete_units
-from threefold.service.units import Runtime, Service, targets_dir_of, unit_files, values_of
+from threefold.service.units import Runtime, Service, targets_dir_of, unit_files, values_of, variables_of
 
 WARM = '[recovery]\nstandby = "warm"\ndata_dir = "standby/data"\n'
 CRM = '[crm]\ndsn = "dbname=crm"\nrecords_url = "http://127.0.0.1:1"\nrecords_token = "file:token"\n'
@@ -125,7 +125,8 @@ def test_the_folders_for_a_recovery_in_the_console_are_created(systems: Systems,
     """systemd ignores a missing path in ReadWritePaths=, so the console could not create it later."""
     systems.add(more=more)
     new = {Path(each) for each in systems.install("crm", "--role", "console", "--json").result["new_folders"]}
-    assert {each.name for each in new if each.parent == systems.folder} - {"console-crm", "drills"} == created
+    always = {"console-crm", "drills", "guard"}
+    assert {each.name for each in new if each.parent == systems.folder} - always == created
     writable = set(systems.values("console@crm", "ReadWritePaths"))
     assert {f"-{systems.folder}/{name}" for name in created} <= writable
     assert f"-{systems.folder}" not in writable
@@ -214,6 +215,20 @@ def test_a_folder_runs_where_it_is_as_its_owner_and_keeps_its_name(systems: Syst
 
     refused = systems.install(str(shutil.copytree(home, systems.folder / "copy")))
     assert (refused.code, "already run" in refused.stderr) == (3, True)
+    systems.add()
+    assert systems.install("crm").code == 3
+
+    # Root runs the restart steps, and must not get variables from a file of the folder's owner.
+    assert systems.values("protect@crm", "EnvironmentFile") == []
+    variables = variables_of((systems.units / "threefold-protect@crm.service").read_text())
+    write_secret(home / "threefold.env", "PASSWORD='x'\nTHREEFOLD_SYSTEM__MAX_WAIT='never'\n")
+    started = threefold("status", "--config", home / "threefold.toml", **{VARIABLES_FILE: variables[VARIABLES_FILE]})
+    assert (started.code, "max_wait" in started.stderr) == (2, True)
+
+    write_secret(home / "threefold.env", "PASSWORD='x'\n")
+    (home / "threefold.toml").write_text((systems.folder / "crm.toml").read_text())
+    replaced = systems.install(str(home), "--json").result["replaced"]
+    assert replaced == [f"threefold-stores-S{n}@crm.service" for n in range(3)]
 
 
 def test_a_file_of_a_crm_alone_gets_only_the_crm_service(systems: Systems) -> None:

@@ -19,14 +19,20 @@ def running_services(folder: Path) -> list[str]:
     """The servers that systemd runs for the folder; empty unless they include its DRaaS server."""
     units = [unit for unit in units_of(folder) if unit.is_server]
     states = unit_states([unit.name for unit in units])
-    active = [unit for unit in units if states[unit.name].word not in {"stopped", "unknown"}]
+    active = [unit for unit in units if states[unit.name].runs]
     return [unit.name for unit in active] if any(unit.role in {Role.PROTECT, Role.UP} for unit in active) else []
+
+
+def stopped_services(folder: Path) -> list[str]:
+    """The folder's servers and timers that do not run, as after an interrupted installation."""
+    names = [unit.name for unit in units_of(folder) if unit.is_server or unit.name.endswith(".timer")]
+    return [name for name, state in unit_states(names).items() if not state.runs]
 
 
 def has_guard_service(folder: Path) -> bool:
     """Whether systemd runs the folder's guard, or is about to start it again."""
     names = [unit.name for unit in units_of(folder) if unit.role is Role.GUARD]
-    return any(state.word not in {"stopped", "unknown"} for state in unit_states(names).values())
+    return any(state.runs for state in unit_states(names).values())
 
 
 def user_for(home: Home) -> str:

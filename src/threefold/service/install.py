@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -13,7 +13,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.postgres.binaries import Account
 from threefold.service import account as accounts
-from threefold.service.roles import Role
+from threefold.service.roles import Role, parse_unit
 from threefold.service.systemctl import systemctl, systemd_runs, unit_states
 from threefold.service.unit_folder import SYSTEM_UNITS, compare, delete_units, replaced_units, write_unit
 from threefold.service.units import Runtime, Service, unit_files
@@ -21,6 +21,14 @@ from threefold.service.units import Runtime, Service, unit_files
 _POLL_S: Final = 0.25
 _STABLE_S: Final = 3.0  # a wrong key or password ends a process soon after its start
 _START_TIMEOUT_S: Final = 90.0
+# The guard is first, so that it runs while the others restart. The DRaaS server is last: it holds new formats back.
+_RESTART_ORDER: Final[Mapping[Role | None, int]] = {
+    Role.GUARD: 0,
+    Role.STORAGE: 1,
+    Role.STORES: 1,
+    Role.FILES: 3,
+    Role.PROTECT: 4,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,10 +45,12 @@ class Installation:
     account: Account | None  # None: the user does not exist yet
 
 
-def plan_installation(services: Sequence[Service], runtime: Runtime, folder: Path) -> Installation:
-    """Changes nothing. Raises BadInput, Refused."""
+def plan_installation(
+    services: Sequence[Service], runtime: Runtime, folder: Path, obsolete: Sequence[str] = ()
+) -> Installation:
+    """Changes nothing. ``obsolete``: installed units that the settings no longer allow. Raises BadInput, Refused."""
     files = {name: text for service in services for name, text in unit_files(service, runtime).items()}
-    changes, replaced = compare(folder, files), replaced_units(folder, files)
+    changes, replaced = compare(folder, files), [*replaced_units(folder, files), *obsolete]
     paths, account = accounts.missing_paths(services, runtime), accounts.find_account(runtime.user)
     return Installation(services, runtime, folder, files, changes, replaced, paths, account)
 
@@ -87,15 +97,33 @@ def enable(plan: Installation) -> None:
     remove_units(plan.replaced)
 
 
-def start(plan: Installation, running: Collection[str] = ()) -> None:
+async def start(plan: Installation, running: Collection[str], clock: Clock, note: Callable[[str], None]) -> None:
     """Start the units, and restart those that changed, unless they are ``running`` anew. Raises ThreefoldError."""
+    services = [each for each in plan.services if each.enabled_unit not in running]
+    changed = [each.enabled_unit for each in services if plan.changes[each.enabled_unit] != "unchanged"]
+    in_turn = [unit for unit, state in unit_states(changed).items() if state.runs and _role(unit) in _RESTART_ORDER]
     commands: dict[str, list[str]] = {}
-    for service in (each for each in plan.services if each.enabled_unit not in running):
-        changed = plan.changes[service.enabled_unit] != "unchanged"
-        command = "restart" if changed else "reload-or-restart" if service.reloads else "start"
+    for service in (each for each in services if each.enabled_unit not in in_turn):
+        command = "restart" if service.enabled_unit in changed else "reload-or-restart" if service.reloads else "start"
         commands.setdefault(command, []).append(service.enabled_unit)
     for command, units in commands.items():
         systemctl(command, "--no-block", *units)
+    await restart_in_turn(in_turn, clock, note)
+
+
+async def restart_in_turn(units: Collection[str], clock: Clock, note: Callable[[str], None]) -> list[str]:
+    """Restart one unit at a time, so that commits continue, and return the order. Raises ThreefoldError."""
+    ordered = sorted(units, key=lambda unit: _RESTART_ORDER.get(_role(unit), 2))
+    for unit in ordered:
+        note(f"restarting {unit}")
+        systemctl("restart", "--no-block", unit)
+        await wait_until_started([unit], clock)
+    return ordered
+
+
+def _role(unit: str) -> Role | None:
+    parsed = parse_unit(unit)
+    return parsed[0] if parsed else None
 
 
 async def wait_until_started(units: Sequence[str], clock: Clock) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from threefold.assembly.local.home import Home
 from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.service.system_settings import load_variables
 
 
 def serve(name: str, config: Path) -> None:
@@ -33,6 +34,7 @@ def serve(name: str, config: Path) -> None:
 
 
 if __name__ == "__main__":
+    load_variables()
     try:
         serve(sys.argv[1], Path(sys.argv[3]))
     except ThreefoldError as error:

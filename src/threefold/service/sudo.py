@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 
 from threefold.kernel.errors import BadInput
 
@@ -18,9 +19,16 @@ def as_root(arguments: Sequence[str]) -> list[str]:
     if os.geteuid() == 0:
         return command
     sudo = shutil.which("sudo")
-    if sudo and (os.isatty(0) or _needs_no_password(sudo)):
+    if sudo and (is_in_foreground() or _needs_no_password(sudo)):
         return [sudo, *command]
     raise BadInput("only root can change the services", hint=f"run as root: {shlex.join(command)}")
+
+
+def is_in_foreground() -> bool:
+    """Whether a question can be asked. In the background, it would suspend this process and its servers."""
+    with suppress(OSError):
+        return os.tcgetpgrp(0) == os.getpgrp()
+    return False
 
 
 def _needs_no_password(sudo: str) -> bool:

@@ -28,7 +28,7 @@ from threefold.kernel.errors import BadInput, Fenced
 from threefold.kernel.loopback import is_loopback
 from threefold.postgres.conninfo import database_name
 from threefold.service.roles import SHARED_ROLES, Role, service_name
-from threefold.service.system_settings import SystemSettings, check_shared_environment
+from threefold.service.system_settings import VARIABLES_FILE, SystemSettings, check_shared_environment
 from threefold.service.units import STORE_PORT, Schedule, Service
 
 AGENT_SERVICES: Final = "THREEFOLD_AGENT_SERVICES"  # `protect` starts no agent for these systems
@@ -70,7 +70,13 @@ def system_services(
     for role in _roles(system, roles, agent):
         service = _service(system, role, site, agent)
         services += _each_store(service, system) if role is Role.STORES and system.in_folder else [service]
-    return services
+    return [_reading_variables(each, system) for each in services] if system.in_folder else services
+
+
+def _reading_variables(service: Service, system: SystemSettings) -> Service:
+    file = system.environment_file
+    reads = (*service.reads, file) if system.variables else service.reads
+    return replace(service, environment={**service.environment, VARIABLES_FILE: str(file)}, reads=reads)
 
 
 def shared_services(systems: Sequence[SystemSettings], roles: Sequence[Role], site: str | None) -> list[Service]:
@@ -100,7 +106,7 @@ def _roles(system: SystemSettings, chosen: Sequence[Role], agent: str | None = N
         Role.FILES: local_agents(settings, [agent] if agent else []),
         # A folder of plain `init` also has storage/, but its settings may name servers of `install-storage`.
         Role.STORES: Home(settings.folder, settings).local_stores
-        and not os.path.lexists(settings.folder / "secrets/postgres.password"),
+        and (system.in_folder or not is_of_plain_init(settings)),
         Role.SOURCE: settings.source,
         Role.CRM: settings.crm,
         Role.RECORDS: settings.crm and settings.crm.records_url,
@@ -111,6 +117,11 @@ def _roles(system: SystemSettings, chosen: Sequence[Role], agent: str | None = N
     if Role.PROTECT in roles and _has_agent(settings):
         roles.add(Role.STANDBY)  # `protect` would otherwise start it, without a watchdog and outside the journal
     return [role for role in Role if role in roles]
+
+
+def is_of_plain_init(settings: Settings) -> bool:
+    """Whether `init` created the folder without --database."""
+    return os.path.lexists(settings.folder / "secrets/postgres.password")
 
 
 def _has_agent(settings: Settings) -> bool:
@@ -126,7 +137,7 @@ def _service(system: SystemSettings, role: Role, site: str | None, agent: str | 
         name=service_name(role, system.name),
         description=f"Threefold {description} ({system.name})",
         arguments=(*command.split(), *site_option, "--config", str(system.file)),
-        environment_files=(system.environment_file,) if system.variables or not system.in_folder else (),
+        environment_files=() if system.in_folder else (system.environment_file,),
         reads=system.needed_files(sections),
         schedule=_schedule(JOBS[role]) if role in JOBS else None,
     )
@@ -237,7 +248,8 @@ def _guard(service: Service, system: SystemSettings, settings: Settings) -> Serv
 
 def _with_guard_folder(service: Service, system: SystemSettings, settings: Settings) -> Service:
     """Let a service tell the guard about a fail-over, or about a person's decision to go on."""
-    if not system.in_folder and settings.system.max_wait is None:
+    decides = "console" in service.arguments and not settings.needs_unlimited_wait
+    if not (system.in_folder or decides) and settings.system.max_wait is None:
         return service
     folder = system.path(guard_folder(settings))
     return replace(service, may_write=(*service.may_write, folder), may_create=(*service.may_create, folder))

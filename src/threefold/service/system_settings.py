@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -14,8 +15,9 @@ from threefold.assembly.bootstrap.keys import PASSPHRASE, SHARE_FILES
 from threefold.assembly.bootstrap.systems import is_crm_only, load_system
 from threefold.assembly.settings.sections import CrmSettings, Settings, load, load_crm
 from threefold.kernel import secret_file
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import BadInput, ThreefoldError
 
+VARIABLES_FILE: Final = "THREEFOLD_VARIABLES_FILE"
 # An assignment as systemd reads it: a value in quotes may have several lines, and there is no "export".
 _ASSIGNMENT: Final = re.compile(
     r"""^[ \t]*(\w+)[ \t]*=[ \t]*(?:'([^']*)'|"((?:\\.|[^"\\])*)"|((?:\\.|[^\\\n])*?))[ \t\r]*$""",
@@ -87,6 +89,18 @@ def read_variables(file: Path) -> dict[str, str]:
     if text.startswith("\ufeff") and _ASSIGNMENT.match(text[1:].partition("\n")[0]):
         raise BadInput(f"{file} starts with a byte order mark", hint="save it as UTF-8 without BOM")
     return {name: "".join(value) for name, *value in _ASSIGNMENT.findall(text)}
+
+
+def load_variables() -> None:
+    """Add the variables of the file that the unit names to this process, as ``EnvironmentFile`` would.
+
+    The units of a folder do not use that setting: its owner can write the file, and their restart steps run as root.
+    """
+    if file := os.environ.pop(VARIABLES_FILE, ""):
+        try:
+            os.environ.update(read_variables(Path(file)))
+        except ThreefoldError as error:  # the guard, for one, may not need them
+            sys.stderr.write(f"warning: {error.message}; starting without its variables\nhint: {error.hint}\n")
 
 
 def check_shared_environment(systems: Sequence[SystemSettings]) -> None:

@@ -12,10 +12,14 @@ from threefold.kernel.errors import ThreefoldError
 
 @dataclass(frozen=True, slots=True)
 class UnitState:
-    """``word``: running, waiting (a timer), starting, failing, stopped or unknown."""
+    """``word``: running, waiting (a timer), starting, failing, stopped or unknown.
+
+    ``runs``: it runs, or systemd is about to start it. A unit that was stopped after a failure is still "failing".
+    """
 
     word: str
     restarts: int | None = None
+    runs: bool = False
 
 
 def systemd_runs() -> bool:
@@ -44,7 +48,9 @@ def unit_states(units: Sequence[str]) -> dict[str, UnitState]:
     if units and systemd_runs():
         for block in systemctl("show", "--property=Id,ActiveState,SubState,Result,NRestarts,Job", *units).split("\n\n"):
             facts = dict(line.split("=", 1) for line in block.splitlines())
-            states[facts["Id"]] = UnitState(_word(facts), int(facts["NRestarts"]) if "NRestarts" in facts else None)
+            restarts = int(facts["NRestarts"]) if "NRestarts" in facts else None
+            runs = bool(facts.get("Job")) or facts["ActiveState"] not in {"inactive", "failed"}
+            states[facts["Id"]] = UnitState(_word(facts), restarts, runs)
     return states
 
 

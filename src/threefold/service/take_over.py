@@ -58,7 +58,7 @@ async def take_over(folder: Path, services: Sequence[Service], clock: Clock, not
         if store.disks[0].is_dir():
             await _start([store.enabled_unit], clock)
             started.append(store.enabled_unit)
-    hand_over.request(folder, taken)
+    hand_over.request(folder, [*taken, hand_over.UP])
     await stop_up(folder, clock, note)
     hand_over.clear(folder)
     return started

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextvars
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,9 @@ from threefold.assembly.bootstrap import setup_list
 from threefold.assembly.bootstrap.health import setup_of
 from threefold.assembly.bootstrap.setup_list import Host, SetupItem, decide
 from threefold.assembly.settings.sections import load
+from threefold.cli.shared import common
+from threefold.cli.shared.output import Output
+from threefold.kernel.errors import NotFound
 from threefold.operations.drill.reports.schedule import History
 
 CLOUDS = ('url = "s3://a"', 'url = "gs://b"', 'url = "az://c"')
@@ -72,7 +76,21 @@ def test_hints_name_the_way_in_which_this_user_starts_threefold(tmp_path, monkey
     assert setup_of(settings).protect == ""  # the hints keep `threefold protect`
     (tmp_path / "up.lock").touch()
     assert setup_of(settings).protect == setup_of(settings).guard == f"threefold up {tmp_path}"
-    (tmp_path / "threefold-protect@crm.service").write_text("ExecStart=threefold protect --config /other/folder")
+    (tmp_path / "threefold-protect@crm.service").write_text(
+        f"ExecStart=threefold protect --config {tmp_path}2/threefold.toml"
+    )
     assert setup_of(settings).protect == f"threefold up {tmp_path}"
     (tmp_path / "threefold-protect@crm.service").write_text(f"ExecStart=threefold protect --config {tmp_path}")
     assert setup_of(settings).protect == "sudo systemctl restart threefold-protect@crm"
+
+
+def test_a_message_names_up_in_a_folder_that_up_runs(tmp_path, capsys) -> None:
+    _items(tmp_path, Host())
+    (tmp_path / "up.lock").touch()
+
+    def command() -> None:
+        common.settings(tmp_path / "threefold.toml", Output())
+        Output().error(NotFound("the log is empty", hint="start `threefold protect`"))
+
+    contextvars.copy_context().run(command)
+    assert "hint: start `threefold up`" in capsys.readouterr().err

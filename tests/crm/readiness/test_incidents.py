@@ -130,7 +130,9 @@ async def test_a_site_that_comes_back_by_itself_restores_the_service(env: Crm, p
     assert (found["times"]["restored"]["seconds"], found["objectives"]["rto_met"]) == (90, False)
 
 
-@pytest.mark.parametrize("facts", [{"durability": "async"}, {"durability": None}, {"without_quorum": "spool"}])
+@pytest.mark.parametrize(
+    "facts", [{"durability": "async"}, {"durability": None}, {"without_quorum": "spool"}, {"accepted_loss": True}]
+)
 async def test_no_loss_is_claimed_only_with_the_facts(env: Crm, pages: World, facts: dict[str, Any]) -> None:
     incident = uuid4()
     await file(env, *site_failure(incident, ago(10), **facts))

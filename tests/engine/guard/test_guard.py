@@ -42,6 +42,7 @@ async def test_work_goes_on_without_the_stores_and_all_of_it_is_recovered_later(
             assert "work goes on unprotected: the DRaaS server did not confirm" in alert["summary"]
             assert "pg_wal grows without a limit" in alert["summary"] or "has room for" in alert["summary"]
             await here.primary.sql(BULK)
+            ((in_period,),) = await here.primary.sql("SELECT now()")
             await uploads.progress()
             status = await here.done("status")
             assert (status["protection"], status["guard_stands_in"], status["way_out"]) == ("unprotected", True, "")
@@ -53,6 +54,8 @@ async def test_work_goes_on_without_the_stores_and_all_of_it_is_recovered_later(
             await uploads.progress()
         begun, ended = sorted(key for key in (await declared(here)).holders if key.startswith(PERIODS))
         assert ended == begun + DRAINED
+        earlier = await here.done("recover", "--into", here.home / "earlier", "--to", in_period.isoformat())
+        assert any("this moment is in a period" in each for each in earlier["notes"])
         notes = (await _recovers_everything(system, uploads))["notes"]
         assert not any("let work go on unprotected" in each for each in notes)
 

@@ -91,6 +91,6 @@ async def test_diverged_copy_of_the_primary_begins_a_new_part() -> None:
             assert '"part": 1' in protecting.output
             await protecting.wait_for_output("a new part of the log began")  # the stream does not wait for this report
             assert "has other changes than the log" in protecting.output, protecting.output
-            assert "the primary lacks confirmed changes" in protecting.output
+            assert "the primary lacks WAL that the stores keep" in protecting.output
         finally:
             other.kill()

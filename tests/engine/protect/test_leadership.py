@@ -161,7 +161,7 @@ async def test_replaced_primary_begins_a_new_part_and_another_database_is_refuse
         async with _replace_primary(env, copy, primary.server) as older:
             await protecting.wait_for_output('"part": 1')
             await older.sql("CREATE TABLE own AS SELECT 1 AS number")  # returns when two stores have it
-            await protecting.wait_for_output("the primary lacks confirmed changes")
+            await protecting.wait_for_output("the primary lacks WAL that the stores keep")
         # The older copy has written its own changes past the end of the log, on the same timeline.
         async with _replace_primary(env, primary.folder / "further", primary.server) as further:
             await further.sql("SET synchronous_commit = off; CREATE TABLE other AS SELECT generate_series(1, 200000)")

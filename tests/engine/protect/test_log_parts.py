@@ -92,8 +92,8 @@ async def test_primary_restored_to_an_earlier_state_keeps_the_changes_in_the_sto
         await primary.sql("SET synchronous_commit = local; INSERT INTO notes VALUES ('after')")
 
         protecting = await env.protect()
-        lost = await _event(protecting, "the primary lacks confirmed changes")
-        assert lost["level"] == "error"
+        lost = await _event(protecting, "the primary lacks WAL that the stores keep")
+        assert lost["level"] == "warning"  # the WAL may be only rolled-back work
         await _until_snapshot(env, protecting)
         assert await _rows(primary) == ["after"]
         async with env.parts() as parts:

@@ -62,6 +62,9 @@ async def test_a_loss_is_reported_and_recoverable_until_it_is_accepted() -> None
             code, line = await _check(here)
             assert code == 2
             await answers(protecting, "/metrics", 200, 'threefold_lost_transactions{system="crm"} 2.0')
+            state = (await here.done("status"))["protection"]
+            assert state != "protected"
+            await answers(protecting, "/metrics", 200, f'threefold_protection_state{{state="{state}",system="crm"}} 1')
 
             def messages() -> list[dict]:
                 return [each for each in hook.accepted if each["fault"] == f"loss/{loss['id']}"]

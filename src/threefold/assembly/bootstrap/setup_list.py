@@ -9,6 +9,7 @@ import os
 import shlex
 import socket
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -92,11 +93,18 @@ def enabled_units(settings: Settings) -> dict[str, str]:
             text = (_STARTED_AT_BOOT / f"{unit}.service").read_text(encoding="utf-8")
         except (OSError, UnicodeError):
             continue
-        if str(settings.folder.resolve()) in text or _is_system_of_host(settings):
+        if _runs_folder(text, settings.folder.resolve()) or _is_system_of_host(settings):
             units[role] = unit
     if os.path.lexists(_STARTED_AT_BOOT / "threefold-protect-all.service") and _is_system_of_host(settings):
         units.setdefault("protect", "threefold-protect-all")
     return units
+
+
+def _runs_folder(unit: str, folder: Path) -> bool:
+    command = next((line for line in unit.split("\n") if line.startswith("ExecStart=")), "")
+    with suppress(ValueError):
+        return bool({str(folder), str(folder / "threefold.toml")} & set(shlex.split(command.replace("%%", "%"))))
+    return False
 
 
 def _is_system_of_host(settings: Settings) -> bool:

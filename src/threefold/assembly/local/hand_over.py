@@ -1,7 +1,7 @@
 """Lets `threefold service install` take the servers of a running `threefold up`, one at a time.
 
-The installation writes the names of servers into a file. `up` stops these, and does not start them again. The file
-stays until `up` has ended, which tells `up` that the services continue its work.
+The installation writes the names of servers into a file. `up` stops these, and does not start them again. The last name
+is `UP`, which tells `up` that the services continue its work.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+UP: Final = "threefold-up"
 _FILE: Final = "run/hand-over"
 
 
@@ -25,12 +26,17 @@ def request(folder: Path, names: Iterable[str]) -> None:
     draft.replace(folder / _FILE)
 
 
-def requested(folder: Path) -> list[str] | None:
-    """The servers that the services take; None unless a hand-over has begun."""
+def requested(folder: Path) -> list[str]:
+    """The servers that the services take."""
     try:
         return (folder / _FILE).read_text().split()
     except OSError:
-        return None
+        return []
+
+
+def is_complete(folder: Path) -> bool:
+    """Whether the services are ready for the end of `up`."""
+    return UP in requested(folder)
 
 
 def clear(folder: Path) -> None:

@@ -8,23 +8,28 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Callable
-from typing import Any
+from contextlib import suppress
+from typing import Any, Final
 
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import primary_of
 from threefold.assembly.bootstrap.guard import stop_guard
 from threefold.assembly.local.administrator import Administrator
+from threefold.assembly.local.existing_primary import ExistingPrimary
 from threefold.assembly.local.home import Home
+from threefold.assembly.local.primary_steps import released_names
 from threefold.cli.down.options import DownOptions
 from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.find_settings import systems_folder
 from threefold.cli.shared.output import Output
-from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.words import plural
 from threefold.service.sudo import as_root
 from threefold.service.unit_folder import SYSTEM_UNITS, installed_units, units_of
+
+_ACTIVE_SITE_TIMEOUT_S: Final = 5.0  # commits may be waiting, because the stores are away
 
 
 def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
@@ -33,7 +38,8 @@ def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
     if home.owns_primary and (given.drop_slot or given.drop_role or not units_of(home.folder)):
         hint = "omit --drop-slot and --drop-role" if units_of(home.folder) else "omit --release"
         raise BadInput(f"the database of {given.folder} runs only with `threefold up`", hint=hint)
-    facts, administrator = ({}, None) if home.owns_primary else _release(home, given)
+    primary = None if home.owns_primary else _primary(home, output)
+    facts, administrator = _release(home, primary, given) if primary else ({}, None)
     lines = ["The wait is taken back."] if facts.get("released") else []
     removed = _remove_services(home, output)
     stopped = stop_servers() + ["guard"] * stop_guard(home.settings)
@@ -41,20 +47,37 @@ def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
     lines += [f"Stopped: {', '.join(stopped)}. No confirmed change is lost."] if stopped else []
     lines += [] if stopped or removed else [f"No server of {home.folder} runs."]
     facts |= {"folder": home.folder, "stopped": stopped, "removed": removed}
-    if not home.owns_primary:
-        more_facts, more_lines = _clean_primary(home, given, administrator)
+    if primary:
+        more_facts, more_lines = _clean_primary(home, primary, given, administrator)
         facts, lines = facts | more_facts, lines + more_lines
     output.result(facts, *lines)
 
 
-def _release(home: Home, given: DownOptions) -> tuple[dict[str, Any], Administrator | None]:
+def _primary(home: Home, output: Output) -> ExistingPrimary:
+    """After a fail-over, commits wait on another server than that of [system] dsn."""
+    _, active = execute(database.active_primary(home, _ACTIVE_SITE_TIMEOUT_S), output)
+    return active or database.configured_primary(home)
+
+
+def _release(home: Home, primary: ExistingPrimary, given: DownOptions) -> tuple[dict[str, Any], Administrator | None]:
     """Take the wait back. Returns the JSON fields, and the administrator if one was needed."""
-    primary = database.configured_primary(home)
     if (names := execute(database.released_by_manager(primary), given.output)) is not None:
         return {"released": False, "synchronous_standby_names": names}, None
     administrator = database.administrator(given.admin or "postgres", home, given.output)
     before, after = execute(administrator.release(primary), given.output)
+    if execute(_still_waits(primary), given.output):
+        raise Refused(
+            "commits still wait for Threefold, so nothing was stopped",
+            hint="--admin must name a superuser of the server that Threefold protects",
+        )
     return {"released": before != after, "synchronous_standby_names": after}, administrator
+
+
+async def _still_waits(primary: ExistingPrimary) -> bool:
+    """Ask with Threefold's own role. False if it cannot log in: the administrator's session then decides."""
+    with suppress(ThreefoldError):
+        return released_names((await primary.commits()).names) is not None
+    return False
 
 
 def _remove_services(home: Home, output: Output) -> list[str]:
@@ -78,10 +101,10 @@ def _remove_services(home: Home, output: Output) -> list[str]:
 
 
 def _clean_primary(
-    home: Home, given: DownOptions, administrator: Administrator | None
+    home: Home, primary: ExistingPrimary, given: DownOptions, administrator: Administrator | None
 ) -> tuple[dict[str, Any], list[str]]:
     """Drop what was requested, and say what the primary is left with."""
-    output, primary, slot = given.output, database.configured_primary(home), primary_of(home.settings).slot
+    output, slot = given.output, primary_of(home.settings).slot
     dropped = {}
     if given.drop_slot or given.drop_role:
         administrator = administrator or database.administrator(given.admin or "postgres", home, output)

@@ -8,9 +8,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from threefold.assembly.local.file_agents import agent_names, local_agents
+from threefold.assembly.local.file_agents import NONE, agent_names, local_agents
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.shutdown import servers
+from threefold.assembly.local.stack import PROTECT
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.service.install import install_services
 from threefold.cli.service.options import InstallOptions
@@ -20,7 +21,7 @@ from threefold.cli.shared.find_settings import NAME, system_files
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.service.folder_services import user_for
 from threefold.service.roles import Role
-from threefold.service.system_services import system_services
+from threefold.service.system_services import is_of_plain_init, system_services
 from threefold.service.system_settings import SystemSettings, read_folder
 from threefold.service.take_over import up_runs
 from threefold.service.unit_folder import SYSTEM_UNITS, installed_units
@@ -49,13 +50,25 @@ def install_folder(folder: Path, roles: Sequence[Role], given: InstallOptions) -
     system = read_folder(folder)
     assert isinstance(system.settings, Settings)  # noqa: S101 - `read_folder` reads no other kind
     home = Home(folder, system.settings)
-    _refuse_name_of_another(system, given.unit_dir or SYSTEM_UNITS)
+    refuse_name_of_another(system, given.unit_dir or SYSTEM_UNITS)
     of_up, agent = up_to_replace(system, roles, given)
     services = system_services(system, roles, given.site, agent)
     here = local_agents(home.settings, [agent] if agent else [])
     for name in (each for each in agent_names(home.settings) if each not in here and not roles):
         given.output.warn(f"the files agent {name} gets no service here. If its files are on this host: --agent {name}")
-    install_services(services, given, check=_next_command(home, given), user=user_for(home), of_up=of_up)
+    obsolete = _obsolete_units(home, given.unit_dir or SYSTEM_UNITS)
+    check = _next_command(home, given)
+    install_services(services, given, check=check, user=user_for(home), of_up=of_up, obsolete=obsolete)
+
+
+def _obsolete_units(home: Home, unit_dir: Path) -> list[str]:
+    """Find the units that cannot start, because the last local store or set of files has left the settings."""
+    gone = [role for role, need in ((Role.STORES, home.local_stores), (Role.FILES, home.settings.files)) if not need]
+    return [
+        unit.name
+        for unit in installed_units(unit_dir)
+        if unit.system == home.settings.system.name and unit.role in gone
+    ]
 
 
 def up_to_replace(
@@ -68,11 +81,15 @@ def up_to_replace(
     settings = system.settings
     if roles or not isinstance(settings, Settings) or system.file.resolve().name != NAME:
         return None, given.agent
-    if not up_runs(settings.folder):
-        return None, given.agent
+    if not up_runs(settings.folder) or (is_of_plain_init(settings) and not system.in_folder):
+        return (
+            None,
+            given.agent,
+        )  # the services of NAME would not replace the PostgreSQL and the stores of such a folder
     running = {each.name for each in servers(settings.folder)}
     agents = [name for name in agent_names(settings) if name.removeprefix("threefold_") in running]
-    agent = given.agent or next(iter(agents), None)
+    # If `up` protects without an agent, it was told so: the files of the same path may be on another host.
+    agent = given.agent or next(iter(agents), NONE if PROTECT in running else None)
     if left := [name for name in agents if name != agent]:
         raise Refused(
             f"`threefold up` runs the files agent {left[0]}, which would get no service",
@@ -81,11 +98,15 @@ def up_to_replace(
     return settings.folder, agent
 
 
-def _refuse_name_of_another(system: SystemSettings, unit_dir: Path) -> None:
+def refuse_name_of_another(system: SystemSettings, unit_dir: Path) -> None:
     """Units are named after the system, so those of another folder with the same name would be overwritten."""
     for unit in installed_units(unit_dir):
         other = unit.folder if unit.system == system.name else None
-        if other and other != system.file.parent and other.exists():
+        if (
+            other
+            and other != system.file.resolve().parent
+            and os.path.lexists(other if system.in_folder else other / NAME)
+        ):
             raise Refused(
                 f"the services of the system {system.name} already run {other}",
                 hint=f"if that is no longer needed: threefold down {shlex.quote(str(other))} --release",

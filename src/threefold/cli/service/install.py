@@ -32,14 +32,15 @@ def install_services(
     first: Sequence[str] = (),
     user: str = "threefold",
     of_up: Path | None = None,
+    obsolete: Sequence[str] = (),
 ) -> None:
     """Install the services, and print the result, which ends with the command ``check``.
 
     ``first``: a command that the user of the services runs before they start. ``user``: the default of --user.
-    ``of_up``: the folder whose running `threefold up` the services replace.
+    ``of_up``: the folder whose running `threefold up` the services replace. ``obsolete``: units to remove.
     """
     runtime = _runtime(given, given.user or user)
-    output, plan = given.output, install.plan_installation(services, runtime, given.unit_dir or SYSTEM_UNITS)
+    output, plan = given.output, install.plan_installation(services, runtime, given.unit_dir or SYSTEM_UNITS, obsolete)
     started = False
     if given.dry_run:
         if not given.unit_dir and not install.check_installation(plan):
@@ -83,7 +84,8 @@ def _install(plan: Installation, output: Output, first: Sequence[str], of_up: Pa
 
 async def _start(plan: Installation, of_up: Path | None, output: Output) -> None:
     clock = SystemClock()
-    install.start(plan, await take_over(of_up, plan.services, clock, output.note) if of_up else ())
+    running = await take_over(of_up, plan.services, clock, output.note) if of_up else []
+    await install.start(plan, running, clock, output.note)
     output.note("waiting for the services to start")
     await install.wait_until_started([each.enabled_unit for each in plan.services], clock)
 

@@ -6,11 +6,10 @@ import os
 import shlex
 import sys
 from pathlib import Path
-from typing import Final
 
 from rich.table import Table
 
-from threefold.cli.service.folder import folder_named, install_folder, up_to_replace
+from threefold.cli.service.folder import folder_named, install_folder, refuse_name_of_another, up_to_replace
 from threefold.cli.service.install import install_services
 from threefold.cli.service.options import (
     InstallOptions,
@@ -24,17 +23,14 @@ from threefold.cli.shared.find_settings import all_systems, system_file
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.words import plural
-from threefold.service.install import remove_units, wait_until_started
+from threefold.service.install import remove_units, restart_in_turn
 from threefold.service.roles import Role, is_bridge, parse_roles
 from threefold.service.storage_service import storage_service
 from threefold.service.sudo import as_root
 from threefold.service.system_services import shared_services, system_services
 from threefold.service.system_settings import read_system
-from threefold.service.systemctl import systemctl, unit_states
+from threefold.service.systemctl import unit_states
 from threefold.service.unit_folder import SYSTEM_UNITS, installed_units, units_of
-
-# The guard is first, so that it runs while the others restart. The DRaaS server is last: it holds new formats back.
-_RESTART_ORDER: Final = {Role.GUARD: 0, Role.STORAGE: 1, Role.STORES: 1, Role.FILES: 3, Role.PROTECT: 4}
 
 
 def install(given: InstallOptions) -> None:
@@ -56,6 +52,7 @@ def install(given: InstallOptions) -> None:
     else:
         file = system_file(named)
         system = read_system(file.stem, file)
+        refuse_name_of_another(system, given.unit_dir or SYSTEM_UNITS)
         of_up, agent = up_to_replace(system, roles, given)
         services, selection = system_services(system, roles, given.site, agent), f"--system {file.stem}"
     protects = any(service.arguments[0] in {"protect", "files"} for service in services)
@@ -83,15 +80,11 @@ def restart(given: RestartOptions) -> None:
     output, name = given.output, _system_named(given.name)
     units = [unit for unit in installed_units(SYSTEM_UNITS) if unit.is_server and (given.every or unit.system == name)]
     states = unit_states([unit.name for unit in units])
-    running = [unit for unit in units if states[unit.name].word not in {"stopped", "unknown"}]
+    running = [unit.name for unit in units if states[unit.name].runs]
     if not running:
         raise BadInput(f"no service of {given.name or 'Threefold'} runs", hint="see: threefold service list")
     _become_root()
-    names = [unit.name for unit in sorted(running, key=lambda unit: _RESTART_ORDER.get(unit.role, 2))]
-    for unit in names:
-        output.note(f"restarting {unit}")
-        systemctl("restart", "--no-block", unit)
-        execute(wait_until_started([unit], SystemClock()), output)
+    names = execute(restart_in_turn(running, SystemClock(), output.note), output)
     for shared in (unit for unit in installed_units(SYSTEM_UNITS) if name and unit.system is None):
         output.warn(f"{shared.name} serves all systems, and is restarted only with --all")
     output.result({"restarted": names}, f"Restarted {plural(len(names), 'service')}.")

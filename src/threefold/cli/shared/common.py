@@ -10,6 +10,7 @@ import socket
 import sys
 from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from getpass import getpass, getuser
 from pathlib import Path
 from typing import Any, TypeVar
@@ -19,7 +20,7 @@ from threefold.assembly.settings.sections import Settings, load_without_invalid
 from threefold.assembly.settings.values import duration
 from threefold.cli.shared.find_settings import refuse_if_system_not_named
 from threefold.cli.shared.options import SystemOptions
-from threefold.cli.shared.output import Output
+from threefold.cli.shared.output import STARTER, Output
 from threefold.kernel import shares
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.event_loop import EventLoop
@@ -40,7 +41,17 @@ def settings(config: Path, output: Output, unused: tuple[str, ...] = ()) -> Sett
         *found.warnings(),
     ]:
         output.warn(warning)
+    STARTER.set(partial(_starter, found))
     return found
+
+
+def _starter(found: Settings) -> str:
+    from threefold.assembly.bootstrap.health import setup_of  # noqa: PLC0415 - a slow import, which few messages need
+
+    command = setup_of(found).protect
+    return command and (
+        "`threefold up`" if command.startswith("threefold up") else f"the service {command.split()[-1]}"
+    )
 
 
 def settings_for_disaster(given: SystemOptions, *unused: str) -> Settings:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shlex
 from contextlib import suppress
@@ -9,7 +10,8 @@ from typing import Any
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.components import primary_of
+from threefold.assembly.bootstrap.components import active_site_reader, open_parts, primary_of
+from threefold.assembly.bootstrap.drill_identity import system_id
 from threefold.assembly.bootstrap.guard import guard_files, guard_pid
 from threefold.assembly.local.administrator import Administrator
 from threefold.assembly.local.existing_primary import ExistingPrimary
@@ -29,6 +31,17 @@ from threefold.kernel.majority import QUORUM, STORES
 
 def configured_primary(home: Home) -> ExistingPrimary:
     return ExistingPrimary(primary_of(home.settings).dsn)
+
+
+async def active_primary(home: Home, timeout_s: float) -> tuple[str, ExistingPrimary | None]:
+    """Ask the stores for the system's id and the primary of the active site. Empty and None if they do not answer."""
+    system = ""
+    with suppress(ThreefoldError, TimeoutError):
+        async with asyncio.timeout(timeout_s), open_parts(home.settings, verb="look") as parts:
+            system = system_id(parts)
+            if active := (await active_site_reader(parts)()).primary:
+                return system, ExistingPrimary(active.dsn)
+    return system, None
 
 
 def administrator(login: str, home: Home, output: Output) -> Administrator:

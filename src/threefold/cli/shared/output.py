@@ -14,8 +14,9 @@ import logging
 import os
 import re
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -33,6 +34,17 @@ _WIDE = 200
 _PADDING: Final = re.compile(r"(?<! ) +$", re.MULTILINE)  # of a table; in a narrower window, it adds empty lines
 _STYLES: Final = r"(?:bold|dim|red|green|yellow|blue|cyan|magenta)"
 _TEXT_BRACKET: Final = re.compile(rf"(?<!\\)\[(?!/?(?:{_STYLES}(?: {_STYLES})*)?\])")
+_PROTECT: Final = "`threefold protect`"
+# Returns what starts the DRaaS server for this user, or "" for `threefold protect`. It is set with the settings.
+STARTER: Final[ContextVar[Callable[[], str]]] = ContextVar("starter", default=str)
+
+
+def for_user(text: str) -> str:
+    """Name `threefold up` or the service where a message tells its user to start or restart the DRaaS server."""
+    if _PROTECT not in text or re.search(r"`(threefold )?up`", text):
+        return text
+    starter = STARTER.get()()
+    return text.replace(_PROTECT, starter) if starter else text
 
 
 class Terminal(Console):
@@ -74,7 +86,7 @@ class Output:
         # Output to a pipe or file has no terminal width: without COLUMNS, use one that fits every table.
         console = Terminal(width=None if sys.stdout.isatty() or os.environ.get("COLUMNS", "").isdecimal() else _WIDE)
         with console.capture() as captured:
-            for part in human:
+            for part in (for_user(each) if isinstance(each, str) else each for each in human):
                 console.print(part, soft_wrap=getattr(part, "soft_wrap", isinstance(part, str)))
         sys.stdout.write(_PADDING.sub("", captured.get()))
         sys.stdout.flush()
@@ -85,6 +97,7 @@ class Output:
 
     def note(self, text: str) -> None:
         """Print a message that is not part of the result."""
+        text = for_user(text)
         if self.as_json:
             self.line("note", {"text": text})
         elif self.as_log and not self.quiet:
@@ -93,6 +106,7 @@ class Output:
             Terminal(stderr=True).print(text, markup=False, soft_wrap=True)
 
     def warn(self, text: str) -> None:
+        text = for_user(text)
         if self.as_json:
             self.line("note", {"text": text, "warning": True})
         elif self.as_log:
@@ -101,19 +115,20 @@ class Output:
             Terminal(stderr=True).print(f"[yellow]warning:[/] {text}", soft_wrap=True)
 
     def error(self, error: ThreefoldError) -> None:
+        hint = error.hint and for_user(error.hint)
         if self.as_json:
-            facts = {"error": error.message, "hint": error.hint, "exit_code": error.exit_code}
+            facts = {"error": error.message, "hint": hint, "exit_code": error.exit_code}
             self.line("error", {"kind": error.kind, **facts})
             return
         if self.as_log:
-            log_event(error.message, level="error", hint=error.hint, kind=error.kind, exit_code=error.exit_code)
+            log_event(error.message, level="error", hint=hint, kind=error.kind, exit_code=error.exit_code)
             return
         console = Terminal(stderr=True, soft_wrap=True)
         console.print("[bold red]error:[/] ", end="")
         console.print(error.message, markup=False)
-        if error.hint:
+        if hint:
             console.print("[bold]hint:[/] ", end="")
-            console.print(error.hint, markup=False)
+            console.print(hint, markup=False)
 
     @contextmanager
     def progress(self) -> Iterator[Progress]:

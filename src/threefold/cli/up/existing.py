@@ -18,13 +18,12 @@ from urllib.parse import urlsplit
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.components import active_site_reader, open_parts, primary_of
-from threefold.assembly.bootstrap.drill_identity import system_id
+from threefold.assembly.bootstrap.components import primary_of
 from threefold.assembly.bootstrap.setup_list import SetupItem, setup_list
 from threefold.assembly.bootstrap.status import open_for_status, read_status
 from threefold.assembly.local import hand_over, slot_limit
 from threefold.assembly.local.administrator import Administrator
-from threefold.assembly.local.existing_primary import Access, ExistingPrimary
+from threefold.assembly.local.existing_primary import Access
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.primary_steps import setting_statements, wait_settings
 from threefold.assembly.local.restarts import RestartCallbacks, with_hint
@@ -66,7 +65,7 @@ def protect(home: Home, given: UpOptions, installer: Installer) -> None:
     protection = _Protection(home, given, administrator)
     work = run(home, output, partial(protection.run, installer=installer), with_guard=not given.stores_only)
     execute(work, output, logs=given.stores_only)  # which is also a service
-    if hand_over.requested(home.folder) is not None:
+    if hand_over.is_complete(home.folder):
         return
     facts, lines = execute(database.after_stop(home, protection.primary), output) if protection.began else ({}, [])
     output.result({"stopped": True, **facts}, "Threefold is stopped; no confirmed change is lost.", *lines)
@@ -189,12 +188,8 @@ class _Protection:
 
     async def _follow_active_site(self) -> str:
         """Use the primary of the active site. Returns the system's id; empty if the stores do not answer."""
-        system = ""
-        with suppress(ThreefoldError, TimeoutError):  # the check reports stores that do not answer
-            async with asyncio.timeout(_ACTIVE_SITE_TIMEOUT_S), open_parts(self._home.settings, verb="look") as parts:
-                system = system_id(parts)
-                if active := (await active_site_reader(parts)()).primary:
-                    self.primary = ExistingPrimary(active.dsn)
+        system, active = await database.active_primary(self._home, _ACTIVE_SITE_TIMEOUT_S)
+        self.primary = active or self.primary
         return system
 
     async def _prepare(self, access: Access) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
+import subprocess
 import sys
 from functools import partial
 from typing import TYPE_CHECKING
@@ -18,7 +19,8 @@ from threefold.assembly.local.up_lock import AS_SERVICE, hold_up_lock
 from threefold.cli.shared.common import execute
 from threefold.cli.up.options import UpOptions
 from threefold.kernel.errors import BadInput, Refused
-from threefold.service.folder_services import running_services
+from threefold.service.folder_services import running_services, stopped_services
+from threefold.service.sudo import as_root
 
 if TYPE_CHECKING:
     from threefold.cli.up.services import Installer
@@ -60,7 +62,7 @@ def _run_servers(home: Home, given: UpOptions) -> Installer:
         execute(foreground.run(home, output, work), output)
     else:
         existing.protect(home, given, installer)
-    if hand_over.requested(home.folder) is not None:
+    if hand_over.is_complete(home.folder):
         output.result({"stopped": True, "handed_over": True}, "The services take over, so `threefold up` ends.")
     elif home.owns_primary:
         output.result({"stopped": True}, "everything is stopped; no confirmed change is lost")
@@ -80,6 +82,7 @@ def _beside_services(home: Home, given: UpOptions, services: list[str]) -> None:
         raise Refused(
             f"systemd runs {home.folder}", hint=f"systemctl stop {unit}, then repeat this command with --service"
         )
+    _start_the_rest(home, given)
     if not (home.owns_primary or given.stores_only):
         from threefold.cli.up import existing  # noqa: PLC0415 - a slow import
 
@@ -91,6 +94,21 @@ def _beside_services(home: Home, given: UpOptions, services: list[str]) -> None:
         "  the services:  threefold service list",
         f"  the state:     threefold status --config {escape(shlex.quote(str(home.config)))}",
     )
+
+
+def _start_the_rest(home: Home, given: UpOptions) -> None:
+    """With --service, start the units that do not run, and otherwise name them."""
+    if not (stopped := stopped_services(home.folder)):
+        return
+    arguments = ["service", "install", str(home.folder)]
+    if not given.service:
+        given.output.warn(
+            f"not running: {', '.join(stopped)}. To start them: threefold {escape(shlex.join(arguments))}"
+        )
+        return
+    formats = ["--json"] * given.output.as_json + ["--quiet"] * given.output.quiet
+    if code := subprocess.run(as_root([*arguments, *formats]), check=False).returncode:
+        sys.exit(code)
 
 
 def _stays(given: UpOptions, home: Home) -> bool:

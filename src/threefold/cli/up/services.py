@@ -22,7 +22,7 @@ from threefold.assembly.local.stack import Stack
 from threefold.cli.shared.output import Output
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
-from threefold.service.sudo import as_root
+from threefold.service.sudo import as_root, is_in_foreground
 from threefold.service.systemctl import systemd_runs
 
 _POLL_S: Final = 0.5
@@ -43,7 +43,7 @@ async def give_up_servers(home: Home, stack: Stack) -> None:
     """Stop each server that `threefold service install` asks for, until cancelled."""
     clock = SystemClock()
     while True:
-        for name in hand_over.requested(home.folder) or ():
+        for name in hand_over.requested(home.folder):
             if name in stack.children:
                 await stack.stop_process(name)
                 del stack.children[name]
@@ -87,13 +87,7 @@ class Installer:
         """A process in the background would be suspended when it reads the terminal, and commits wait for this one."""
         if self._output.as_json or self._output.quiet or not (systemd_runs() and os.isatty(0) and os.isatty(2)):
             return False
-        return _is_in_foreground()
-
-
-def _is_in_foreground() -> bool:
-    with suppress(OSError):
-        return os.tcgetpgrp(0) == os.getpgrp()
-    return False
+        return is_in_foreground()
 
 
 async def _agrees() -> bool:
@@ -108,5 +102,5 @@ async def _agrees() -> bool:
     finally:
         loop.remove_reader(0)
     with suppress(OSError):
-        return _is_in_foreground() and os.read(0, 1024).lower() in {b"\n", b"y\n", b"yes\n"}
+        return is_in_foreground() and os.read(0, 1024).lower() in {b"\n", b"y\n", b"yes\n"}
     return False
