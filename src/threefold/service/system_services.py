@@ -164,6 +164,10 @@ def _service(system: SystemSettings, role: Role, site: str | None, agent: str | 
     return additions[role](service, system, settings) if role in additions else service
 
 
+def _turns(system: SystemSettings) -> str:
+    return f"threefold@{system.name}"
+
+
 def _schedule(job: Job) -> Schedule:
     calendar = f"*-*-{'01' if job.monthly else '*'} {job.hour:02}:00"
     return Schedule(calendar, _span(job.spread), _span(job.retry) if job.retry else None)
@@ -187,7 +191,13 @@ def _files(service: Service, system: SystemSettings, settings: Settings, agent: 
             hint=f"install the agent where the paths of [[files]] exist, or name it with --agent: "
             f"{', '.join(agent_names(settings))}",
         )
-    return replace(service, arguments=(*service.arguments, "--standby", here[0]), reads_all=True, bridged=True)
+    return replace(
+        service,
+        arguments=(*service.arguments, "--standby", here[0]),
+        reads_all=True,
+        bridged=True,
+        turns=_turns(system),
+    )
 
 
 def _stores(service: Service, system: SystemSettings, settings: Settings) -> Service:
@@ -218,7 +228,7 @@ def _each_store(service: Service, system: SystemSettings) -> list[Service]:
             folders=(),
             files=(),
             disks=(home.disk(store),),
-            turns=service.name,
+            turns=_turns(system),
         )
         for store in home.local_stores
     ]
@@ -263,6 +273,7 @@ def _protect(service: Service, system: SystemSettings, settings: Settings) -> Se
         environment={AGENT_SERVICES: system.file.stem} if _has_agent(settings) else {},
         starts_postgres=True,  # through its own agent, if the standby becomes warm after the installation
         bridged=not spools,  # a spool has one writer
+        turns=_turns(system),
     )
     return _with_guard_folder(service, system, settings)
 
@@ -438,6 +449,7 @@ def _merge(role: Role, services: Sequence[Service], systems_dir: Path) -> Servic
         may_create=tuple(path for each in services for path in each.may_create),
         reloads=True,
         bridged=False,
+        turns="",
     )
 
 

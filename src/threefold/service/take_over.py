@@ -48,7 +48,7 @@ async def take_over(folder: Path, services: Sequence[Service], clock: Clock, not
     note("starting the services beside `threefold up`")
     await _start(started, clock)
     taken: list[str] = []
-    for store in (each for each in services if each.turns):
+    for store in (each for each in services if each.turns and each.disks):
         name = store.arguments[0]
         note(f"moving store {name} to its service")
         taken.append(name)

@@ -2,7 +2,7 @@
 
 systemd restarts a unit by stopping it and then starting it, and commits would wait for the whole start. Two kinds of
 units therefore prepare their restart. The DRaaS server and the files agent first start a *bridge*, a second process
-that takes over when they end. The local stores take turns, so that two of them always answer.
+that takes over when they end. They and the local stores take turns, so that two stores always answer.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ STORE_PORT: Final = "THREEFOLD_STORE_PORT"  # in a local store's unit: its metri
 _TARGETS: Final = "THREEFOLD_METRICS_TARGETS"
 _IS_RESTART: Final = "systemctl list-jobs --no-legend %n | grep -qw restart"
 _SETTLE_S: Final = 2  # from READY until a process can take over, or a store is used again
-_TURN_POLLS: Final = 150  # of 0.2 s; a store whose start fails does not give its turn back
+_TURN_POLLS: Final = 250  # of 0.2 s; a service that fails to start does not give its turn back
 _PLAIN_WORD: Final = re.compile(r"[\w@+=:,./-]+", re.ASCII)
 _INVALID_CHARACTER: Final = re.compile(r"[\x00-\x1f\x7f\ud800-\udfff]")
 
@@ -220,22 +220,17 @@ def _server(service: Service, runtime: Runtime) -> Iterator[str]:
 
 def _restart_steps(service: Service) -> Iterator[str]:
     """Write the commands that keep commits going during a restart. They run as root, and their failure is ignored."""
+    if not service.turns:
+        return
+    turn, mine = f"/run/{service.turns}.turn", f"/run/{service.name}.has-turn"
+    before = f"for i in $$(seq {_TURN_POLLS}); do mkdir {turn} 2>/dev/null && break; sleep 0.2; done; touch {mine}"
+    after = f"if rm {mine} 2>/dev/null; then sleep {_SETTLE_S}; rmdir {turn}; fi"
     if service.bridged:
         bridge = f"{bridge_name(service.name)}.service"
-        before = f"if {_IS_RESTART}; then systemctl start {bridge} && sleep {_SETTLE_S}; else {_stop(bridge)}; fi"
-        after = f"if systemctl is-active --quiet {bridge}; then sleep {_SETTLE_S}; systemctl stop {bridge}; fi"
-    elif service.turns:
-        turn, mine = f"/run/{service.turns}.turn", f"/run/{service.name}.has-turn"
-        take = f"for i in $$(seq {_TURN_POLLS}); do mkdir {turn} 2>/dev/null && break; sleep 0.2; done"
-        before = f"if {_IS_RESTART}; then {take}; touch {mine}; fi"
-        after = f"if rm {mine} 2>/dev/null; then sleep {_SETTLE_S}; rmdir {turn}; fi"
-    else:
-        return
-    yield from (f"ExecStop=-+/bin/sh -c '{before}'", f"ExecStartPost=-+/bin/sh -c '{after}'")
-
-
-def _stop(unit: str) -> str:
-    return f"systemctl stop --no-block {unit}"
+        before += f"; systemctl start {bridge} && sleep {_SETTLE_S}; else systemctl stop --no-block {bridge}"
+        after = f"if systemctl is-active -q {bridge}; then sleep {_SETTLE_S}; systemctl stop {bridge}; fi; {after}"
+    yield f"ExecStop=-+/bin/sh -c 'if {_IS_RESTART}; then {before}; fi'"
+    yield f"ExecStartPost=-+/bin/sh -c '{after}'"
 
 
 def _kill_mode(service: Service) -> Iterator[str]:
