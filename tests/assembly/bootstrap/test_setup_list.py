@@ -72,6 +72,7 @@ def test_two_stores_in_one_place_are_not_independent(tmp_path: Path, stores: tup
 def test_hints_name_the_way_in_which_this_user_starts_threefold(tmp_path, monkeypatch) -> None:
     _items(tmp_path, Host())
     monkeypatch.setattr(setup_list, "_STARTED_AT_BOOT", tmp_path)
+    monkeypatch.setattr(setup_list, "_SYSTEMD_RUNS", tmp_path)
     settings = load(tmp_path / "threefold.toml")
     assert setup_of(settings).protect == ""  # the hints keep `threefold protect`
     (tmp_path / "up.lock").touch()
@@ -82,6 +83,8 @@ def test_hints_name_the_way_in_which_this_user_starts_threefold(tmp_path, monkey
     assert setup_of(settings).protect == f"threefold up {tmp_path}"
     (tmp_path / "threefold-protect@crm.service").write_text(f"ExecStart=threefold protect --config {tmp_path}")
     assert setup_of(settings).protect == "sudo systemctl restart threefold-protect@crm"
+    monkeypatch.setattr(setup_list, "_SYSTEMD_RUNS", tmp_path / "missing")  # then the units start nothing
+    assert setup_of(settings).protect == f"threefold up {tmp_path}"
 
 
 def test_a_message_names_up_in_a_folder_that_up_runs(tmp_path, capsys) -> None:

@@ -61,6 +61,26 @@ async def test_work_goes_on_without_the_stores_and_all_of_it_is_recovered_later(
 
 
 @pytest.mark.extra
+async def test_the_primary_can_be_restarted_while_the_stores_are_away() -> None:
+    async with guarded() as system:
+        here, uploads = system.here, Uploads()
+        async with uploads.running(here.primary, system.uploads):
+            await uploads.progress()
+            for name in ("S2", "S3"):
+                here.stores[name].stop()
+            await system.alert("fault_began", "guard")
+            await uploads.progress()
+        await here.primary.server.stop("fast", timeout=50)
+        await here.primary.server.start()
+        await here.primary.sql("CREATE TABLE after_the_restart ()")
+        for name in ("S2", "S3"):
+            here.stores[name].resume()
+        await system.protected_again()
+        await _recovers_everything(system, uploads)
+        assert await here.primary.sql("TABLE after_the_restart") == []
+
+
+@pytest.mark.extra
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGSTOP])
 @pytest.mark.parametrize("which", ["protect", "agent"])
 async def test_work_goes_on_when_a_process_dies_or_freezes(which: str, how: signal.Signals) -> None:

@@ -22,6 +22,7 @@ from threefold.operations.drill.reports.schedule import History, day_of
 from threefold.operations.status.system_status import ProtectionStatus
 
 _STARTED_AT_BOOT: Final = Path("/etc/systemd/system/multi-user.target.wants")
+_SYSTEMD_RUNS: Final = Path("/run/systemd/system")
 _THIS_MACHINE: Final = "this machine"
 
 
@@ -63,7 +64,7 @@ def setup_list(settings: Settings, status: ProtectionStatus | None, config: Path
     leader = status.leader.host if status and status.leader else ""
     host = Host(
         enabled=frozenset(enabled_units(settings)),
-        has_systemd=Path("/run/systemd/system").is_dir(),
+        has_systemd=_SYSTEMD_RUNS.is_dir(),
         is_container="THREEFOLD_IMAGE" in os.environ,  # set by the Containerfile
         leader_elsewhere=leader if leader != socket.gethostname() else "",
     )
@@ -86,7 +87,9 @@ def decide(
 
 def enabled_units(settings: Settings) -> dict[str, str]:
     """Find the units that start at boot, by their roles. A unit of the same name may belong to another folder."""
-    units = {}
+    units: dict[str, str] = {}
+    if not _SYSTEMD_RUNS.is_dir():
+        return units
     for role in ("protect", "files", "up", "guard"):
         unit = f"threefold-{role}@{settings.system.name}"
         try:
@@ -152,7 +155,8 @@ def _stores(stores: Sequence[Store], option: str) -> SetupItem:
         where = f"on {place}" if place == _THIS_MACHINE else f"at {place}"
         text = (
             f"{', '.join(names[:-1])} and {names[-1]} are {where}, and can be lost together. "
-            f"Replace {'one' if len(names) == 2 else 'two'} of them by a bucket elsewhere."
+            f"Replace {'one' if len(names) == 2 else 'two'} of them by a bucket elsewhere: add a [[store]] with "
+            f'replaces = "{names[-1]}" to the settings, and restart Threefold.'
         )
         command = f"threefold store replace {names[-1]} {option}"
     page = "docs/howto/replace-a-store.md"

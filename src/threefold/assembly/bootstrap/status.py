@@ -46,6 +46,7 @@ from threefold.engine.snapshot.damaged_pages import read_damage
 from threefold.engine.undo.alerts.beacon import read_state
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
+from threefold.kernel.run_queue import run_queue_wait_s
 from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.cost.traffic_recorder import TrafficRecorder
 from threefold.operations.monitoring.faults import Finding, damage_reasons, reasons_of
@@ -75,6 +76,7 @@ if TYPE_CHECKING:
 
 _TOTAL_TIMEOUT_S: Final = 1.8  # includes ``used_s``, the time that the start of a command has taken
 _MIN_TIMEOUT_S: Final = 0.8
+_STARVED_S: Final = 0.25  # of waiting for a processor
 _COPY_TIMEOUT_S: Final = 1.5  # for the copy of a managed database and its source
 _HOST_CHOICE_S: Final = 1.0  # added with several hosts, where finding the primary takes a further login
 _RECOGNISE_TIMEOUT_S: Final = 1.0
@@ -86,6 +88,8 @@ _AT_ONCE: Final = 20  # systems; more would use up each other's time limits
 
 T = TypeVar("T")
 U = TypeVar("U")
+_Beacons = tuple[dict[str, object], dict[str, LeaderStatus], LeaderStatus | None, tuple[str, ...]]
+_PrimaryQuery = asyncio.Task[PrimaryAnswer | ThreefoldError]
 
 
 async def read_status(
@@ -172,11 +176,7 @@ class _Queries:
         memory, recent = self._memory, self._memory.recent
         expected_dsn = memory.dsn or self._settings.system.dsn
         query, source, hosts = self._ask_site(expected_dsn)
-        answers, beacons, leader, voters = await self._read_leader()
-        if asked := leader is not None and await self._wake(beacons):
-            await query  # its time determines the beacon's age, so it must not precede the wait
-            query = asyncio.create_task(self._query_primary(expected_dsn))
-            answers, beacons, leader, voters = await self._read_leader()
+        (answers, beacons, leader, voters), query, asked = await self._read_current_leader(query, expected_dsn)
         has_quorum = len(voters) - len(self._silent) >= QUORUM
         await self._drop_outdated_answers(leader, has_quorum)
         if note is not None and has_quorum:
@@ -245,7 +245,7 @@ class _Queries:
     def _ask_site(
         self, dsn: str
     ) -> tuple[
-        asyncio.Task[PrimaryAnswer | ThreefoldError],
+        _PrimaryQuery,
         asyncio.Task[CopyCondition | None],
         asyncio.Task[tuple[HostState, ...]],
     ]:
@@ -267,9 +267,24 @@ class _Queries:
         except ThreefoldError as error:
             return error
 
-    async def _read_leader(
-        self,
-    ) -> tuple[dict[str, object], dict[str, LeaderStatus], LeaderStatus | None, tuple[str, ...]]:
+    async def _read_current_leader(self, query: _PrimaryQuery, dsn: str) -> tuple[_Beacons, _PrimaryQuery, bool]:
+        """Read the beacons, repeating that and ``query`` if needed. Also returns whether the leader was woken."""
+        queued_s = run_queue_wait_s()
+        found = await self._read_leader()
+        if len(found[3]) - len(self._silent) < QUORUM and run_queue_wait_s() - queued_s > _STARVED_S:
+            # On an overloaded machine, this process was too slow. It must not blame the primary or a healthy store.
+            is_late = isinstance(await query, Unavailable)
+            self._deadline = self._clock.monotonic() + _TOTAL_TIMEOUT_S + _MIN_TIMEOUT_S
+            query = asyncio.create_task(self._query_primary(dsn)) if is_late else query
+            found = await self._read_leader()
+        _, beacons, leader, _ = found
+        if asked := leader is not None and await self._wake(beacons):
+            await query  # its time determines the beacon's age, so it must not precede the wait
+            query = asyncio.create_task(self._query_primary(dsn))
+            found = await self._read_leader()
+        return found, query, asked
+
+    async def _read_leader(self) -> _Beacons:
         """The stores' answers, their beacons, the newest one, and the voters. Chooses the stores for the rest."""
         recent = self._memory.recent
         read_membership = asyncio.create_task(recent.get("membership", self._read_membership, keep=bool))

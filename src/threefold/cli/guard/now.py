@@ -30,8 +30,8 @@ from threefold.kernel.tasks import cancel_and_wait
 _TIMEOUT_S: Final = 40.0
 _POLL_S: Final = 0.2
 _UNRECORDED: Final = (
-    "The stores do not answer. Until one does, a recovery cannot warn of this period, and it is unknown whether "
-    "another site has taken over."
+    "Too few stores answer to tell whether another site has taken over. A recovery can warn of this period only if "
+    "at least one store answers during it."
 )
 
 

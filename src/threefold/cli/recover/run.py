@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from rich.markup import escape
 from rich.table import Table
 
 from threefold.assembly.bootstrap.components import Components
@@ -151,6 +152,7 @@ async def recover(given: RecoverOptions) -> None:
         {**facts(recovery), "files": files.facts(), "next_steps": _plain(steps)},
         table(recovery),
         sentence(recovery, port),
+        *(f"[yellow]Warning:[/] {escape(each)}" for each in recovery.notes if "may be missing" in each),
         *(files.lines() or ["Files outside the database, such as attachments and keys, are not recovered."]),
         *steps,
     )

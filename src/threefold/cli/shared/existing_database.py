@@ -6,6 +6,7 @@ import asyncio
 import os
 import shlex
 from contextlib import suppress
+from datetime import datetime
 from typing import Any
 
 from rich.markup import escape
@@ -74,6 +75,16 @@ async def released_by_manager(primary: ExistingPrimary) -> str | None:
 
 async def after_stop(home: Home, primary: ExistingPrimary) -> tuple[dict[str, Any], list[str]]:
     """Measure what the stop means for the primary's commits. Returns JSON fields and text."""
+    facts, lines = await _commits_after_stop(home, primary)
+    for period in guard_files(home.settings).periods()[:1]:
+        since = f"{datetime.fromisoformat(period.at):%Y-%m-%d %H:%M:%S} UTC"
+        lines.insert(
+            0, f"[yellow]What was saved since {since} may be only on the primary:[/] work went on unprotected."
+        )
+    return facts, lines
+
+
+async def _commits_after_stop(home: Home, primary: ExistingPrimary) -> tuple[dict[str, Any], list[str]]:
     folder = escape(shlex.quote(str(home.folder)))
     commands = [
         f"  to protect again:       threefold up {folder}",
@@ -103,7 +114,7 @@ def _waiting(home: Home, absent: list[str]) -> tuple[dict[str, Any], list[str]]:
         reason = [] if limit is None else ["max_wait ends that wait only while the guard runs, and none runs here."]
         return {"commits_wait": True}, [f"[bold red]Commits now wait[/] for {names}.", *reason]
     return {"commits_wait": True, "max_wait_s": limit.total_seconds(), "guard": guard}, [
-        f"Commits wait for up to {words.duration(limit.total_seconds())}, and then [bold red]go on unprotected[/].",
+        f"Commits wait for about {words.duration(limit.total_seconds())}, and then [bold red]go on unprotected[/].",
         f"The guard keeps running for that{f', as process {guard}' if guard else ''}.",
     ]
 

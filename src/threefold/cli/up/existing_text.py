@@ -141,7 +141,7 @@ def running(
         yield from (f"  {escape(statement)}" for statement in last.statements)
         yield f"Or stop this command, then:  threefold up {quoted(home.folder)} --admin postgres"
     limit = home.settings.system.max_wait
-    how_long = "" if limit is None else f" for up to {words.duration(limit.total_seconds())}"
+    how_long = "" if limit is None else f" for about {words.duration(limit.total_seconds())}"
     state = "[bold]Threefold is running as services.[/]" if as_services else "[bold]Threefold is running.[/]"
     yield state + (f" Commits wait{how_long} while it is stopped." if waits and not as_services else "")
     yield f"  the state:              threefold status --config {quoted(home.config)}"

@@ -24,6 +24,7 @@ from threefold.postgres.hosts import next_primary_dsn, unless_superseded
 from threefold.postgres.replication import messages
 from threefold.postgres.replication.connection import Identity, ReplicationLink, StreamEnd
 from threefold.postgres.replication.messages import Keepalive, WalData
+from threefold.postgres.replication.shutdown import unless_blocking_shutdown
 from threefold.postgres.wal.timeline import parse_history
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import microseconds
@@ -64,7 +65,9 @@ class PrimaryLink:
 
     async def stream(self, on_wal: Callable[[], None]) -> None:
         """Call ``on_wal`` whenever the position has grown, until the primary ends the stream. Raises Unavailable."""
-        await unless_superseded(self._stream(on_wal), self._dsn, self.system_id, self.primary.timeline)
+        clock = self.primary.clock
+        stream = unless_blocking_shutdown(self._stream(on_wal), self._link.dsn, clock, lambda: self._applied == CUT_OFF)
+        await unless_superseded(stream, self._dsn, self.system_id, self.primary.timeline)
 
     async def _stream(self, on_wal: Callable[[], None]) -> None:
         link = self._link

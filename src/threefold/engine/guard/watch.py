@@ -184,6 +184,8 @@ class Guard:
             await self._return_to_protection()
         await self._drop_ended_links()
         refusal = self._standing.refusal(reading.system, reading.timeline, asked=self._going_on == "asked")
+        if refusal and self.limit_s == inf and not self._deposed:
+            refusal = 'max_wait is now "forever"'
         limit_s = RESUME_S if self._going_on else self.limit_s
         limit_s += 0.0 if self._links or self._recorder.has_tried else _NEWS_WAIT_S
         wanted = self._policy.wanted(reading, now, limit_s, [each.pid for each in self._links])

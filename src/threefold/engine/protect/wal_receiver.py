@@ -21,6 +21,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.postgres.host_choice import Superseded
 from threefold.postgres.replication.connection import ReplicationLink, StreamEnd
+from threefold.postgres.replication.shutdown import unless_blocking_shutdown
 from threefold.postgres.replication.slots import invalidated, is_running_out
 from threefold.postgres.replication.walsender import end_stream
 from threefold.postgres.server_errors import MissingFile, SlotInUse, UnusableSlot
@@ -109,7 +110,12 @@ class WalReceiver:
         invalidates our slot waits for the walsender to exit, so the primary's disk would fill up. The connection is
         closed before that happens.
         """
-        receiving = asyncio.create_task(epoch.stream.run(link))
+        stream = epoch.stream
+        receiving = asyncio.create_task(
+            unless_blocking_shutdown(
+                stream.run(link), link.dsn, self._deps.clock, lambda: stream.stalled and not stream.spools
+            )
+        )
         watching = asyncio.create_task(self._until_slot_runs_out(epoch, link))
         try:
             await asyncio.wait({receiving, watching}, return_when=asyncio.FIRST_COMPLETED)

@@ -34,7 +34,10 @@ _TASK_HINTS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """``fault``: its name. ``measured``: false if the fault is that this process cannot observe the system."""
+    """``fault``: its name. ``measured``: false if the fault is that this process cannot observe the system.
+
+    ``at_once``: its message does not wait for [alerts] delay.
+    """
 
     fault: str
     present: bool
@@ -42,12 +45,14 @@ class Finding:
     hint: str = ""
     measured: bool = True
     min_delay_s: float = 0.0
+    at_once: bool = False
 
 
-def of_protection(condition: Condition) -> Finding:
+def of_protection(condition: Condition, *, after_guard: bool = False) -> Finding:
+    """``after_guard``: the guard has reported this fault's end. If it stayed open, a new one would get no message."""
     problem = condition.problem
     if problem is None:
-        return Finding("protection", False, "the database is protected again")
+        return Finding("protection", False, "the database is protected again", at_once=after_guard)
     measured = problem.protection is Protection.UNPROTECTED
     commits, state = (
         condition.health.commits,
@@ -168,4 +173,8 @@ class Debouncer:
         """Record the current findings. Returns those that have lasted for the delay, with their start."""
         starts = {each: self._since.get((each.fault, each.present), now) for each in findings}
         self._since = {(each.fault, each.present): start for each, start in starts.items()}
-        return {each: start for each, start in starts.items() if now - start >= max(delay_s, each.min_delay_s)}
+        return {
+            each: start
+            for each, start in starts.items()
+            if each.at_once or now - start >= max(delay_s, each.min_delay_s)
+        }

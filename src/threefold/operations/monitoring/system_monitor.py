@@ -76,6 +76,7 @@ class SystemMonitor:
         self._servers = WritableServers()
         self._debouncer = faults.Debouncer()
         self._evaluated_at = clock.monotonic()
+        self._went_on = False  # the guard has confirmed commits during the open fault of the protection
         self._unprotected_s = self._unprotected_for_s = 0.0
 
     @asynccontextmanager
@@ -183,7 +184,10 @@ class SystemMonitor:
         return self._leads() and self._evaluate().assessment.holds and (snapshots is None or bool(snapshots.times))
 
     def _findings(self, condition: Condition) -> Iterator[faults.Finding]:
-        yield faults.of_protection(condition)
+        self._went_on = condition.health.commits.goes_on or (
+            self._went_on and "protection" in self.notifier.log.open_faults()
+        )
+        yield faults.of_protection(condition, after_guard=self._went_on)
         yield from faults.of_stores(condition, self.notifier.log.open_faults())
         # Only the leader: the caches of two processes would contradict each other for minutes.
         if self.feed.status and self.feed.leads(self._clock.monotonic()):
