@@ -30,6 +30,7 @@ from threefold.kernel.words import exact_duration
 from threefold.service.notify import notify_ready
 
 _SETTINGS_POLL_S: Final = 1.0
+_MAX_START_S: Final = 30.0
 _MAX_ABSENT_POLLS: Final = 5  # an editor may remove the file for a moment
 
 
@@ -100,6 +101,8 @@ class _Resident:
     async def _follow_settings(self) -> None:
         """Returns when the settings of a guard in the background are gone: no command could find it any more."""
         seen, absent = self._versions(), 0
+        if any(each and self._clock.now().timestamp() - each[1] / 1e9 < _MAX_START_S for each in seen):
+            seen = []  # the change may have come after the plan was read
         while not (self._detached and absent >= _MAX_ABSENT_POLLS):
             await self._clock.sleep(_SETTINGS_POLL_S)
             now = self._versions()
