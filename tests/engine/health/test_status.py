@@ -63,7 +63,8 @@ class StatusCommand:
         assert not answer["protected"], answer
         await status._status(StatusOptions(config=self._env.config))
         text = self._capsys.readouterr().out
-        assert text.startswith(("crm: unprotected", "crm: unknown", "crm: degraded")), text
+        state = text.removeprefix("Nobody can save. ")
+        assert state.startswith(("crm: unprotected", "crm: unknown", "crm: degraded")), text
         assert "each confirmed change is on two" not in text
         assert "no confirmed change would be lost" not in text
         return "; ".join(reason["text"] for reason in answer["reasons"])

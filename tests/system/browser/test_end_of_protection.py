@@ -281,7 +281,7 @@ async def test_the_first_screen_answers_and_a_frozen_console_claims_nothing(worl
         world.console.process.signal(signal.SIGCONT)
     await page.set_viewport_size({"width": 360, "height": 640})
     async with _frozen(world, "leader"):
-        await expect(page.get_by_role("heading", name="Unprotected")).to_be_in_viewport(timeout=HANG_S * 1000)
+        await expect(page.get_by_role("heading", name="Nobody can save")).to_be_in_viewport(timeout=HANG_S * 1000)
         await expect(page.locator(".verdict .remedy").first).to_be_in_viewport(ratio=1)
         await operator.check_layout("console-overview-unprotected")
         await operator.check_accessibility()
