@@ -175,7 +175,7 @@ class Site:
         async def replayed() -> bool:
             with suppress(psycopg.Error):
                 return bool(await self.standby.value(f"pg_last_wal_replay_lsn() >= '{lsn}'"))
-            return not self.standby.data.exists()
+            return not any(self.standby.data.glob("*"))  # the agent creates the folder before a snapshot exists
 
         await until(replayed, f"replay up to {lsn}", output=self.protect_output)
 
