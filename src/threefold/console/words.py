@@ -1,4 +1,4 @@
-"""The console's plain words for a reader who has never seen the glossary. Pure.
+"""The console's plain words for a reader who has never seen the glossary.
 
 The console's own texts avoid Threefold's terms. The messages of the commands and of the judgement of health have some,
 so each page explains those that it shows.
