@@ -129,7 +129,7 @@ async def test_a_report_reaches_the_stores_if_the_folder_cannot_be_written(machi
 async def test_the_schedule_is_shown_and_set(machines) -> None:
     main, _ = machines
     shown = main.drill("schedule").stdout
-    assert all(each in shown for each in ("182 d (twice a year)", "none has passed", "--role drill", "run --if-due"))
+    assert all(each in shown for each in ("182 d (twice a year)", "none has passed", "service install", "run --if-due"))
     await main.keep(drill_result(days_ago=100))
     main.config.chmod(0o640)
     changed = main.drill("schedule", "--every", "Quarterly", "--json").result
