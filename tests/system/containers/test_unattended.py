@@ -112,7 +112,9 @@ class Site:
         self.here.root("rm -r /var/lib/postgresql/data /srv/uploads/* /tmp/.s.PGSQL.*")
         assert "systemd already runs" in self.follow_readme()
         self.here.check_ledger()
-        self.here.wait_until_protected()
+        for _ in Polls("protection", every=2):  # the state may be "degraded": the agent has seen a mass deletion
+            if self.here.result("threefold status")["protected"]:
+                break
 
 
 @pytest.fixture
