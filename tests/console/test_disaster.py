@@ -24,7 +24,7 @@ from tests.support.sites.protect_process import HANG_S, MASTER, PASSPHRASE, Site
 from tests.support.undo.server import result_of
 from tests.support.waiting import until
 from threefold.console.copies import Copy
-from threefold.engine.recover.destination import read_marker
+from threefold.engine.recover.folder.destination import read_marker
 from threefold.kernel.keys import Keyring
 from threefold.kernel.wrapped_keys import Passphrase, wrap
 from threefold.postgres.server.process import Server

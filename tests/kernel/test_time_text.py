@@ -8,7 +8,7 @@ import pytest
 
 from threefold.cli.records.common import local_moment
 from threefold.cli.shared import words
-from threefold.engine.recover.targets import RestorePoint, parse_target
+from threefold.engine.recover.plan.targets import RestorePoint, parse_target
 from threefold.kernel.errors import BadInput
 from threefold.kernel.time_text import iso, read_clock, read_moment, read_time_of_day
 

@@ -14,10 +14,10 @@ from threefold.assembly.local.ports import port_problem
 from threefold.assembly.settings.sections import Settings
 from threefold.console.jobs.record import ID
 from threefold.console.visit import Visit
-from threefold.engine.recover.destination import read_marker, refuse_running
-from threefold.engine.recover.file_sets import FilesRequest
-from threefold.engine.recover.settings_files import effective
-from threefold.engine.recover.temporary_copy import TemporaryCopy
+from threefold.engine.recover.conf_files.settings_files import effective
+from threefold.engine.recover.files.file_sets import FilesRequest
+from threefold.engine.recover.folder.destination import read_marker, refuse_running
+from threefold.engine.recover.folder.temporary_copy import TemporaryCopy
 from threefold.kernel.errors import NotFound, Refused, Unavailable
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.process import Server

@@ -14,11 +14,11 @@ from zoneinfo import ZoneInfo
 from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.bootstrap.recovery import points_of_all_parts
 from threefold.engine.health.files_beacon import find_agent
-from threefold.engine.recover.after_upgrade import programs_for
-from threefold.engine.recover.destination import Destination, existing_parent
-from threefold.engine.recover.log_part import part_for
-from threefold.engine.recover.replay_plan import Plan, choose
-from threefold.engine.recover.targets import Latest, Target, Time, parse_target
+from threefold.engine.recover.folder.destination import Destination, existing_parent
+from threefold.engine.recover.plan.log_part import part_for
+from threefold.engine.recover.plan.replay_plan import Plan, choose
+from threefold.engine.recover.plan.targets import Latest, Target, Time, parse_target
+from threefold.engine.recover.point.after_upgrade import programs_for
 from threefold.engine.undo.moments import parse_moment
 from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
 from threefold.kernel.time_text import clean, iso

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from threefold.assembly.local.lost_primary import FolderContents, check_primary_folder, wants_recovery
-from threefold.engine.recover.destination import MARKER
+from threefold.engine.recover.folder.destination import MARKER
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 
 _LOG = {"start": "0/1000000", "end": "0/2000000", "timeline": 1, "epoch": 1}

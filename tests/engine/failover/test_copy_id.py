@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.failover.samples import switch_until
 from threefold.engine.failover.switching.copy_id import is_promoted_copy, mark_copy, require_current
-from threefold.engine.recover.destination import MARKER
+from threefold.engine.recover.folder.destination import MARKER
 from threefold.engine.standby.folder import update_marker
 from threefold.kernel.errors import Refused, Unavailable
 

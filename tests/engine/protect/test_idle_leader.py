@@ -35,7 +35,7 @@ from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.health.protection import Commits, Protection, StoreSeen, assess
 from threefold.engine.protect.election import Election, TakeoverObservation, TakeoverTimeouts
 from threefold.engine.protect.idleness import QUIET_S, Idleness
-from threefold.engine.recover.original_server import decide, sign_of_life
+from threefold.engine.recover.settings.original_server import decide, sign_of_life
 from threefold.engine.undo.alerts.follower import LogFollower
 from threefold.engine.undo.alerts.primary_end import PrimaryEnd
 from threefold.engine.undo.session import LiveDatabase

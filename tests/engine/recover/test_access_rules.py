@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.sites.recovery import RecordedProgress
-from threefold.engine.recover.access_rules import update_access_rules, write_access_rules
-from threefold.engine.recover.settings_files import own_rules
+from threefold.engine.recover.conf_files.settings_files import own_rules
+from threefold.engine.recover.settings.access_rules import update_access_rules, write_access_rules
 from threefold.engine.snapshot.server_record import completed
 from threefold.storage.vault.server_record import HBA, HbaRule, ServerRecord, Setting
 

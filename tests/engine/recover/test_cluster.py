@@ -21,8 +21,8 @@ from tests.support.sites.recovery import (
     snapshot,
     three_stores,
 )
-from threefold.engine.recover.database_check import run_amcheck
-from threefold.engine.recover.targets import Latest
+from threefold.engine.recover.plan.targets import Latest
+from threefold.engine.recover.verification.database_check import run_amcheck
 from threefold.kernel.errors import Damaged
 
 pytestmark = pytest.mark.long

@@ -10,12 +10,12 @@ import google_crc32c
 import pytest
 
 from tests.support.sites.recovery import RecordedProgress
-from threefold.engine.recover import connections
-from threefold.engine.recover.connections import Connections
-from threefold.engine.recover.original_server import Decision
-from threefold.engine.recover.overrides import SEVERED
-from threefold.engine.recover.server_files import ServerFiles
-from threefold.engine.recover.settings_files import effective
+from threefold.engine.recover.conf_files.overrides import SEVERED
+from threefold.engine.recover.conf_files.settings_files import effective
+from threefold.engine.recover.settings import connections
+from threefold.engine.recover.settings.connections import Connections
+from threefold.engine.recover.settings.original_server import Decision
+from threefold.engine.recover.settings.server_files import ServerFiles
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 

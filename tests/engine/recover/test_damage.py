@@ -25,8 +25,8 @@ from tests.support.storage.stored_data import (
     create_stored_data,
     flip_bit,
 )
+from threefold.engine.recover.plan.targets import Latest, Target, parse_target
 from threefold.engine.recover.run import RecoveryRequest, recover
-from threefold.engine.recover.targets import Latest, Target, parse_target
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.keys import Keyring
 from threefold.kernel.progress import NoProgress

@@ -19,12 +19,12 @@ from tests.support.storage.written_versions import BEGAN, FOLDER, MTIME_NS, Cont
 from threefold.cli.recover.files import FilesOutcome
 from threefold.engine.eject.file_sets import export_sets
 from threefold.engine.eject.readme import _files_section
-from threefold.engine.recover.destination import MARKER, Destination
-from threefold.engine.recover.file_sets import FilesRequest, RecoveredSet, Reuse, only_files_remain, recover_files
-from threefold.engine.recover.files_moment import moment_json
-from threefold.engine.recover.targets import Immediate, Latest
-from threefold.engine.recover.verify import VerifyReport
-from threefold.engine.recover.verify_files import verify_set
+from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet, Reuse, only_files_remain, recover_files
+from threefold.engine.recover.files.files_moment import moment_json
+from threefold.engine.recover.folder.destination import MARKER, Destination
+from threefold.engine.recover.plan.targets import Immediate, Latest
+from threefold.engine.recover.verification.verify import VerifyReport
+from threefold.engine.recover.verification.verify_files import verify_set
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.progress import NoProgress
 from threefold.storage.files.choice import Moment

@@ -15,10 +15,10 @@ import pytest
 from tests.support.sites.recovery import CLOCK, KEYRING
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import HANG_S, run_ready_tasks
-from threefold.engine.recover.file_writer import FilePosition, NeededChunk, write_files
-from threefold.engine.recover.replay_plan import Plan
-from threefold.engine.recover.targets import Latest
-from threefold.engine.recover.wal_files import BackgroundWal
+from threefold.engine.recover.plan.replay_plan import Plan
+from threefold.engine.recover.plan.targets import Latest
+from threefold.engine.recover.snapshot.file_writer import FilePosition, NeededChunk, write_files
+from threefold.engine.recover.wal.wal_files import BackgroundWal
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress

@@ -13,14 +13,14 @@ from typing import Any, cast
 import pytest
 
 from tests.support.sites.recovery import RecordedProgress
-from threefold.engine.recover.comparison import compare
-from threefold.engine.recover.configure import _localize as localize
-from threefold.engine.recover.configure import configure
-from threefold.engine.recover.destination import MARKER, Destination, disk_errors
-from threefold.engine.recover.file_writer import create_files
-from threefold.engine.recover.overrides import SEVERED, appended
-from threefold.engine.recover.pg_wal import WalFiles
-from threefold.engine.recover.restore import restore
+from threefold.engine.recover.conf_files.overrides import SEVERED, appended
+from threefold.engine.recover.folder.destination import MARKER, Destination, disk_errors
+from threefold.engine.recover.settings.configure import _localize as localize
+from threefold.engine.recover.settings.configure import configure
+from threefold.engine.recover.snapshot.comparison import compare
+from threefold.engine.recover.snapshot.file_writer import create_files
+from threefold.engine.recover.snapshot.restore import restore
+from threefold.engine.recover.wal.pg_wal import WalFiles
 from threefold.kernel.errors import BadInput, Damaged, Refused, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn

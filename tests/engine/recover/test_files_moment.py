@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from threefold.engine.recover.files_moment import moment_json, moment_of, parse_moment
-from threefold.engine.recover.replay_plan import Plan
-from threefold.engine.recover.stop_point import StopPoint
-from threefold.engine.recover.targets import Immediate, Latest, Position, Target, Time
+from threefold.engine.recover.files.files_moment import moment_json, moment_of, parse_moment
+from threefold.engine.recover.plan.replay_plan import Plan
+from threefold.engine.recover.plan.targets import Immediate, Latest, Position, Target, Time
+from threefold.engine.recover.wal.stop_point import StopPoint
 from threefold.kernel.lsn import Lsn
 from threefold.storage.files.choice import Moment
 

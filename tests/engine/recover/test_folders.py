@@ -23,12 +23,12 @@ from tests.support.sites.recovery import (
     snapshot,
     three_stores,
 )
-from threefold.engine.recover.destination import Destination
-from threefold.engine.recover.overrides import PROMOTED
+from threefold.engine.recover.conf_files.overrides import PROMOTED
+from threefold.engine.recover.folder.destination import Destination
+from threefold.engine.recover.plan.targets import Latest
 from threefold.engine.recover.run import RecoveryRequest, recover
-from threefold.engine.recover.server_files import ServerFiles
-from threefold.engine.recover.targets import Latest
-from threefold.engine.recover.wal_files import BackgroundWal
+from threefold.engine.recover.settings.server_files import ServerFiles
+from threefold.engine.recover.wal.wal_files import BackgroundWal
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.support.postgres.cluster import cluster
-from threefold.engine.recover.isolation import WORKERS_OFF, separate
+from threefold.engine.recover.settings.isolation import WORKERS_OFF, separate
 from threefold.postgres.server.single_user import SingleUser
 
 

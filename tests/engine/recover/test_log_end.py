@@ -10,11 +10,11 @@ import pytest
 
 from tests.support.postgres.wal_pages import BASE, MB, Log
 from tests.support.storage.replay_inputs import MB16, T0, Extent, snapshot_at
-from threefold.engine.recover.log_end import _newest_commit, complete_until
-from threefold.engine.recover.protected_server import LeaderReport
-from threefold.engine.recover.replay_plan import Plan, checked_end, choose
-from threefold.engine.recover.target_watch import TargetWatch
-from threefold.engine.recover.targets import Latest, Time
+from threefold.engine.recover.plan.replay_plan import Plan, checked_end, choose
+from threefold.engine.recover.plan.targets import Latest, Time
+from threefold.engine.recover.point.log_end import _newest_commit, complete_until
+from threefold.engine.recover.point.protected_server import LeaderReport
+from threefold.engine.recover.wal.target_watch import TargetWatch
 from threefold.kernel.errors import BadInput
 from threefold.kernel.lsn import Lsn
 

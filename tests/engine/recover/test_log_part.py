@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from threefold.engine.recover.log_part import part_for
-from threefold.engine.recover.targets import Immediate, Latest, Position, RestorePoint, Time
+from threefold.engine.recover.plan.log_part import part_for
+from threefold.engine.recover.plan.targets import Immediate, Latest, Position, RestorePoint, Time
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.history import EarlierPart, Span

@@ -17,13 +17,13 @@ from tests.support.sites.recovery import (
 )
 from threefold.engine.health.chosen_end import CHOSEN_END, chosen_ends
 from threefold.engine.health.manager import SIGNS_QUERY, Tool
-from threefold.engine.recover.configure import AUTO_CONF, update_files, write_files
-from threefold.engine.recover.connections import Connections
-from threefold.engine.recover.original_server import Decision
-from threefold.engine.recover.overrides import PROMOTED
-from threefold.engine.recover.server_files import ServerFiles
-from threefold.engine.recover.settings_files import conf_lines, effective, of_file
-from threefold.engine.recover.targets import Immediate, Latest
+from threefold.engine.recover.conf_files.overrides import PROMOTED
+from threefold.engine.recover.conf_files.settings_files import conf_lines, effective, of_file
+from threefold.engine.recover.plan.targets import Immediate, Latest
+from threefold.engine.recover.settings.configure import AUTO_CONF, update_files, write_files
+from threefold.engine.recover.settings.connections import Connections
+from threefold.engine.recover.settings.original_server import Decision
+from threefold.engine.recover.settings.server_files import ServerFiles
 from threefold.storage.vault.server_record import CONF, ServerRecord, Setting
 
 BASE = "postgresql.base.conf"

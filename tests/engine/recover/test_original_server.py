@@ -7,9 +7,9 @@ from datetime import UTC, datetime
 
 import pytest
 
-from threefold.engine.recover.isolation import libraries_kept, switched_off
-from threefold.engine.recover.original_server import SILENCE_S, decide, decide_again, sign_of_life
-from threefold.engine.recover.protected_server import LeaderReport, ProtectedServer
+from threefold.engine.recover.point.protected_server import LeaderReport, ProtectedServer
+from threefold.engine.recover.settings.isolation import libraries_kept, switched_off
+from threefold.engine.recover.settings.original_server import SILENCE_S, decide, decide_again, sign_of_life
 from threefold.kernel.clock import SystemClock
 
 

@@ -7,7 +7,7 @@ import pytest
 from tests.support.sites.recovery import CLOCK
 from tests.support.storage.memory import MemoryStore
 from threefold.engine.protect.log_init import NewLog, open_or_create_log
-from threefold.engine.recover.partial_log import read_partial_log
+from threefold.engine.recover.plan.partial_log import read_partial_log
 from threefold.kernel.errors import Damaged, Refused
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.postgres.cluster import cluster, folder
 from tests.support.sites.recovery import COUNT, fill_table, read_file_log, recover_server, snapshot, three_stores
-from threefold.engine.recover.targets import Latest
+from threefold.engine.recover.plan.targets import Latest
 from threefold.kernel.errors import Refused
 
 

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from tests.support.sites.recovery import CLOCK, KEYRING, RecordedProgress, three_stores
-from threefold.engine.recover.recorded_settings import record_after, record_at
-from threefold.engine.recover.targets import Latest, Position, RestorePoint, Target, Time
+from threefold.engine.recover.plan.targets import Latest, Position, RestorePoint, Target, Time
+from threefold.engine.recover.settings.recorded_settings import record_after, record_at
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.timeline import History, TimelineSwitch
 from threefold.storage.quorum.documents import StoredDocuments

@@ -7,10 +7,10 @@ from datetime import timedelta
 import pytest
 
 from tests.support.storage.replay_inputs import MB16, T0, Extent, snapshot_at
-from threefold.engine.recover import overrides
-from threefold.engine.recover.replay_plan import choose
-from threefold.engine.recover.settings_files import parse
-from threefold.engine.recover.targets import Immediate, Latest, Position, RestorePoint, Time, parse_target
+from threefold.engine.recover.conf_files import overrides
+from threefold.engine.recover.conf_files.settings_files import parse
+from threefold.engine.recover.plan.replay_plan import choose
+from threefold.engine.recover.plan.targets import Immediate, Latest, Position, RestorePoint, Time, parse_target
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.lsn import Lsn
 

@@ -6,8 +6,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from tests.support.postgres.cluster import binaries
-from threefold.engine.recover.machine import inspect_machine
-from threefold.engine.recover.requirements import inspect_features, missing_features
+from threefold.engine.recover.machine.requirements import inspect_features, missing_features
+from threefold.engine.recover.settings.machine import inspect_machine
 from threefold.postgres.binaries import account
 from threefold.storage.vault.server_record import Collation, DatabaseNeeds, ServerRecord
 

@@ -26,9 +26,9 @@ from tests.support.sites.recovery import (
     three_stores,
 )
 from tests.support.waiting import HANG_S, delay, next_poll
+from threefold.engine.recover.plan.targets import Latest
 from threefold.engine.recover.run import RecoveryRequest, ServerOptions, recover
-from threefold.engine.recover.targets import Latest
-from threefold.engine.recover.verify import verify_stored
+from threefold.engine.recover.verification.verify import verify_stored
 from threefold.kernel.errors import BadInput, Damaged, Refused
 from threefold.kernel.progress import NoProgress
 from threefold.postgres.binaries import find_binaries
@@ -119,8 +119,8 @@ KILLED = """
 import asyncio, sys, time
 from pathlib import Path
 from tests.support.sites.recovery import *
-from threefold.engine.recover.destination import Destination
-from threefold.engine.recover.targets import Latest
+from threefold.engine.recover.folder.destination import Destination
+from threefold.engine.recover.plan.targets import Latest
 
 mark = Destination.mark  # on a fast machine, the recovery would finish before the kill
 Destination.mark = lambda self, record: time.sleep(60) if record["finished"] else mark(self, record)

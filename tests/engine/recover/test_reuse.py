@@ -24,12 +24,12 @@ from tests.support.sites.recovery import (
     snapshot,
     three_stores,
 )
-from threefold.engine.recover.destination import Destination
-from threefold.engine.recover.first_checks import sole_recovery
+from threefold.engine.recover.folder.destination import Destination
+from threefold.engine.recover.machine.first_checks import sole_recovery
+from threefold.engine.recover.plan.targets import Latest, Time
 from threefold.engine.recover.reuse import other_files, replacement
 from threefold.engine.recover.reuse.old_folder import OldFolder, find_old_folder
 from threefold.engine.recover.run import RecoveryRequest, recover
-from threefold.engine.recover.targets import Latest, Time
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError
 from threefold.kernel.progress import NoProgress
 

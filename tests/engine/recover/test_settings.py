@@ -9,12 +9,12 @@ import pytest
 
 from tests.support.postgres.cluster import BOTH, binaries
 from tests.support.sites.recovery import RecordedProgress
-from threefold.engine.recover import local_settings, server_files
-from threefold.engine.recover.configure import take_out, write_files
-from threefold.engine.recover.overrides import PROMOTED
-from threefold.engine.recover.requirements import LocalFeatures, missing_features, other_processor
-from threefold.engine.recover.settings_files import conf_lines, effective, of_file, parse, trusts_local_users
-from threefold.engine.recover.timelines import restore_command
+from threefold.engine.recover.conf_files.overrides import PROMOTED
+from threefold.engine.recover.conf_files.settings_files import conf_lines, effective, of_file, parse, trusts_local_users
+from threefold.engine.recover.machine.requirements import LocalFeatures, missing_features, other_processor
+from threefold.engine.recover.settings import local_settings, server_files
+from threefold.engine.recover.settings.configure import take_out, write_files
+from threefold.engine.recover.wal.timelines import restore_command
 from threefold.postgres.server.accepted_settings import rejected_settings
 from threefold.postgres.server.process import Server
 from threefold.storage.vault.server_record import (

@@ -25,8 +25,8 @@ from tests.support.sites.recovery import (
     three_stores,
 )
 from threefold.engine.protect.settings_recorder import SettingsRecorder
-from threefold.engine.recover.access_rules import write_access_rules
-from threefold.engine.recover.targets import Latest, RestorePoint, Time
+from threefold.engine.recover.plan.targets import Latest, RestorePoint, Time
+from threefold.engine.recover.settings.access_rules import write_access_rules
 from threefold.engine.snapshot.server_record import observe_configuration
 from threefold.kernel.progress import NoProgress
 from threefold.storage.quorum.documents import StoredDocuments

@@ -11,7 +11,7 @@ import pytest
 from tests.support.postgres.cluster import cluster, folder
 from tests.support.sites.recovery import fill_table, read_file_log, recover_server, snapshot, three_stores
 from tests.support.waiting import outlast
-from threefold.engine.recover.targets import Immediate, Latest, Position, RestorePoint, Time
+from threefold.engine.recover.plan.targets import Immediate, Latest, Position, RestorePoint, Time
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.lsn import Lsn

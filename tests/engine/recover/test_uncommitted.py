@@ -24,8 +24,8 @@ from tests.support.sites.recovery import (
     snapshot,
     three_stores,
 )
-from threefold.engine.recover.log import has_record_after
-from threefold.engine.recover.targets import Latest, Position, Time
+from threefold.engine.recover.plan.log import has_record_after
+from threefold.engine.recover.plan.targets import Latest, Position, Time
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.recovery_reader import read_extent
 

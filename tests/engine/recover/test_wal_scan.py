@@ -6,8 +6,8 @@ import random
 import struct
 
 from tests.support.postgres.wal_pages import BASE, MB, PAGE, Log
-from threefold.engine.recover.uncommitted import move_warnings
-from threefold.engine.recover.wal_scan import WalScan, created_tablespaces, limits
+from threefold.engine.recover.wal.uncommitted import move_warnings
+from threefold.engine.recover.wal.wal_scan import WalScan, created_tablespaces, limits
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.layout import records
 from threefold.postgres.wal.record_search import find_records

@@ -31,9 +31,9 @@ from tests.support.sites.recovery import (
 from tests.support.sites.warm_standby import cluster_of, fence_log, flushed_lsn, running_standby, wait_for_replay
 from tests.support.undo.site import records_site
 from threefold.engine.eject.run import eject
-from threefold.engine.recover.destination import Destination
-from threefold.engine.recover.restore import restore
-from threefold.engine.recover.targets import Immediate, Latest
+from threefold.engine.recover.folder.destination import Destination
+from threefold.engine.recover.plan.targets import Immediate, Latest
+from threefold.engine.recover.snapshot.restore import restore
 from threefold.engine.snapshot.run import SnapshotInfo
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.keys import Keyring

@@ -22,7 +22,7 @@ from tests.support.sites.recovery import (
     whole_log,
 )
 from tests.support.waiting import until
-from threefold.engine.recover.targets import Latest
+from threefold.engine.recover.plan.targets import Latest
 from threefold.engine.snapshot.run import take_snapshot
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.lsn import Lsn

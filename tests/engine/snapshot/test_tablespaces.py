@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.postgres.cluster import Cluster, cluster
 from tests.support.sites.recovery import read_file_log, recover_server, snapshot, three_stores
-from threefold.engine.recover.targets import Latest
+from threefold.engine.recover.plan.targets import Latest
 from threefold.kernel.errors import Refused
 
 

@@ -47,7 +47,7 @@ from pathlib import Path
 from tests.support.sites.protect_process import Site
 from tests.support.sites.warm_standby import standby_manager
 from threefold.assembly.bootstrap.components import open_parts
-from threefold.engine.recover.log import open_quorum_log
+from threefold.engine.recover.plan.log import open_quorum_log
 from threefold.assembly.settings.sections import load
 config, data, port, login, doing, after = sys.argv[1:]
 

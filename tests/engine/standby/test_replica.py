@@ -22,7 +22,7 @@ from tests.support.sites.recovery import (
     three_stores,
 )
 from tests.support.waiting import until
-from threefold.engine.recover.settings_files import of_file
+from threefold.engine.recover.conf_files.settings_files import of_file
 from threefold.engine.standby.copy import CopyDeps
 from threefold.engine.standby.replica import make_replica
 from threefold.kernel.errors import Refused

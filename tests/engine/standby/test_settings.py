@@ -8,8 +8,8 @@ import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
-from threefold.engine.recover.overrides import with_standby, without_standby
-from threefold.engine.recover.server_files import NOT_IN_FILES
+from threefold.engine.recover.conf_files.overrides import with_standby, without_standby
+from threefold.engine.recover.settings.server_files import NOT_IN_FILES
 from threefold.engine.standby.settings import (
     SYNCHRONOUS_STANDBY_NAMES,
     FolderAction,

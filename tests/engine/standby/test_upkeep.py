@@ -18,7 +18,7 @@ from tests.support.sites.protect_process import Site, site, until
 from tests.support.sites.two_sites import AWAY, two_sites
 from tests.support.sites.warm_standby import cluster_of, fence_log, flushed_lsn, query_standby, running_standby
 from threefold.engine.failover.switching.standby_manager import StandbyManager
-from threefold.engine.recover import server_files
+from threefold.engine.recover.settings import server_files
 from threefold.engine.standby import copy as standby_copy
 from threefold.engine.standby import server as standby_server
 from threefold.engine.standby.warm_standby import Standby

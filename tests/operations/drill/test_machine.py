@@ -14,7 +14,7 @@ import pytest
 from tests.support.waiting import delay
 from threefold.cli.status.check import of_all
 from threefold.engine.health.protection import Assessment, Protection
-from threefold.engine.recover.running_mark import is_present, present, watching
+from threefold.engine.recover.folder.running_mark import is_present, present, watching
 from threefold.kernel.clock import SystemClock
 from threefold.operations.drill.application import ApplicationCheck, with_application
 from threefold.operations.drill.machine import turn

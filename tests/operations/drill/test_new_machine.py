@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from threefold.engine.recover.access_rules import write_access_rules
+from threefold.engine.recover.settings.access_rules import write_access_rules
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.progress import NoProgress
 from threefold.operations.drill.application import ApplicationCheck, without_credentials

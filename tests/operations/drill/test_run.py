@@ -40,9 +40,9 @@ from tests.support.waiting import HANG_S, observe
 from threefold.assembly.bootstrap.components import journal_of
 from threefold.assembly.bootstrap.drill import disaster_watch
 from threefold.engine.failover.agent_beacon import AgentStatus, write_agent
-from threefold.engine.recover.log import open_quorum_log
-from threefold.engine.recover.replay_plan import choose
-from threefold.engine.recover.targets import Latest
+from threefold.engine.recover.plan.log import open_quorum_log
+from threefold.engine.recover.plan.replay_plan import choose
+from threefold.engine.recover.plan.targets import Latest
 from threefold.kernel.lsn import Lsn
 from threefold.operations.cost.traffic_recorder import read_record
 from threefold.operations.drill.disaster import DisasterWatch

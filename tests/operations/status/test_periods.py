@@ -7,9 +7,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from threefold.engine.recover.log_part import part_for
-from threefold.engine.recover.replay_plan import choose
-from threefold.engine.recover.targets import Time
+from threefold.engine.recover.plan.log_part import part_for
+from threefold.engine.recover.plan.replay_plan import choose
+from threefold.engine.recover.plan.targets import Time
 from threefold.kernel.lsn import Lsn
 from threefold.operations.status.periods import nearest_recoverable, period_at, periods_of
 from threefold.operations.status.recovery_points import RecoveryPoints

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 
 from tests.support.storage.pruning import DAY, T0, history, prune
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, keys_of
-from threefold.engine.recover.recorded_settings import in_force
-from threefold.engine.recover.targets import Immediate, Latest, Time
+from threefold.engine.recover.plan.targets import Immediate, Latest, Time
+from threefold.engine.recover.settings.recorded_settings import in_force
 from threefold.kernel.lsn import Lsn
 from threefold.operations.upkeep.old_settings import unneeded_settings
 from threefold.postgres.wal.timeline import parse_history

@@ -11,8 +11,8 @@ import pytest
 from tests.support.storage.changing_database import DAY, EAGER, HOUR, ChangingDatabase, ProcessLife, sparse_database
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import KEYRING, NAMES, SEGMENT, T0, check_unaffected, flip_bit, keys_of
-from threefold.engine.recover.log import open_quorum_log
-from threefold.engine.recover.verify import verify_stored
+from threefold.engine.recover.plan.log import open_quorum_log
+from threefold.engine.recover.verification.verify import verify_stored
 from threefold.kernel.errors import NotFound
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn

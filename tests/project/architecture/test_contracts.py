@@ -18,9 +18,9 @@ PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 IMPURE = ("asyncio", "obstore", "psycopg", "random", "time", "threefold.kernel.clock")
 # Modules with I/O whose data classes and protocols pure modules import. The chain of imports ends there.
 WITH_TYPES = """
-    assembly.demo.questions crm.request_context engine.failover.agent_beacon engine.health.beacon engine.recover.log
-    engine.health.files_beacon engine.standby.position engine.undo.alerts.beacon operations.drill.application
-    operations.drill.new_machine operations.monitoring.faults storage.quorum.upgrade_notice
+    assembly.demo.questions crm.request_context engine.failover.agent_beacon engine.health.beacon
+    engine.recover.plan.log engine.health.files_beacon engine.standby.position engine.undo.alerts.beacon
+    operations.drill.application operations.drill.new_machine operations.monitoring.faults storage.quorum.upgrade_notice
 """
 
 

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 import pytest
 
 from tests.support.sites.recovery import CLOCK, KEYRING, FaultyStore, three_stores
-from threefold.engine.recover.verify import verify_stored
+from threefold.engine.recover.verification.verify import verify_stored
 from threefold.kernel.errors import NotFound
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress

@@ -9,8 +9,8 @@ import pytest
 from tests.support.storage.changing_database import DAY, ChangingDatabase, UnavailableStore, sparse_database
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import KEYRING, NAMES, flip_bit
-from threefold.engine.recover.log import open_quorum_log
-from threefold.engine.recover.verify import verify_stored
+from threefold.engine.recover.plan.log import open_quorum_log
+from threefold.engine.recover.verification.verify import verify_stored
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.progress import NoProgress
 from threefold.operations.upkeep.scrub import Scrub

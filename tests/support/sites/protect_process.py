@@ -31,7 +31,7 @@ from threefold.assembly.bootstrap.components import Components, open_parts
 from threefold.assembly.bootstrap.idle_leader import awake_leader
 from threefold.assembly.settings.sections import load
 from threefold.engine.health.beacon import LeaderStatus, read_leader
-from threefold.engine.recover.destination import MARKER
+from threefold.engine.recover.folder.destination import MARKER
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.server.process import Server
 from threefold.postgres.wal.layout import parse_size, segment_name

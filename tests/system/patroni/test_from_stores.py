@@ -12,7 +12,7 @@ from tests.support.patroni.site import SLOTS, THREEFOLD, PatroniSite, patroni_si
 from tests.support.sites.protect_process import SYNC
 from tests.support.waiting import Polls, TimedOut, until
 from threefold.engine.health.chosen_end import chosen_ends
-from threefold.engine.recover.settings_files import of_file
+from threefold.engine.recover.conf_files.settings_files import of_file
 
 pytestmark = pytest.mark.extra
 

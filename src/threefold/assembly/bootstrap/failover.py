@@ -31,7 +31,7 @@ from threefold.engine.failover.switching.steps import Active, Switch, agent_name
 from threefold.engine.failover.switching.switch import SwitchDeps
 from threefold.engine.health.beacon import read_leader
 from threefold.engine.health.commit_rules import wanted_standby_names
-from threefold.engine.recover.log import open_log_quickly
+from threefold.engine.recover.plan.log import open_log_quickly
 from threefold.engine.snapshot.needed_log import snapshot_log
 from threefold.engine.snapshot.pace import Pace
 from threefold.engine.snapshot.run import take_snapshot

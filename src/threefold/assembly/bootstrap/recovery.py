@@ -16,12 +16,12 @@ from threefold.engine.failover.detection.monitor_report import ProbeResult
 from threefold.engine.failover.detection.postgres_probe import PostgresProbe
 from threefold.engine.health.beacon import LeaderStatus, read_leader, sequence
 from threefold.engine.health.commit_wait import CommitReport
-from threefold.engine.recover.doubts import limit_doubt
-from threefold.engine.recover.log import opened_log
-from threefold.engine.recover.log_end import last_moment
-from threefold.engine.recover.protected_server import LeaderReport, ProtectedServer
-from threefold.engine.recover.replay_plan import choose, segment_begin
-from threefold.engine.recover.targets import Latest
+from threefold.engine.recover.plan.log import opened_log
+from threefold.engine.recover.plan.replay_plan import choose, segment_begin
+from threefold.engine.recover.plan.targets import Latest
+from threefold.engine.recover.point.doubts import limit_doubt
+from threefold.engine.recover.point.log_end import last_moment
+from threefold.engine.recover.point.protected_server import LeaderReport, ProtectedServer
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.operations.status.recovery_points import RecoveryPoints, last_lost_segment, read_recovery_points

@@ -18,7 +18,7 @@ from threefold.engine.failover.switching.site_files import SiteFiles, SiteSet
 from threefold.engine.files.source import excluding
 from threefold.engine.health.files_beacon import find_agent
 from threefold.engine.protect.agent_process import AgentProgram
-from threefold.engine.recover.log import open_log_quickly
+from threefold.engine.recover.plan.log import open_log_quickly
 from threefold.engine.standby.files_copy import CopyPlace, FilesCopy, newest_moment
 from threefold.kernel.errors import BadInput
 from threefold.kernel.progress import Progress

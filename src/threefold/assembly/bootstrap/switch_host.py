@@ -10,7 +10,7 @@ from pathlib import Path
 from threefold.assembly.bootstrap.components import agent_lock
 from threefold.assembly.settings.sections import Site
 from threefold.engine.protect.agent_process import is_locked
-from threefold.engine.recover.destination import existing_parent, read_marker
+from threefold.engine.recover.folder.destination import existing_parent, read_marker
 
 
 def why_no_primary_here() -> str:

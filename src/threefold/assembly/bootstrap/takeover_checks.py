@@ -7,7 +7,7 @@ from pathlib import Path
 from threefold.assembly.bootstrap.components import Components, agent_lock, journal_of
 from threefold.assembly.bootstrap.recovery import protected_server
 from threefold.engine.protect.agent_process import is_locked
-from threefold.engine.recover.original_server import sign_of_life
+from threefold.engine.recover.settings.original_server import sign_of_life
 from threefold.kernel.errors import Refused
 
 

@@ -13,7 +13,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Any
 
-from threefold.engine.recover.destination import MARKER, read_marker
+from threefold.engine.recover.folder.destination import MARKER, read_marker
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.postgres.binaries import major_of
 

@@ -24,7 +24,7 @@ from threefold.assembly.local.lost_primary import FolderContents, check_primary_
 from threefold.assembly.local.processes import accepts_connections
 from threefold.engine.health.active_site import APPLICATION_NAME
 from threefold.engine.health.commit_rules import wanted_standby_names
-from threefold.engine.recover.destination import MARKER, disk_errors
+from threefold.engine.recover.folder.destination import MARKER, disk_errors
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.folders import sync_folder

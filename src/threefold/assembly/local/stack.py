@@ -44,7 +44,7 @@ from threefold.assembly.local.watchdog import SLOW_TIMEOUT_S, Watchdog, timeout_
 from threefold.assembly.settings.sections import Store
 from threefold.engine.failover.switching.files_agents import stop_agent
 from threefold.engine.protect.agent_process import is_locked
-from threefold.engine.recover.destination import refuse_running
+from threefold.engine.recover.folder.destination import refuse_running
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.tasks import cancel_and_wait

@@ -23,7 +23,7 @@ from threefold.cli.drill.options import RunOptions
 from threefold.cli.shared import words
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.progress import BarProgress
-from threefold.engine.recover.running_mark import present
+from threefold.engine.recover.folder.running_mark import present
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.malloc import keep_large_blocks
 from threefold.kernel.progress import NoProgress

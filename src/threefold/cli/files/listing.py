@@ -16,7 +16,7 @@ from rich.segment import Segment, Segments
 from threefold.cli.shared.words import moment, table
 from threefold.engine.files import browse
 from threefold.engine.files.browse import Entry, SetSummary, exact, full_name
-from threefold.engine.recover.destination import shown_path
+from threefold.engine.recover.folder.destination import shown_path
 from threefold.kernel.words import plural, sentence, size
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.version import Kind, Version, shown

@@ -20,7 +20,7 @@ from threefold.engine.files import browse
 from threefold.engine.files.in_place import folders_above
 from threefold.engine.files.restore import restore_files
 from threefold.engine.files.restore_result import Restored
-from threefold.engine.recover.destination import shown_path
+from threefold.engine.recover.folder.destination import shown_path
 from threefold.engine.recover.run import only_store
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused
 from threefold.kernel.malloc import keep_large_blocks

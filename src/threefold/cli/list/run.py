@@ -13,8 +13,8 @@ from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.bootstrap.recovery import recovery_points_of
 from threefold.cli.list.options import ListOptions
 from threefold.cli.shared.words import moment, table
-from threefold.engine.recover.after_upgrade import last_state_command
-from threefold.engine.recover.replay_plan import segment_begin
+from threefold.engine.recover.plan.replay_plan import segment_begin
+from threefold.engine.recover.point.after_upgrade import last_state_command
 from threefold.kernel.errors import NotFound, Unavailable
 from threefold.kernel.words import sentence, size
 from threefold.operations.status.recovery_points import RecoveryPoints, points_json

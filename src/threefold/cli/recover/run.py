@@ -23,13 +23,13 @@ from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.protection_steps import protection_steps
 from threefold.cli.shared import words
 from threefold.cli.shared.output import Terminal
-from threefold.engine.recover.connections import Connections
-from threefold.engine.recover.file_sets import FilesRequest, Reuse, only_files_remain
-from threefold.engine.recover.first_checks import sole_recovery
+from threefold.engine.recover.files.file_sets import FilesRequest, Reuse, only_files_remain
+from threefold.engine.recover.folder.running_mark import present
+from threefold.engine.recover.machine.first_checks import sole_recovery
+from threefold.engine.recover.plan.targets import Latest, parse_target
 from threefold.engine.recover.run import RecoveryRequest, RecoveryResult, ServerOptions
 from threefold.engine.recover.run import recover as recover_now
-from threefold.engine.recover.running_mark import present
-from threefold.engine.recover.targets import Latest, parse_target
+from threefold.engine.recover.settings.connections import Connections
 from threefold.kernel.errors import BadInput
 from threefold.kernel.malloc import keep_large_blocks
 from threefold.kernel.words import duration, size

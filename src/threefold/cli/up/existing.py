@@ -40,7 +40,7 @@ from threefold.cli.up.services import Installer, missing_lines
 from threefold.engine.check.cluster_rules import SLOT
 from threefold.engine.health import manager_advice as advice
 from threefold.engine.health.active_site import APPLICATION_NAME
-from threefold.engine.recover.running_mark import is_present
+from threefold.engine.recover.folder.running_mark import is_present
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.tasks import cancel_and_wait

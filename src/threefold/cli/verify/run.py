@@ -10,9 +10,9 @@ from rich.table import Table
 from threefold.assembly.bootstrap.components import Components
 from threefold.cli.shared.words import facts_table
 from threefold.cli.verify.options import VerifyOptions
-from threefold.engine.recover.log import OpenLog, open_quorum_log
-from threefold.engine.recover.verify import VerifyProblem, VerifyReport, verify_stored
-from threefold.engine.recover.verify_files import verify_set
+from threefold.engine.recover.plan.log import OpenLog, open_quorum_log
+from threefold.engine.recover.verification.verify import VerifyProblem, VerifyReport, verify_stored
+from threefold.engine.recover.verification.verify_files import verify_set
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError, Unavailable
 from threefold.kernel.progress import Progress
 from threefold.kernel.words import plural, sentence, size

@@ -13,7 +13,7 @@ from threefold.assembly.settings.drill import DEFAULT_PLAN
 from threefold.console.actions.action import Action, Fields, Preview
 from threefold.console.jobs.record import Job
 from threefold.console.visit import Visit
-from threefold.engine.recover.running_mark import is_present
+from threefold.engine.recover.folder.running_mark import is_present
 from threefold.kernel.errors import Refused
 from threefold.kernel.progress import NoProgress
 from threefold.kernel.words import duration

@@ -11,8 +11,8 @@ from threefold.console.copies import HOST, Copy, copy_for, free_port
 from threefold.console.jobs.record import Job
 from threefold.console.planned_recovery import plan_recovery, read_target, refusal_facts, target_text
 from threefold.console.visit import Visit
-from threefold.engine.recover.destination import Destination
-from threefold.engine.recover.first_checks import check_access
+from threefold.engine.recover.folder.destination import Destination
+from threefold.engine.recover.machine.first_checks import check_access
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.words import duration, size
 from threefold.operations.status.wording import headline

@@ -17,13 +17,13 @@ from threefold.console.actions.action import Action, Fields, Preview
 from threefold.console.jobs.record import Job, command_text
 from threefold.console.planned_recovery import plan_recovery, read_target, refusal_facts, target_text, target_words
 from threefold.console.visit import Visit
-from threefold.engine.recover.addresses import check_addresses
-from threefold.engine.recover.destination import read_marker
-from threefold.engine.recover.file_sets import FilesRequest, only_files_remain
-from threefold.engine.recover.first_checks import check_first, was_used
-from threefold.engine.recover.protected_server import FRESH
-from threefold.engine.recover.targets import Latest, Target
-from threefold.engine.recover.temporary_copy import TemporaryCopy
+from threefold.engine.recover.files.file_sets import FilesRequest, only_files_remain
+from threefold.engine.recover.folder.destination import read_marker
+from threefold.engine.recover.folder.temporary_copy import TemporaryCopy
+from threefold.engine.recover.machine.addresses import check_addresses
+from threefold.engine.recover.machine.first_checks import check_first, was_used
+from threefold.engine.recover.plan.targets import Latest, Target
+from threefold.engine.recover.point.protected_server import FRESH
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.loopback import is_loopback
 from threefold.postgres.binaries import account

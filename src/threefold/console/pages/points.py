@@ -14,7 +14,7 @@ from threefold.assembly.bootstrap.recovery import points_of_all_parts
 from threefold.console.copies import copies_of
 from threefold.console.pages.points_axis import RANGES, Axis, Event
 from threefold.console.visit import SYSTEM, Visit, route
-from threefold.engine.recover.log import opened_log
+from threefold.engine.recover.plan.log import opened_log
 from threefold.engine.undo.alerts.beacon import read_state
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.time_text import iso

@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from threefold.engine.recover.pg_wal import split, zero_rest
+from threefold.engine.recover.wal.pg_wal import split, zero_rest
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.folders import sync_folder
 from threefold.kernel.lsn import Lsn

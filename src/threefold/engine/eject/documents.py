@@ -6,7 +6,7 @@ import asyncio
 import os
 from pathlib import Path
 
-from threefold.engine.recover.destination import disk_errors
+from threefold.engine.recover.folder.destination import disk_errors
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.folders import sync_folder
 from threefold.kernel.keys import Keyring

@@ -14,7 +14,7 @@ from typing import Final
 from threefold.engine.files.restore import Existing, restore_files
 from threefold.engine.files.restore_result import Listing
 from threefold.engine.files.retired import retired_sets
-from threefold.engine.recover.destination import disk_errors, write_durably
+from threefold.engine.recover.folder.destination import disk_errors, write_durably
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, NotFound
 from threefold.kernel.keys import Keyring

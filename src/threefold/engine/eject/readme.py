@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.eject.file_sets import DELETED_FILES, FILES, ExportedSet
-from threefold.engine.recover.destination import shown_path
-from threefold.engine.recover.settings_files import conf_lines
-from threefold.engine.recover.uncommitted import first_records, statement
-from threefold.engine.recover.wal_scan import between, created_tablespaces
+from threefold.engine.recover.conf_files.settings_files import conf_lines
+from threefold.engine.recover.folder.destination import shown_path
+from threefold.engine.recover.wal.uncommitted import first_records, statement
+from threefold.engine.recover.wal.wal_scan import between, created_tablespaces
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.server.accepted_settings import setting_line
 from threefold.postgres.wal.record_search import WholeRecord

@@ -31,21 +31,21 @@ import google_crc32c
 from threefold.engine.eject.documents import export_documents
 from threefold.engine.eject.file_sets import ExportedSet, export_sets
 from threefold.engine.eject.readme import SETTINGS, EjectedData, readme, sibling_folder
-from threefold.engine.recover import local_settings
-from threefold.engine.recover.configure import write_files
-from threefold.engine.recover.destination import MARKER, Destination, disk_errors, write_durably
-from threefold.engine.recover.log import LogExtent, LogOpener, OpenLog, open_quorum_log
-from threefold.engine.recover.log_end import last_moment
-from threefold.engine.recover.pg_wal import WalFiles, write_histories
-from threefold.engine.recover.recorded_settings import record_at
-from threefold.engine.recover.replay_control import limits_of
-from threefold.engine.recover.replay_plan import choose, segment_begin
-from threefold.engine.recover.restore import restore
-from threefold.engine.recover.settings_files import effective
-from threefold.engine.recover.targets import Immediate, Latest
-from threefold.engine.recover.uncommitted import move_warnings
-from threefold.engine.recover.wal_files import prepared_wal
-from threefold.engine.recover.wal_scan import WalScan, between, limits
+from threefold.engine.recover.conf_files.settings_files import effective
+from threefold.engine.recover.folder.destination import MARKER, Destination, disk_errors, write_durably
+from threefold.engine.recover.plan.log import LogExtent, LogOpener, OpenLog, open_quorum_log
+from threefold.engine.recover.plan.replay_plan import choose, segment_begin
+from threefold.engine.recover.plan.targets import Immediate, Latest
+from threefold.engine.recover.point.log_end import last_moment
+from threefold.engine.recover.replay.replay_control import limits_of
+from threefold.engine.recover.settings import local_settings
+from threefold.engine.recover.settings.configure import write_files
+from threefold.engine.recover.settings.recorded_settings import record_at
+from threefold.engine.recover.snapshot.restore import restore
+from threefold.engine.recover.wal.pg_wal import WalFiles, write_histories
+from threefold.engine.recover.wal.uncommitted import move_warnings
+from threefold.engine.recover.wal.wal_files import prepared_wal
+from threefold.engine.recover.wal.wal_scan import WalScan, between, limits
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused
 from threefold.kernel.keys import Keyring

@@ -1,9 +1,9 @@
 """Stores the primary's settings and access rules after each reload or restart, as a document.
 
-The WAL does not contain them, so a recovery would otherwise have those of the snapshot (recover/recorded_settings.py).
-The recorder has its own task and connections, and no commit waits for it. It reads the stores once in an epoch; after
-that it sends requests only when the primary has loaded its configuration again. Prune deletes the documents that
-no snapshot needs (upkeep/old_settings.py).
+The WAL does not contain them, so a recovery would otherwise have those of the snapshot
+(recover/settings/recorded_settings.py). The recorder has its own task and connections, and no commit waits for it. It
+reads the stores once in an epoch; after that it sends requests only when the primary has loaded its configuration
+again. Prune deletes the documents that no snapshot needs (upkeep/old_settings.py).
 """
 
 from __future__ import annotations

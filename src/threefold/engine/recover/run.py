@@ -17,33 +17,33 @@ from pathlib import Path
 from typing import Any, Final
 
 from threefold.engine.health.manager import Tool
-from threefold.engine.recover.after_upgrade import programs_for
-from threefold.engine.recover.completion import Replay, prepare_replay, unlock
-from threefold.engine.recover.connections import PARTIAL, Connections
-from threefold.engine.recover.destination import Destination, disk_errors
-from threefold.engine.recover.doubts import note_guard, single_store_note
-from threefold.engine.recover.files_moment import moment_json, moment_of
-from threefold.engine.recover.first_checks import check_access, check_first, inaccessible_parent
-from threefold.engine.recover.log import LogOpener, OpenLog, open_quorum_log
-from threefold.engine.recover.point_search import PointSearch
-from threefold.engine.recover.private_replay import NO_OUTBOUND, check_while_stopped, privately
-from threefold.engine.recover.protected_server import ProtectedServer
-from threefold.engine.recover.recorded_settings import record_at
+from threefold.engine.recover.files.files_moment import moment_json, moment_of
+from threefold.engine.recover.folder.destination import Destination, disk_errors
+from threefold.engine.recover.machine.first_checks import check_access, check_first, inaccessible_parent
+from threefold.engine.recover.machine.requirements import check_chosen, inspect_features, missing_features
+from threefold.engine.recover.plan.log import LogOpener, OpenLog, open_quorum_log
+from threefold.engine.recover.plan.replay_plan import Plan
+from threefold.engine.recover.plan.targets import Latest, Target
+from threefold.engine.recover.point.after_upgrade import programs_for
+from threefold.engine.recover.point.doubts import note_guard, single_store_note
+from threefold.engine.recover.point.point_search import PointSearch
+from threefold.engine.recover.point.protected_server import ProtectedServer
 from threefold.engine.recover.recording_progress import RecordingProgress
-from threefold.engine.recover.replay_plan import Plan
-from threefold.engine.recover.requirements import check_chosen, inspect_features, missing_features
-from threefold.engine.recover.restore import restore
+from threefold.engine.recover.replay.completion import Replay, prepare_replay, unlock
+from threefold.engine.recover.replay.private_replay import NO_OUTBOUND, check_while_stopped, privately
+from threefold.engine.recover.replay.selected_databases import SelectedDatabases
+from threefold.engine.recover.replay.start import Promoted, mark_chosen_end, start_and_promote
 from threefold.engine.recover.reuse.last_commit import check_last_commit
 from threefold.engine.recover.reuse.old_folder import OldFolder, find_old_folder
 from threefold.engine.recover.reuse.replacement import Replacement
-from threefold.engine.recover.selected_databases import SelectedDatabases
-from threefold.engine.recover.server_files import ServerFiles
-from threefold.engine.recover.start import Promoted, mark_chosen_end, start_and_promote
-from threefold.engine.recover.stop_point import StopPoint, shown
-from threefold.engine.recover.targets import Latest, Target
-from threefold.engine.recover.timelines import restore_command
-from threefold.engine.recover.wal_files import BackgroundWal, scan_log
-from threefold.engine.recover.wal_scan import created_tablespaces
+from threefold.engine.recover.settings.connections import PARTIAL, Connections
+from threefold.engine.recover.settings.recorded_settings import record_at
+from threefold.engine.recover.settings.server_files import ServerFiles
+from threefold.engine.recover.snapshot.restore import restore
+from threefold.engine.recover.wal.stop_point import StopPoint, shown
+from threefold.engine.recover.wal.timelines import restore_command
+from threefold.engine.recover.wal.wal_files import BackgroundWal, scan_log
+from threefold.engine.recover.wal.wal_scan import created_tablespaces
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, NotFound
 from threefold.kernel.keys import Keyring
@@ -106,15 +106,15 @@ class RecoveryRequest:
     start: ServerOptions | None = None  # also start the server and promote it
     # Without ``start``: the programs to which the settings are adapted.
     find_binaries: Callable[[int], Binaries] | None = None
-    # How to reach the original server. While that works, the result is an isolated copy (connections.py), unless
-    # ``production`` is set. With ``isolated``, and for a ``drill``, it always is.
+    # How to reach the original server. While that works, the result is an isolated copy (settings/connections.py),
+    # unless ``production`` is set. With ``isolated``, and for a ``drill``, it always is.
     protected: ProtectedServer | None = None
     production: bool = False
     isolated: bool = False
     drill: bool = False
     # Raises to leave the folder unfinished. Called after the restore, and again before a client can reach the server.
     last_check: Callable[[], Awaitable[None]] | None = None
-    files: bool = False  # the caller restores the files next: the marker keeps their moment (file_sets.py)
+    files: bool = False  # the caller restores the files next: the marker keeps their moment (files/file_sets.py)
     before_successor: Callable[[int], None] = lambda _: None  # gets the replayed timeline before a successor can start
 
 

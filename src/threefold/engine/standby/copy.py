@@ -15,19 +15,19 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from threefold.engine.recover import overrides
-from threefold.engine.recover.configure import configure
-from threefold.engine.recover.destination import Destination, disk_errors, read_marker
-from threefold.engine.recover.log import LogExtent, LogOpener, OpenLog, open_fenced_log, open_log_quickly
-from threefold.engine.recover.point_search import PointSearch
-from threefold.engine.recover.recorded_settings import record_at
-from threefold.engine.recover.replay_plan import choose, segment_begin
-from threefold.engine.recover.restore import restore
+from threefold.engine.recover.conf_files import overrides
+from threefold.engine.recover.folder.destination import Destination, disk_errors, read_marker
+from threefold.engine.recover.plan.log import LogExtent, LogOpener, OpenLog, open_fenced_log, open_log_quickly
+from threefold.engine.recover.plan.replay_plan import choose, segment_begin
+from threefold.engine.recover.plan.targets import Latest
+from threefold.engine.recover.point.point_search import PointSearch
 from threefold.engine.recover.reuse.last_commit import check_last_commit
-from threefold.engine.recover.targets import Latest
-from threefold.engine.recover.uncommitted import move_warnings
-from threefold.engine.recover.wal_files import place_wal
-from threefold.engine.recover.wal_scan import between
+from threefold.engine.recover.settings.configure import configure
+from threefold.engine.recover.settings.recorded_settings import record_at
+from threefold.engine.recover.snapshot.restore import restore
+from threefold.engine.recover.wal.uncommitted import move_warnings
+from threefold.engine.recover.wal.wal_files import place_wal
+from threefold.engine.recover.wal.wal_scan import between
 from threefold.engine.standby.differences import Notes, own_settings
 from threefold.engine.standby.settings import max_ahead_bytes, standby_overrides
 from threefold.engine.standby.tablespaces import delete_unused, folders_for

@@ -12,11 +12,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.engine.recover import local_settings, overrides
-from threefold.engine.recover.configure import AUTO_CONF
-from threefold.engine.recover.destination import read_marker
-from threefold.engine.recover.machine import inspect_machine, usable_for_sockets
-from threefold.engine.recover.settings_files import effective, of_file, parse, trusts_local_users
+from threefold.engine.recover.conf_files import overrides
+from threefold.engine.recover.conf_files.settings_files import effective, of_file, parse, trusts_local_users
+from threefold.engine.recover.folder.destination import read_marker
+from threefold.engine.recover.settings import local_settings
+from threefold.engine.recover.settings.configure import AUTO_CONF
+from threefold.engine.recover.settings.machine import inspect_machine, usable_for_sockets
 from threefold.engine.standby.folder import has_own_rules, update_marker
 from threefold.kernel.progress import NoProgress, Progress
 from threefold.kernel.sql_text import setting_list

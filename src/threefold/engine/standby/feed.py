@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from threefold.engine.recover.pg_wal import (
+from threefold.engine.recover.wal.pg_wal import (
     create,
     publish,
     refuse_early_end,

@@ -32,8 +32,8 @@ from threefold.engine.files.sweep import (
     remove_surplus,
 )
 from threefold.engine.files.tree import with_parents
-from threefold.engine.recover.destination import disk_errors, write_durably
-from threefold.engine.recover.log import LogExtent
+from threefold.engine.recover.folder.destination import disk_errors, write_durably
+from threefold.engine.recover.plan.log import LogExtent
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError, Unavailable
 from threefold.kernel.folders import sync_folder
 from threefold.kernel.progress import NoProgress, Progress

@@ -8,10 +8,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from threefold.engine.recover import overrides
-from threefold.engine.recover.configure import AUTO_CONF
-from threefold.engine.recover.destination import MARKER, read_marker, write_durably
-from threefold.engine.recover.settings_files import effective
+from threefold.engine.recover.conf_files import overrides
+from threefold.engine.recover.conf_files.settings_files import effective
+from threefold.engine.recover.folder.destination import MARKER, read_marker, write_durably
+from threefold.engine.recover.settings.configure import AUTO_CONF
 from threefold.engine.standby.tablespaces import records_in
 from threefold.engine.standby.upstream import hba_lines
 from threefold.kernel.lsn import Lsn

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from threefold.engine.recover.destination import disk_errors, read_marker
-from threefold.engine.recover.log import OpenLog
+from threefold.engine.recover.folder.destination import disk_errors, read_marker
+from threefold.engine.recover.plan.log import OpenLog
 from threefold.engine.standby.copy import CopyDeps
 from threefold.engine.standby.feed import FeedResult, ForeignCopy, PgWal, WalWriter, put_histories
 from threefold.engine.standby.folder import update_marker

@@ -10,10 +10,10 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
-from threefold.engine.recover import overrides
-from threefold.engine.recover.configure import AUTO_CONF
-from threefold.engine.recover.destination import disk_errors, read_marker, write_durably
-from threefold.engine.recover.start import Promoted
+from threefold.engine.recover.conf_files import overrides
+from threefold.engine.recover.folder.destination import disk_errors, read_marker, write_durably
+from threefold.engine.recover.replay.start import Promoted
+from threefold.engine.recover.settings.configure import AUTO_CONF
 from threefold.engine.standby.copy import CopyDeps
 from threefold.engine.standby.differences import differences
 from threefold.engine.standby.feed import put_histories, taken_timelines

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from threefold.engine.recover.log import OpenLog
+from threefold.engine.recover.plan.log import OpenLog
 from threefold.engine.standby.feed import PgWal
 from threefold.engine.standby.settings import first_difference
 from threefold.kernel.lsn import Lsn

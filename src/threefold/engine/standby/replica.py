@@ -4,7 +4,7 @@ The folder is like the result of pg_basebackup: it has the primary's settings an
 Threefold. Patroni starts it. The server that it is cloned from only answers whether it continues the log, which costs a
 few pages of WAL. It is asked before the restore, so that Patroni soon tries its next method, and again after it.
 
-No server can start on the folder until it is complete and has standby.signal (recover/destination.py).
+No server can start on the folder until it is complete and has standby.signal (recover/folder/destination.py).
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ from typing import Any, Final
 
 from threefold.engine.protect.comparison import wal_of_primary
 from threefold.engine.protect.continuity import NewPart, continuation, history_mismatch, wal_diverged, wal_removed
-from threefold.engine.recover.completion import prepare_replay, unlock
-from threefold.engine.recover.configure import write_files
-from threefold.engine.recover.destination import Destination, disk_errors
-from threefold.engine.recover.log import OpenLog
-from threefold.engine.recover.managed_files import PATRONI_CACHE
-from threefold.engine.recover.recorded_settings import record_at
-from threefold.engine.recover.replay_plan import Plan, choose
-from threefold.engine.recover.restore import restore
-from threefold.engine.recover.targets import Latest
-from threefold.engine.recover.wal_files import BackgroundWal
-from threefold.engine.recover.wal_scan import between, created_tablespaces
+from threefold.engine.recover.conf_files.managed_files import PATRONI_CACHE
+from threefold.engine.recover.folder.destination import Destination, disk_errors
+from threefold.engine.recover.plan.log import OpenLog
+from threefold.engine.recover.plan.replay_plan import Plan, choose
+from threefold.engine.recover.plan.targets import Latest
+from threefold.engine.recover.replay.completion import prepare_replay, unlock
+from threefold.engine.recover.settings.configure import write_files
+from threefold.engine.recover.settings.recorded_settings import record_at
+from threefold.engine.recover.snapshot.restore import restore
+from threefold.engine.recover.wal.wal_files import BackgroundWal
+from threefold.engine.recover.wal.wal_scan import between, created_tablespaces
 from threefold.engine.standby.copy import CopyDeps
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused

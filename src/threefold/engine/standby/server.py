@@ -11,11 +11,12 @@ from typing import Final
 
 import psutil
 
-from threefold.engine.recover import local_settings, overrides
-from threefold.engine.recover.configure import AUTO_CONF
-from threefold.engine.recover.destination import disk_errors, read_marker, write_durably
-from threefold.engine.recover.start import recovery_error, wait_until_open
-from threefold.engine.recover.uncommitted import statement
+from threefold.engine.recover.conf_files import overrides
+from threefold.engine.recover.folder.destination import disk_errors, read_marker, write_durably
+from threefold.engine.recover.replay.start import recovery_error, wait_until_open
+from threefold.engine.recover.settings import local_settings
+from threefold.engine.recover.settings.configure import AUTO_CONF
+from threefold.engine.recover.wal.uncommitted import statement
 from threefold.engine.standby.differences import SOCKETS, differences, fit_to_machine, local_overrides, primary_settings
 from threefold.engine.standby.folder import missing_wal, port_of_running, repeated_copy, update_marker
 from threefold.engine.standby.position import StandbyPosition, StandbyQueries

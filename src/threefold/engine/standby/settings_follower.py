@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from threefold.engine.recover.destination import disk_errors, read_marker
-from threefold.engine.recover.log import OpenLog
-from threefold.engine.recover.recorded_settings import record_after
-from threefold.engine.recover.server_files import adapt_standby_files, carry_over
-from threefold.engine.recover.settings_files import effective
+from threefold.engine.recover.conf_files.settings_files import effective
+from threefold.engine.recover.folder.destination import disk_errors, read_marker
+from threefold.engine.recover.plan.log import OpenLog
+from threefold.engine.recover.settings.recorded_settings import record_after
+from threefold.engine.recover.settings.server_files import adapt_standby_files, carry_over
 from threefold.engine.standby.copy import CopyDeps
 from threefold.engine.standby.differences import (
     SOCKETS,

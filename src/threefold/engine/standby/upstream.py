@@ -11,7 +11,7 @@ from pathlib import Path
 
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from threefold.engine.recover.settings_files import own_rules
+from threefold.engine.recover.conf_files.settings_files import own_rules
 from threefold.kernel.folders import sync_folder
 from threefold.postgres.binaries import Account
 from threefold.postgres.conninfo import checked_conninfo

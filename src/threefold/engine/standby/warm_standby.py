@@ -17,8 +17,8 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 
-from threefold.engine.recover.configure import write_files
-from threefold.engine.recover.destination import MARKER, disk_errors, read_marker, write_durably
+from threefold.engine.recover.folder.destination import MARKER, disk_errors, read_marker, write_durably
+from threefold.engine.recover.settings.configure import write_files
 from threefold.engine.standby.copy import CopyDeps, Prepared, make_copy, newest_record
 from threefold.engine.standby.differences import keeping_notes, own_settings
 from threefold.engine.standby.folder import update_marker

@@ -19,8 +19,8 @@ from threefold.engine.failover.detection.diagnosis import DiagnosisKind
 from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.health.beacon import SILENCE_S
 from threefold.engine.health.wake_up import current_leader
-from threefold.engine.recover.protected_server import FRESH
-from threefold.engine.recover.running_mark import is_present, watching
+from threefold.engine.recover.folder.running_mark import is_present, watching
+from threefold.engine.recover.point.protected_server import FRESH
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.keys import Keyring

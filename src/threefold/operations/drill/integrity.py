@@ -12,7 +12,7 @@ from typing import Final
 
 import psycopg
 
-from threefold.engine.recover.database_check import run_amcheck
+from threefold.engine.recover.verification.database_check import run_amcheck
 from threefold.kernel.errors import Damaged
 from threefold.kernel.progress import Progress
 from threefold.kernel.words import first_line

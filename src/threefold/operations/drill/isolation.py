@@ -1,8 +1,8 @@
 """Disables in the copy's databases what connects to other servers, and proves that the copy cannot connect.
 
-The recovery has disabled subscriptions, job libraries and archiving (recover/isolation.py). The operating system does
-the rest where it can (sandbox.py). The measures here hold without it, and give the application a clear error. They
-change the catalogs directly, so that no event trigger of the database runs.
+The recovery has disabled subscriptions, job libraries and archiving (recover/settings/isolation.py). The operating
+system does the rest where it can (sandbox.py). The measures here hold without it, and give the application a clear
+error. They change the catalogs directly, so that no event trigger of the database runs.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Final
 import psycopg
 from psycopg.conninfo import make_conninfo
 
-from threefold.engine.recover.isolation import OutboundConnection
+from threefold.engine.recover.settings.isolation import OutboundConnection
 from threefold.kernel.errors import NotFound
 from threefold.kernel.sql_text import literal
 from threefold.kernel.words import first_line

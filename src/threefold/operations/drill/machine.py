@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from threefold.engine.recover.running_mark import present
+from threefold.engine.recover.folder.running_mark import present
 from threefold.kernel.clock import Clock
 
 _SCHEDULED: Final = "scheduled"  # no system has this id

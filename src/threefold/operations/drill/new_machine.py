@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from threefold.engine.recover.local_settings import PRELOADS
+from threefold.engine.recover.settings.local_settings import PRELOADS
 from threefold.kernel.errors import NotFound
 from threefold.kernel.sql_text import setting_list
 from threefold.operations.drill.copy import Copy
@@ -27,7 +27,7 @@ _CERTIFICATE: Final = ("ssl_cert_file", "ssl_key_file")
 _TLS_FILES: Final = (*_CERTIFICATE, "ssl_ca_file", "ssl_crl_file", "ssl_crl_dir", "ssl_dh_params_file")
 _SEARCH_PATHS: Final = ("dynamic_library_path", "extension_control_path")
 _ON_EVERY_DEBIAN: Final = "ssl-cert-snakeoil"  # the package ssl-cert creates it on each machine
-_UNKNOWN_RULES: Final = "rules are unknown"  # in the heading that recover/access_rules.py writes
+_UNKNOWN_RULES: Final = "rules are unknown"  # in the heading that recover/settings/access_rules.py writes
 _THIS_MACHINE: Final = {"127.0.0.1", "127.0.0.1/32", "127.0.0.0/8", "::1", "::1/128", "localhost", "samehost"}
 _SETTINGS: Final = "SELECT name, setting FROM pg_settings"
 _CONFIGURATION: Final = """\

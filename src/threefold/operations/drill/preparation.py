@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.health.wake_up import current_leader
-from threefold.engine.recover.destination import existing_parent
-from threefold.engine.recover.log import open_quorum_log
-from threefold.engine.recover.recorded_settings import record_at
-from threefold.engine.recover.replay_plan import choose
-from threefold.engine.recover.targets import Latest
+from threefold.engine.recover.folder.destination import existing_parent
+from threefold.engine.recover.plan.log import open_quorum_log
+from threefold.engine.recover.plan.replay_plan import choose
+from threefold.engine.recover.plan.targets import Latest
+from threefold.engine.recover.settings.recorded_settings import record_at
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused
 from threefold.kernel.keys import Keyring

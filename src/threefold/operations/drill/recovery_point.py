@@ -16,10 +16,10 @@ from typing import Final
 
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.commit_wait import Effect
-from threefold.engine.recover.log import OpenLog
-from threefold.engine.recover.protected_server import FRESH
-from threefold.engine.recover.replay_plan import Plan
-from threefold.engine.recover.stop_point import restored_commits
+from threefold.engine.recover.plan.log import OpenLog
+from threefold.engine.recover.plan.replay_plan import Plan
+from threefold.engine.recover.point.protected_server import FRESH
+from threefold.engine.recover.wal.stop_point import restored_commits
 from threefold.kernel.clock import Clock
 from threefold.kernel.lsn import Lsn
 from threefold.operations.drill.result import RecoveryPoint, Write

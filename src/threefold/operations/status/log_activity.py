@@ -13,9 +13,9 @@ from datetime import datetime
 from itertools import pairwise
 from typing import Final
 
-from threefold.engine.recover.log import OpenLog
-from threefold.engine.recover.replay_plan import segment_begin
-from threefold.engine.recover.wal_scan import RESTORE_POINT
+from threefold.engine.recover.plan.log import OpenLog
+from threefold.engine.recover.plan.replay_plan import segment_begin
+from threefold.engine.recover.wal.wal_scan import RESTORE_POINT
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.layout import PAGE_BYTES
 from threefold.postgres.wal.record_search import find_records

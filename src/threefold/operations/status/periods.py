@@ -1,7 +1,8 @@
 """Divides the past into periods that `recover --to TIME` accepts, and gaps with their cause.
 
-A part of the log is recoverable from its oldest usable snapshot to its last moment. As in recover/log_part.py, it ends
-at the latest when the next part begins or has a snapshot. A part whose end cannot be read is unknown, not recoverable.
+A part of the log is recoverable from its oldest usable snapshot to its last moment. As in recover/plan/log_part.py, it
+ends at the latest when the next part begins or has a snapshot. A part whose end cannot be read is unknown, not
+recoverable.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from dataclasses import asdict, dataclass
 from datetime import datetime
 from typing import Any
 
-from threefold.engine.recover.replay_plan import segment_begin, usable_snapshots, why_unusable
+from threefold.engine.recover.plan.replay_plan import segment_begin, usable_snapshots, why_unusable
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound, Unavailable
 from threefold.kernel.json_value import json_value

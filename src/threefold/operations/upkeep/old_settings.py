@@ -1,7 +1,8 @@
 """Decides which documents with the primary's settings no recovery needs. Pure.
 
 The leader stores one after each reload or restart of the primary. A recovery takes the last one before its target
-(recover/recorded_settings.py). So a snapshot needs the document that was in force at its start, and all later ones.
+(recover/settings/recorded_settings.py). So a snapshot needs the document that was in force at its start, and all later
+ones.
 
 That document is on the snapshot's own timeline, and precedes it by LSN and by time. It therefore precedes every target
 of the snapshot, on every history that continues it. While a snapshot has no such document, all documents of its part of

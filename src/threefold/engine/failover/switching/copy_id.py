@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.failover.switching.steps import Switch
-from threefold.engine.recover.destination import disk_errors, read_marker
+from threefold.engine.recover.folder.destination import disk_errors, read_marker
 from threefold.engine.standby.folder import update_marker
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.postgres.server.control import system_identifier_of

@@ -38,7 +38,7 @@ from threefold.engine.failover.switching.switch_request import copy_elsewhere
 from threefold.engine.health.beacon import read_leader
 from threefold.engine.health.commit_rules import wanted_standby_names
 from threefold.engine.health.wake_up import request_wake_up
-from threefold.engine.recover.start import Promoted
+from threefold.engine.recover.replay.start import Promoted
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Fenced, NotFound, ThreefoldError, Unavailable
 from threefold.kernel.keys import Keyring

@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 
-from threefold.engine.recover.log import OpenLog
-from threefold.engine.recover.point_search import PointSearch
-from threefold.engine.recover.replay_plan import usable_snapshots
+from threefold.engine.recover.plan.log import OpenLog
+from threefold.engine.recover.plan.replay_plan import usable_snapshots
+from threefold.engine.recover.point.point_search import PointSearch
 from threefold.kernel.errors import Damaged, NotFound, Refused
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.time_text import iso

@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.engine.recover.destination import Destination, read_marker, refuse_running
-from threefold.engine.recover.first_checks import was_used
+from threefold.engine.recover.folder.destination import Destination, read_marker, refuse_running
+from threefold.engine.recover.machine.first_checks import was_used
 from threefold.kernel.errors import BadInput, Refused
 from threefold.postgres.binaries import major_of
 from threefold.postgres.server.folders import links, running_folders

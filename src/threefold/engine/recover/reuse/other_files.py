@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.files.sweep import Surplus, remove_surplus
-from threefold.engine.recover.comparison import Matches
-from threefold.engine.recover.destination import Destination
+from threefold.engine.recover.folder.destination import Destination
+from threefold.engine.recover.snapshot.comparison import Matches
 from threefold.storage.vault.manifest import File
 
 # PostgreSQL's documentation, "Database File Layout".

@@ -4,7 +4,7 @@ First the log is fetched into a folder inside pg_wal, the target is found in it,
 missing chunk is read once. Up to here, the old server can start as before.
 
 Then its control file is renamed, so that no server starts. What the stores lack is set aside. Only then the marker is
-written, which lets this attempt and later ones overwrite and delete files (destination.py).
+written, which lets this attempt and later ones overwrite and delete files (folder/destination.py).
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ from pathlib import Path
 from typing import Any, Final
 
 from threefold.engine.files.restore_result import Listing
-from threefold.engine.recover.comparison import Matches, chunks_of, compare
-from threefold.engine.recover.destination import Destination, disk_errors, existing_parent
-from threefold.engine.recover.log import OpenLog
+from threefold.engine.recover.folder.destination import Destination, disk_errors, existing_parent
+from threefold.engine.recover.plan.log import OpenLog
+from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.recording_progress import RecordingProgress
-from threefold.engine.recover.replay_plan import Plan
-from threefold.engine.recover.restore import delete_unknown_files, restore
 from threefold.engine.recover.reuse import other_files
 from threefold.engine.recover.reuse.old_folder import OldFolder
 from threefold.engine.recover.reuse.other_files import OldFile
-from threefold.engine.recover.stop_point import find_stop_point
-from threefold.engine.recover.wal_files import BackgroundWal
-from threefold.engine.recover.wal_scan import between, created_tablespaces
+from threefold.engine.recover.snapshot.comparison import Matches, chunks_of, compare
+from threefold.engine.recover.snapshot.restore import delete_unknown_files, restore
+from threefold.engine.recover.wal.stop_point import find_stop_point
+from threefold.engine.recover.wal.wal_files import BackgroundWal
+from threefold.engine.recover.wal.wal_scan import between, created_tablespaces
 from threefold.kernel.errors import BadInput
 from threefold.kernel.words import plural
 from threefold.postgres.server.folders import set_writable

@@ -13,7 +13,7 @@ from itertools import cycle
 from typing import Final
 
 from threefold.engine.health.beacon import SILENCE_S, LeaderStatus, read_leader, sequence
-from threefold.engine.recover.log import OpenLog
+from threefold.engine.recover.plan.log import OpenLog
 from threefold.engine.undo.alerts.primary_end import PrimaryEnd
 from threefold.kernel.clock import Clock
 from threefold.kernel.keys import Keyring

@@ -14,7 +14,7 @@ from dataclasses import asdict, dataclass
 from datetime import datetime, timedelta
 from typing import Final
 
-from threefold.engine.recover.log import LogExtent, OpenLog
+from threefold.engine.recover.plan.log import LogExtent, OpenLog
 from threefold.engine.undo.alerts.beacon import BEACON_INTERVAL_S, Alert, WatchState, read_state, write_state
 from threefold.engine.undo.alerts.detector import MassChange, MassChangeDetector
 from threefold.engine.undo.alerts.follower import LogFollower

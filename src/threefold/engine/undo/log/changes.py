@@ -13,7 +13,7 @@ from datetime import datetime
 from heapq import heappush, heappushpop
 from typing import Final, TypeVar
 
-from threefold.engine.recover.log import OpenLog
+from threefold.engine.recover.plan.log import OpenLog
 from threefold.engine.undo.log.name_search import search_names
 from threefold.engine.undo.log.scanner import LogScanner
 from threefold.engine.undo.log.server_names import ServerNames

@@ -15,7 +15,7 @@ from datetime import datetime
 from itertools import pairwise
 from typing import Final
 
-from threefold.engine.recover.log import OpenLog
+from threefold.engine.recover.plan.log import OpenLog
 from threefold.kernel.errors import NotFound, Refused
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress

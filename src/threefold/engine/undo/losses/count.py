@@ -9,8 +9,8 @@ from dataclasses import replace
 from typing import Final
 
 from threefold.engine.health.loss import LossCount
-from threefold.engine.recover.log import OpenLog, opened_log
-from threefold.engine.recover.replay_plan import usable_snapshots
+from threefold.engine.recover.plan.log import OpenLog, opened_log
+from threefold.engine.recover.plan.replay_plan import usable_snapshots
 from threefold.engine.undo.log.scanner import LogScanner
 from threefold.engine.undo.log.server_names import ServerNames
 from threefold.engine.undo.losses.fork import Fork, fork_of_timelines, fork_of_wal

@@ -15,15 +15,15 @@ from typing import Final
 
 import psycopg
 
-from threefold.engine.recover.destination import Destination, disk_errors
-from threefold.engine.recover.invalid_pages import REPLAY_SETTINGS, InvalidPages
-from threefold.engine.recover.log import OpenLog
-from threefold.engine.recover.pg_wal import write_histories
-from threefold.engine.recover.replay_plan import Plan
-from threefold.engine.recover.restore import restore
-from threefold.engine.recover.settings_files import conf_lines
-from threefold.engine.recover.snapshot_part import SnapshotPart, number_of
-from threefold.engine.recover.temporary_copy import TemporaryCopy
+from threefold.engine.recover.conf_files.settings_files import conf_lines
+from threefold.engine.recover.folder.destination import Destination, disk_errors
+from threefold.engine.recover.folder.temporary_copy import TemporaryCopy
+from threefold.engine.recover.plan.log import OpenLog
+from threefold.engine.recover.plan.replay_plan import Plan
+from threefold.engine.recover.replay.invalid_pages import REPLAY_SETTINGS, InvalidPages
+from threefold.engine.recover.snapshot.restore import restore
+from threefold.engine.recover.snapshot.snapshot_part import SnapshotPart, number_of
+from threefold.engine.recover.wal.pg_wal import write_histories
 from threefold.engine.undo.images import WHOLE_RECOVERY_HINT
 from threefold.engine.undo.past.folder import WORK_DIR_HINT
 from threefold.engine.undo.past.replay_log import ReplayLog

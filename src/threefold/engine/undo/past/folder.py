@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from threefold.engine.recover.temporary_copy import TemporaryCopy
+from threefold.engine.recover.folder.temporary_copy import TemporaryCopy
 from threefold.kernel.errors import BadInput
 
 PREFIX: Final = "threefold-past-"

@@ -9,10 +9,10 @@ from datetime import datetime
 from pathlib import Path
 from typing import Final, TypeVar
 
-from threefold.engine.recover.destination import disk_errors
-from threefold.engine.recover.log import OpenLog, open_quorum_log
-from threefold.engine.recover.replay_plan import Plan, choose
-from threefold.engine.recover.targets import Position, RestorePoint
+from threefold.engine.recover.folder.destination import disk_errors
+from threefold.engine.recover.plan.log import OpenLog, open_quorum_log
+from threefold.engine.recover.plan.replay_plan import Plan, choose
+from threefold.engine.recover.plan.targets import Position, RestorePoint
 from threefold.engine.undo.log.scanner import LogScanner
 from threefold.engine.undo.past.copy import Login, PastCopy, SnapshotPending
 from threefold.engine.undo.past.folder import create_folder, remove_abandoned

@@ -20,7 +20,7 @@ from collections.abc import Set as AbstractSet
 from itertools import accumulate
 from typing import Final
 
-from threefold.engine.recover.snapshot_part import SnapshotCatalogs, number_of
+from threefold.engine.recover.snapshot.snapshot_part import SnapshotCatalogs, number_of
 from threefold.postgres.wal.heap_counts import FIRST_USER_OID
 from threefold.postgres.wal.pg_class import ClassRow, stored_class_rows
 from threefold.storage.vault.chunk_store import Vault

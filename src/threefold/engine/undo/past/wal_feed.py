@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from threefold.engine.recover.log import OpenLog
-from threefold.engine.recover.pg_wal import create, publish, split
+from threefold.engine.recover.plan.log import OpenLog
+from threefold.engine.recover.wal.pg_wal import create, publish, split
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
 from threefold.postgres.binaries import Account

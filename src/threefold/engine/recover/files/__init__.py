@@ -1,0 +1,1 @@
+"""Restores the application's files for the moment of the recovered database."""

@@ -1,0 +1,318 @@
+"""The second half of `threefold recover`: restores each set of files for the moment of the recovered database.
+
+The files follow the database, so their moment is fixed, and their failure cannot prevent its recovery. The data
+folder's marker has that moment until all sets are complete, so the same command continues with the files alone.
+
+A set is written only to a path that was absent or empty when this recovery took it, and nothing there is overwritten or
+deleted: the application may have started to use it since an interruption. With `Reuse`, a path with files is taken too,
+and those that differ are set aside first, once.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, contextmanager, suppress
+from dataclasses import dataclass, field
+from datetime import datetime
+from pathlib import Path
+from typing import Any, Final
+
+from threefold.engine.files.restore import Existing, Restored, restore_files
+from threefold.engine.files.retired import began_us, retired_sets
+from threefold.engine.files.source import excluding
+from threefold.engine.recover.files.files_moment import parse_moment
+from threefold.engine.recover.folder.destination import (
+    Destination,
+    disk_errors,
+    existing_parent,
+    read_marker,
+    shown_path,
+)
+from threefold.engine.recover.plan.targets import Target
+from threefold.engine.recover.reuse.old_sets import inside, set_aside_differing
+from threefold.engine.recover.reuse.other_files import aside_folder
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
+from threefold.kernel.keys import Keyring
+from threefold.kernel.progress import Progress
+from threefold.kernel.time_text import iso
+from threefold.kernel.words import plural
+from threefold.postgres.server.folders import links
+from threefold.storage.files.catalogue import Catalogue, open_catalogue
+from threefold.storage.files.set_stores import SetStores
+from threefold.storage.files.version import Kind, microseconds, time_of
+from threefold.storage.stores.store import ObjectStore
+
+_EXISTS: Final = "exists"
+_NOT_EMPTY: Final = "is not empty"
+
+
+@dataclass(frozen=True, slots=True)
+class Reuse:
+    """``exclude``: the patterns of each set in the settings. ``settings``: their folder, which no set may replace."""
+
+    exclude: Mapping[str, Sequence[str]]
+    settings: Path
+
+
+@dataclass(frozen=True, slots=True)
+class FilesRequest:
+    """``into``: the user's folder for the sets. ``configured``: the sets in the settings, with their paths or URLs."""
+
+    data_dir: Path
+    into: Path | None = None
+    production: bool = False
+    configured: Mapping[str, str] = field(default_factory=dict)
+    reuse: Reuse | None = None
+
+    @property
+    def folder(self) -> Path:
+        data_dir = Path(os.path.abspath(self.data_dir))  # noqa: PTH100 - keeps links, and removes ".."
+        return self.into.absolute() if self.into else data_dir.with_name(f"{data_dir.name}.files")
+
+    def check(self) -> None:
+        """Raises BadInput for a folder that cannot take the sets."""
+        if self.into and self.into.resolve().is_relative_to(self.data_dir.resolve()):
+            raise BadInput(f"{self.into} is inside the database's folder", hint="name another folder with --files-into")
+        if self.into and not existing_parent(self.into).is_dir():
+            raise BadInput(f"{existing_parent(self.into)} is not a folder", hint="name a folder with --files-into")
+
+    def candidates(self, found: RecoveredSet) -> list[Path]:
+        """A set's possible paths, the preferred one first."""
+        wanted = self.production and not self.into and not found.retired and found.original.startswith("/")
+        return [*([Path(found.original)] if wanted else []), self.folder / found.name]
+
+
+@dataclass(slots=True)
+class RecoveredSet:
+    """``original``: its path or URL on the old site. ``restored``: None after an ``error``, or if it was done.
+
+    ``incomplete``: why the stores themselves may lack files of this moment. ``retired``: a sentence, if it is no longer
+    protected. ``added_later``: its protection began after this moment, for which it has no files.
+    """
+
+    name: str
+    original: str = ""
+    into: Path | None = None
+    restored: Restored | None = None
+    error: ThreefoldError | None = None
+    notes: list[str] = field(default_factory=list)
+    incomplete: str = ""
+    resumed: bool = False
+    retired: str = ""
+    added_later: bool = False
+
+    @property
+    def complete(self) -> bool:
+        return self.written and not self.incomplete
+
+    @property
+    def written(self) -> bool:
+        """After an interruption, a conflict is a file that the application has written since."""
+        done = self.restored
+        return self.error is None and (done is None or done.complete or (self.resumed and not done.failed.count))
+
+
+def only_files_remain(data_dir: Path, target: Target, *, reuse: bool = False) -> bool:
+    """Whether the folder has a finished recovery to this target, whose files are unfinished.
+
+    ``reuse``: only one with --reuse counts. The database of any other is to be replaced.
+    """
+    with suppress(OSError):
+        pending = (read_marker(data_dir) or {}).get("files") or {}
+        return pending.get("target") == str(target) and (not reuse or bool(pending.get("reuse")))
+    return False
+
+
+async def recover_files(
+    request: FilesRequest,
+    stored: Iterable[str],
+    *,
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    clock: Clock,
+    progress: Progress,
+) -> list[RecoveredSet]:
+    """Restore the ``stored`` and the configured sets, after `recover` with ``files``. Each has its own error."""
+    recovery = _FilesRecovery(request, progress, clock.now())
+    sets = [RecoveredSet(name) for name in sorted({*request.configured, *stored})]
+    if sets:
+        progress.note("the database is recovered; its files follow")
+    async with AsyncExitStack() as stack:
+        ready = []
+        for each in sets:
+            set_stores = SetStores(stores, keyring, clock, each.name, note=progress.note)
+            with _keeping_error(each):
+                progress.step("files-plan", f"{each.name}: reading the list of files", unit="objects")
+                catalogue = await stack.enter_async_context(open_catalogue(set_stores))
+                if recovery.has_files(each, catalogue):
+                    ready.append((each, catalogue))
+        retired = retired_sets([catalogue for _, catalogue in ready], request.configured)
+        for each, catalogue in ready:  # each step is done for all sets, because one set may be inside another
+            each.retired = retired.get(each.name, "")
+            with _keeping_error(each):
+                recovery.take_path(each, catalogue)
+        for each, catalogue in ready:
+            with _keeping_error(each):
+                await recovery.set_aside(each, catalogue)
+        for each, catalogue in ready:
+            with _keeping_error(each):
+                await recovery.restore(each, catalogue.stores, catalogue)
+    if all(each.written for each in sets):
+        recovery.finish(sets)
+    return sets
+
+
+@contextmanager
+def _keeping_error(found: RecoveredSet) -> Iterator[None]:
+    try:
+        yield
+    except ThreefoldError as error:
+        found.error = error
+
+
+class _FilesRecovery:
+    """The marker has ``taken``, the set of each path that this recovery has taken, and the paths that are ``done``.
+
+    ``occupied``: the taken paths whose differing files are not set aside yet.
+    """
+
+    def __init__(self, request: FilesRequest, progress: Progress, now: datetime) -> None:
+        self._request, self._progress, self._now = request, progress, now
+        self._aside = aside_folder(request.data_dir, now) / "files"
+        self._compared: set[str] = set()
+        self._marker = read_marker(request.data_dir) or {}
+        self._record: dict[str, Any] = {"taken": {}, "done": [], "occupied": [], **self._marker["files"]}
+        self._moment = parse_moment(self._record["moment"])
+
+    def has_files(self, found: RecoveredSet, catalogue: Catalogue) -> bool:
+        """False for a set that was added later. Raises NotFound for any other without files at this moment."""
+        found.original = self._request.configured.get(found.name, catalogue.source)
+        found.incomplete = catalogue.incomplete(self._moment)
+        if next(catalogue.select(self._moment), None):
+            return True
+        began, at = time_of(began_us(catalogue)), self._moment.at
+        if at and at < began and not catalogue.lost:
+            found.added_later, found.incomplete = True, f"{found.name} is protected only since {iso(began)}"
+            return False
+        raise NotFound(
+            found.incomplete or "the stores have none of its files for this moment",
+            hint=f"`threefold files restore {found.name} --into DIR` restores its newest state",
+        )
+
+    def take_path(self, found: RecoveredSet, catalogue: Catalogue) -> None:
+        root = next(catalogue.select(self._moment))
+        kind = Kind.FOLDER if root.version.path else root.version.kind
+        taken = self._record["taken"]
+        obstacles: list[str] = []
+        for path in self._request.candidates(found):
+            found.resumed = taken.get(str(path)) == found.name
+            why = "belongs to another set" if str(path) in taken else _obstacle(path, kind)
+            if why in {_EXISTS, _NOT_EMPTY} and (reuse := self._request.reuse):
+                why = self._why_not_reused(found, path, reuse) if path.is_dir() == (kind is Kind.FOLDER) else why
+                self._record["occupied"] += [] if why else [str(path)]
+            if found.resumed or not why:
+                found.into, found.notes = path, [f"{each}, so the files are in {path}" for each in obstacles]
+                taken[str(path)] = found.name
+                self._save(self._record)
+                return
+            obstacles.append(f"{shown_path(str(path))} {why}")
+        raise Refused(" and ".join(obstacles), hint="move it away, or name another folder with --files-into")
+
+    def _why_not_reused(self, found: RecoveredSet, path: Path, reuse: Reuse) -> str:
+        if found.incomplete:
+            return "may have files of this moment that the stores lack"
+        if found.name not in reuse.exclude and path.parent != self._request.folder:
+            return "has files, and the settings have no [[files]] table for it"
+        data_dir, excluded = self._request.data_dir, excluding(reuse.exclude.get(found.name, ()))
+        own = (data_dir, data_dir / "pg_wal", *links(data_dir).values(), self._aside, reuse.settings)
+        if any(name == b"." or not excluded(name) for name in inside(path, own)):
+            return "contains the database or the settings"
+        return ""
+
+    async def set_aside(self, found: RecoveredSet, catalogue: Catalogue) -> None:
+        if found.into is None or str(found.into) not in self._record["occupied"]:
+            return
+        if self._request.reuse is None:
+            raise Refused(f"{shown_path(str(found.into))} {_NOT_EMPTY}", hint="run the same command with --reuse")
+        root, aside = found.into.resolve(), self._aside / found.name
+        patterns = excluding(self._request.reuse.exclude.get(found.name, ()))
+        other_sets = inside(root, map(Path, (*self._record["taken"], *self._request.configured.values())))
+        with disk_errors(root):
+            moved = await set_aside_differing(
+                root,
+                catalogue,
+                self._moment,
+                excluded=lambda name: name in other_sets or patterns(name),
+                aside=aside,
+                recovered=datetime.fromisoformat(self._marker["finished_at"]),
+                progress=self._progress,
+            )
+        if moved:
+            found.notes.append(f"moved {plural(moved, 'later or different file')} to {shown_path(str(aside))}")
+        self._compared.add(found.name)
+        self._record["occupied"].remove(str(found.into))
+        self._save(self._record)
+
+    async def restore(self, found: RecoveredSet, stores: SetStores, catalogue: Catalogue) -> None:
+        if found.into is None or found.error or (str(found.into) in self._record["done"] and found.into.exists()):
+            return
+        if found.into.parent == self._request.folder:
+            with disk_errors(found.into.parent):  # private, because a parent folder may have protected the original
+                found.into.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        in_a_set = any(str(each) in self._record["taken"] for each in found.into.parents)
+        new_parent = not in_a_set and not os.path.lexists(found.into.parent)  # noqa: ASYNC240 - one lookup
+        chosen = catalogue.select(self._moment)
+        existing = Existing.ADOPT if found.name in self._compared else Existing.RESUME
+        found.restored = await restore_files(
+            stores,
+            catalogue,
+            chosen,
+            found.into,
+            self._progress,
+            existing=existing,
+            trusted_before_ns=microseconds(self._now) * 1000,
+        )
+        found.notes += [*found.restored.notes(), *(_exposure(found.into) if new_parent else ())]
+        if found.written:
+            self._record["done"].append(str(found.into))
+            self._save(self._record)
+
+    def finish(self, sets: Sequence[RecoveredSet]) -> None:
+        """As root, give a private folder that has only the sets to their owner, so that the application can use it."""
+        folder = self._request.folder
+        inside = [each.into for each in sets if each.into and each.into.parent == folder]
+        with suppress(OSError):
+            owners = {each.lstat().st_uid for each in inside} - {0}
+            private = folder.lstat().st_uid == 0 and folder.lstat().st_mode & 0o777 == 0o700
+            if len(owners) == 1 and private and folder != Path.home() and set(folder.iterdir()) == set(inside):
+                os.chown(folder, owners.pop(), -1)
+        self._save(None)
+
+    def _save(self, record: Mapping[str, Any] | None) -> None:
+        with disk_errors(self._request.data_dir):
+            Destination(self._request.data_dir, {}).amend_marker(files=record)
+
+
+def _exposure(path: Path) -> list[str]:
+    """A note for a set in a new parent folder. The stores lack the mode of the original one, which may be private."""
+    with suppress(OSError):
+        if path.stat().st_mode & 0o004:
+            parent = shown_path(str(path.parent))
+            return [f"{parent} was missing, and is now open to all users: if it was private, set its owner and mode"]
+    return []
+
+
+def _obstacle(path: Path, kind: Kind) -> str:
+    """Why a set cannot be written to this path; "" if it can. A link there is followed, as the agent does."""
+    try:
+        path = Path(os.path.realpath(path))
+        if path.exists() and (kind is not Kind.FOLDER or not path.is_dir()):
+            return _EXISTS
+        if path.exists() and any(each.name != "lost+found" for each in path.iterdir()):
+            return _NOT_EMPTY
+        parent = existing_parent(path)
+        return "" if parent.is_dir() and os.access(parent, os.W_OK | os.X_OK) else "cannot be written"
+    except OSError as error:
+        return f"cannot be read ({error.strerror})"

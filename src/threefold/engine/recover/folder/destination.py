@@ -1,0 +1,350 @@
+"""The target folder of a recovery, which can be continued after a crash.
+
+Invariant: `MARKER` is written first, into an empty folder. So all files next to an unfinished marker belong to the
+recovery, and an interrupted one can be run again, with any target. Files that match the snapshot's digests are kept,
+others are written again, and files that the snapshot does not have are deleted. A folder with a finished marker, or
+with any other content, may be a database in use and is refused, unless the caller has checked it (reuse/).
+
+The control file has another name until the folder is complete, so that no program can start a server on it.
+
+Tablespaces, also those that the log creates, are placed next to the data folder (``INTO-tablespaces/<oid>``). Inside
+it, a base backup of the recovered server would contain them twice.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import shutil
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, Final
+
+import psutil
+
+from threefold.engine.recover.conf_files.overrides import PROMOTED, REPLAYING
+from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.kernel.folders import sync_folder
+from threefold.postgres.binaries import Account
+from threefold.postgres.server.process import chown_tree
+from threefold.storage.vault.manifest import Manifest, Tablespace
+
+MARKER: Final = "threefold-recovery.json"
+# tablespace_map is in every backup, but its links lead to the old machine; the recovery creates its own. standby.signal
+# is in the backup of a standby: it overrides recovery.signal, and the server would never be promoted. The last
+# two remain from a recovery that Patroni has started, and would replace newer settings.
+_NOT_RESTORED: Final = frozenset({"tablespace_map", "standby.signal", MARKER, PROMOTED, REPLAYING})
+_CONTROL: Final = "global/pg_control"
+_MARGIN_BYTES: Final = 64 * 1024 * 1024
+
+
+@dataclass(frozen=True, slots=True)
+class Destination:
+    """The folders into which a snapshot is restored. ``tablespaces``: OID → folder. ``wal``: where pg_wal leads."""
+
+    into: Path
+    tablespaces: Mapping[int, Path]
+    wal: Path | None = None
+    reusable: bool = False  # the command has --reuse, which a refusal then names
+
+    @classmethod
+    def of(
+        cls, into: Path, tablespaces: tuple[Tablespace, ...], mapping: Mapping[int, Path], wal: Path | None = None
+    ) -> Destination:
+        """Raises BadInput for a mapping of a tablespace that is not among ``tablespaces``."""
+        into = into.absolute()
+        unknown = sorted(mapping.keys() - {space.oid for space in tablespaces})
+        if unknown:
+            there = ", ".join(f"{space.oid} ({shown_path(space.location)})" for space in tablespaces) or "none"
+            raise BadInput(f"the snapshot and the log have no tablespace {unknown[0]}", hint=f"they have {there}")
+        return cls(
+            into,
+            {
+                # A relative location is one in place (allow_in_place_tablespaces): a folder, not a link.
+                space.oid: mapping.get(space.oid, _sibling(into) / str(space.oid)).absolute()
+                for space in tablespaces
+                if Path(space.location).is_absolute()
+            },
+            wal.absolute() if wal else None,
+        )
+
+    def extended(self, created: tuple[Tablespace, ...], mapping: Mapping[int, Path] | None = None) -> Destination:
+        """Claim and link folders for the tablespaces that the log creates. Raises Refused for one with other files."""
+        new = Destination.of(self.into, created, mapping or {}).tablespaces
+        more = replace(self, tablespaces={**new, **self.tablespaces})
+        more._claim_more(claimed=set(self.roots()))  # noqa: SLF001 - of the same class
+        return more
+
+    def only(self, oids: Collection[int]) -> Destination:
+        """Remove the links of other tablespaces: the user has named a folder for one that is from after the target."""
+        for oid in self.tablespaces.keys() - oids:
+            (self.into / "pg_tblspc" / str(oid)).unlink(missing_ok=True)
+        return replace(self, tablespaces={oid: folder for oid, folder in self.tablespaces.items() if oid in oids})
+
+    def _claim_more(self, *, claimed: set[Path]) -> None:
+        self.check_roots(claimed=claimed)
+        with disk_errors(self.into):
+            self._create(self._record())
+            self.link()
+
+    def path(self, name: str) -> Path | None:
+        """The target path of a file in the manifest; None: it is not restored."""
+        if name in _NOT_RESTORED:
+            return None
+        if name == _CONTROL:
+            return self.withheld_control
+        first, _, rest = name.partition("/")
+        if first == "pg_wal" and self.wal:
+            return self.wal / rest
+        if first == "pg_tblspc":
+            oid, _, inner = rest.partition("/")
+            if oid.isdigit() and int(oid) in self.tablespaces:
+                return self.tablespaces[int(oid)] / inner
+        return self.into / name
+
+    def links(self) -> dict[Path, Path]:
+        """Link in the data folder → its target."""
+        spaces = {self.into / "pg_tblspc" / str(oid): folder for oid, folder in self.tablespaces.items()}
+        return spaces | ({self.into / "pg_wal": self.wal} if self.wal else {})
+
+    def link(self) -> None:
+        """Create the `links`, durably."""
+        for link, folder in self.links().items():
+            if link.is_dir() and not link.is_symlink():  # of an earlier attempt without this link
+                shutil.rmtree(link)
+            link.unlink(missing_ok=True)
+            link.parent.mkdir(mode=0o700, exist_ok=True)
+            link.symlink_to(folder)
+            sync_folder(link.parent)
+
+    def roots(self) -> list[Path]:
+        return [self.into, *self.links().values()]
+
+    @property
+    def withheld_control(self) -> Path:
+        return self.into / f"{_CONTROL}.unfinished"
+
+    def release(self) -> None:
+        """Give the control file its name, so that a server can start."""
+        self.withheld_control.replace(self.into / _CONTROL)
+        sync_folder(self.withheld_control.parent)
+
+    def withhold(self) -> None:
+        """Take the control file's name away. No server may run on the folder."""
+        if (self.into / _CONTROL).exists():
+            (self.into / _CONTROL).replace(self.withheld_control)
+            sync_folder(self.withheld_control.parent)
+
+    def hand_over(self, owner: Account) -> None:
+        """As root, give the restored files to the user that runs PostgreSQL."""
+        for root in self.roots() if os.geteuid() == 0 else ():
+            os.chown(root, owner.uid, owner.gid)
+            for tree in root.glob("PG_*") if root in self.tablespaces.values() else [root]:
+                chown_tree(tree, owner)
+
+    def claim(self, record: Mapping[str, Any], *, rebuild: bool = False) -> bool:
+        """Create the folders and the marker. True: the folders have an unfinished recovery, which is continued.
+
+        ``rebuild``: replace the existing database, as if it were an unfinished recovery. The caller has checked that
+        this is allowed and that no server runs on it. Raises Refused for any other content.
+        """
+        ours = self.check(rebuild=rebuild)
+        with disk_errors(self.into):
+            _make_folder(self.into)
+            self.into.chmod(0o700)
+            if not rebuild:  # the caller's database needs its marker first
+                self.withhold()
+            self._drop_unused(_claimed(self._record()) - set(self.roots()))
+            self._create(record)
+            self.withhold()
+        return ours
+
+    def _drop_unused(self, folders: set[Path]) -> None:
+        """Give up folders of an earlier attempt. One that the user has named keeps its files: it may have a new use."""
+        pg_wal = self.into / "pg_wal"
+        if pg_wal.is_symlink() and pg_wal.readlink() in folders:
+            pg_wal.unlink()
+        for folder in folders:
+            if folder.parent == _sibling(self.into) and folder.is_dir():
+                shutil.rmtree(folder)
+
+    def _create(self, record: Mapping[str, Any]) -> None:
+        """The marker comes first, because it names the other folders."""
+        spaces = [str(path) for path in self.tablespaces.values()]
+        self.mark({**record, "finished": False, "tablespaces": spaces, "wal": str(self.wal or "")})
+        for root in self.links().values():
+            _make_folder(root)
+
+    def check(self, *, rebuild: bool = False) -> bool:
+        """Like `claim`, but writes nothing. Raises BadInput for folders that are not usable."""
+        ours = rebuild or self._unfinished()
+        claimed = self.roots() if rebuild else [self.into, *_claimed(self._record())]
+        self.check_roots(claimed=set(claimed) if ours else set())
+        return ours
+
+    def check_roots(self, *, claimed: set[Path]) -> None:
+        """Raises BadInput, Refused. Only the ``claimed`` folders may have files."""
+        for root in self.roots():
+            if root.exists() and not root.is_dir():
+                raise Refused(f"{root} is not a folder", hint="name a new or an empty folder")
+            # A recovery that was killed while it wrote its first marker leaves only the temporary file.
+            found = next((each.name for each in _listed(root) if each.name != f"{MARKER}.new"), None)
+            if root not in claimed and found is not None:
+                hint = "name a new folder inside it" if found == "lost+found" else "name a new or an empty folder"
+                if root == self.into and self._record().get("finished") and (root / "backup_label").exists():
+                    hint = f"start this finished recovery with pg_ctl start -D {root}, or {hint}"
+                elif root == self.into and self.reusable and (root / "PG_VERSION").exists():
+                    hint += ", or replace this database with recover --reuse"
+                oid = next((oid for oid, folder in self.tablespaces.items() if folder == root), None)
+                hint += f" (recover --tablespace {oid}=DIR)" if oid else ""
+                raise Refused(
+                    f"{root} is not empty, it contains {shown_path(found)}", hint=f"{hint}; it was not changed"
+                )
+            inside = next((other for other in self.roots() if other != root and root.is_relative_to(other)), None)
+            if root not in claimed and (inside or self.roots().count(root) > 1):
+                raise BadInput(
+                    f"{root} is named for two parts of the database",
+                    hint="give each tablespace and the WAL a folder of its own, outside the data folder",
+                )
+            existing = existing_parent(root)
+            if not os.access(existing, os.W_OK | os.X_OK):
+                raise BadInput(f"{existing} cannot be written", hint="check its permissions, or name another folder")
+
+    def mark(self, record: Mapping[str, Any]) -> None:
+        """Replace the marker, durably."""
+        write_durably(self.into / MARKER, f"{json.dumps(record, indent=1)}\n")
+
+    def amend_marker(self, **fields: Any) -> None:
+        self.mark({**self._record(), **fields})
+
+    def space_needed(self, manifest: Manifest, wal_bytes: int) -> Mapping[Path, int]:
+        """Folder → the bytes that a new recovery writes there."""
+        wanted = dict.fromkeys(self.roots(), 0)
+        wanted[self.wal or self.into] += wal_bytes
+        for file in manifest.files:
+            path = self.path(file.path)
+            if path is not None:
+                wanted[next(root for root in reversed(self.roots()) if path.is_relative_to(root))] += file.size
+        return wanted
+
+    def check_room(self, bytes_wanted: Mapping[Path, int]) -> None:
+        """Check the free disk space. ``bytes_wanted``: folder → bytes still to be written. Raises BadInput."""
+        disks: dict[int, tuple[Path, int]] = {}
+        for root, wanted in bytes_wanted.items():
+            folder = existing_parent(root)
+            device = folder.stat().st_dev
+            first, so_far = disks.get(device, (folder, 0))
+            disks[device] = (first, so_far + wanted)
+        for folder, wanted in disks.values():
+            free = shutil.disk_usage(folder).free
+            if wanted + _MARGIN_BYTES > free:
+                raise BadInput(
+                    f"the disk of {folder} has {free:,} bytes free, and the recovery needs {wanted + _MARGIN_BYTES:,}",
+                    hint="free disk space, or name a folder on another disk; an unfinished recovery continues where "
+                    "it stopped",
+                )
+
+    def _unfinished(self) -> bool:
+        if self._record().get("finished") is not False:
+            return False
+        refuse_running(self.into)
+        return True
+
+    def _record(self) -> dict[str, Any]:
+        return read_marker(self.into) or {}
+
+
+def read_marker(into: Path) -> dict[str, Any] | None:
+    """None: the folder has no marker."""
+    try:
+        record = json.loads((into / MARKER).read_text())
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except ValueError:
+        return {}  # not written by this program, which replaces the marker atomically
+    return record if isinstance(record, dict) else {}
+
+
+def _claimed(record: Mapping[str, Any]) -> set[Path]:
+    """The folders outside the data folder that an unfinished recovery has taken: empty ones, or the old server's."""
+    reused = record.get("reused", {}).get("tablespaces", {}).values()
+    folders = [*record.get("tablespaces", ()), *reused, record.get("wal")] if record.get("finished") is False else []
+    return {Path(folder) for folder in folders if folder}
+
+
+def _make_folder(folder: Path) -> None:
+    """New parent folders are open to all users whatever the umask is, because PostgreSQL may run as another one."""
+    for parent in reversed(folder.parents):
+        if not parent.exists():
+            parent.mkdir(exist_ok=True)
+            parent.chmod(0o755)
+    folder.mkdir(mode=0o700, exist_ok=True)
+
+
+def _sibling(into: Path) -> Path:
+    return into.with_name(f"{into.name}-tablespaces")
+
+
+def shown_path(path: str) -> str:
+    """The path as printable text: it may contain bytes that are not UTF-8."""
+    return path.encode(errors="surrogateescape").decode(errors="backslashreplace")
+
+
+def existing_parent(path: Path) -> Path:
+    """The folder itself, or its nearest parent that exists."""
+    return next(each for each in (path, *path.absolute().parents) if each.exists())
+
+
+def _listed(folder: Path) -> Iterator[Path]:
+    """The entries of a folder. Raises BadInput where it is not readable."""
+    try:
+        yield from folder.iterdir() if folder.exists() else ()
+    except OSError as error:
+        raise BadInput(f"cannot read {folder}: {error.strerror}", hint="check its permissions") from None
+
+
+def refuse_running(data_dir: Path) -> None:
+    """Raises Refused where a PostgreSQL runs on the folder."""
+    try:
+        pid = int((data_dir / "postmaster.pid").read_text().split("\n", 1)[0])
+        running = Path(psutil.Process(pid).cwd()) == data_dir.resolve()
+    except (OSError, ValueError, psutil.Error):
+        return
+    if running:
+        raise Refused(f"PostgreSQL is running in {data_dir}, process {pid}", hint=f"stop it: pg_ctl stop -D {data_dir}")
+
+
+def write_durably(path: Path, text: str) -> None:
+    """Create or replace a file atomically and sync it to disk. An existing file keeps its owner."""
+    new = path.with_name(f"{path.name}.new")
+    with new.open("w", errors="surrogateescape") as file:
+        os.fchmod(file.fileno(), 0o600)
+        if path.exists() and os.geteuid() == 0:
+            # The file may belong to PostgreSQL's user, who has to be able to read the new one.
+            before = path.stat()
+            os.fchown(file.fileno(), before.st_uid, before.st_gid)
+        file.write(text)
+        file.flush()
+        os.fsync(file.fileno())
+    new.replace(path)
+    sync_folder(path.parent)
+
+
+@contextmanager
+def disk_errors(folder: Path) -> Iterator[None]:
+    """Convert OSError to errors with hints."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno in {errno.ENOSPC, errno.EDQUOT}:
+            raise Unavailable(
+                f"the disk of {folder} is full",
+                hint="free disk space and run the same command again: it continues where it stopped; or delete the "
+                "folder",
+            ) from None
+        raise BadInput(
+            f"cannot write {error.filename or folder}: {error.strerror}", hint="check the folder and its permissions"
+        ) from None

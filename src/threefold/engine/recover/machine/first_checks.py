@@ -1,0 +1,99 @@
+"""Checks a recovery's folder, user and addresses before it reads from the stores."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from threefold.engine.recover.folder.destination import Destination, existing_parent, read_marker
+from threefold.engine.recover.machine.addresses import check_addresses
+from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.binaries import Account, account
+from threefold.postgres.wal.layout import parse_segment_name
+from threefold.postgres.wal.timed_records import TimedKind, timed_records
+
+
+@contextmanager
+def sole_recovery(into: Path) -> Iterator[Callable[[], None]]:
+    """Lock the folder, because a second recovery would delete the WAL that the first has fetched. Raises Refused.
+
+    Yields the function that locks a folder which was created later.
+    """
+    held: list[int] = []
+
+    def lock() -> None:
+        with suppress(OSError):  # a new folder, or a file system without such locks
+            if not held:
+                held.append(os.open(into, os.O_RDONLY | os.O_DIRECTORY))
+                stack.callback(os.close, held[0])
+            try:
+                fcntl.flock(held[0], fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise Refused(f"another recovery is running in {into}", hint="wait for it, or stop it") from None
+
+    with ExitStack() as stack:
+        lock()
+        yield lock
+
+
+def check_first(
+    into: Path, listening: Mapping[str, str] | None, run_as: str | None = None, *, checked: bool = False
+) -> None:
+    """Check them. ``listening``: port and addresses of the server to start, if any. Raises BadInput, Refused.
+
+    ``checked``: the folder has a database that may be replaced.
+    """
+    if not checked and Destination(into.absolute(), {}, reusable=True).check() and was_used(into):
+        raise Refused(
+            f"a server has run on {into} since its recovery was interrupted, and may have newer changes",
+            hint="use it as it is, or delete it and its tablespaces and recover again; nothing was changed",
+        )
+    if listening is None:
+        return
+    user = account(run_as)
+    check_access(Destination(into.absolute(), {}), user)
+    check_addresses(listening, user)
+
+
+def check_access(destination: Destination, user: Account) -> None:
+    """Raises BadInput where ``user`` could not reach one of the folders."""
+    for root in destination.roots():
+        if closed := inaccessible_parent(user, root):
+            raise BadInput(
+                f"the user {user.name}, which runs PostgreSQL, has no access to {closed}",
+                hint=f"name another folder{' with --into' if root == destination.into else ''}, or allow access: "
+                f"chmod o+x {closed}",
+            )
+
+
+def was_used(into: Path) -> bool:
+    """Whether an unfinished recovery's server has committed a transaction. It outlives a killed `threefold recover`."""
+    record = read_marker(into) or {}
+    if "replay_end" not in record:  # then only a folder of an earlier release has a control file
+        started = (into / "global" / "pg_control").exists() and not (into / "backup_label").exists()
+        return started and "wal" not in record and not (into / "recovery.signal").exists()
+    end, size = Lsn.parse(record["replay_end"]), record["segment_size"]
+    starts = {path: parse_segment_name(path.name, size)[1] * size for path in (into / "pg_wal").glob("[0-9A-F]" * 24)}
+    return all(start > end for start in starts.values()) or any(
+        each.kind is TimedKind.COMMIT and each.start >= end
+        for path, start in starts.items()
+        if start + size > end
+        for each in timed_records(path.read_bytes(), start=Lsn(start), segment_size=size)
+    )
+
+
+def inaccessible_parent(user: Account, into: Path) -> Path | None:
+    """As root: the first parent folder of ``into`` that ``user`` cannot traverse."""
+    if os.geteuid() != 0:
+        return None
+    above = existing_parent(into.absolute().parent).resolve()
+    for folder in reversed((above, *above.parents)):
+        found = folder.stat()
+        bit = 0o100 if found.st_uid == user.uid else 0o010 if found.st_gid == user.gid else 0o001
+        if not found.st_mode & bit:
+            return folder
+    return None

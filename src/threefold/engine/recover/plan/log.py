@@ -1,0 +1,186 @@
+"""The interface through which a recovery reads the log: its extent and its bytes. The quorum log implements it."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final, Protocol
+
+from threefold.engine.recover.plan.partial_log import read_partial_log
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Damaged, NotFound
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.wal.layout import PAGE_BYTES, first_boundary, records, segment_no, segment_start
+from threefold.storage.quorum.entry_cache import EntryCache
+from threefold.storage.quorum.history import EarlierPart
+from threefold.storage.quorum.recovery_reader import Extent, read_extent, read_histories, read_wal
+from threefold.storage.stores.reads import Reader
+from threefold.storage.stores.store import ObjectStore
+from threefold.storage.vault.manifest import Summary
+
+_MAX_SEARCH_BYTES: Final = 64 * 2**20  # the search for one record ends after a longer read
+
+
+class LogExtent(Protocol):
+    """The range of the log, [start, end), along the history of ``timeline``."""
+
+    @property
+    def system_identifier(self) -> int: ...
+    @property
+    def systems(self) -> Sequence[int]:
+        """The system identifiers of the log up to this part: pg_upgrade makes a new one."""
+        ...
+
+    @property
+    def segment_size(self) -> int:
+        """PostgreSQL's wal_segment_size, bytes."""
+        ...
+
+    @property
+    def part(self) -> int:
+        """The number of this part of the log (quorum/parts.py)."""
+        ...
+
+    @property
+    def earlier(self) -> Sequence[EarlierPart]:
+        """The earlier parts, oldest first."""
+        ...
+
+    @property
+    def timeline(self) -> int: ...
+    @property
+    def start(self) -> Lsn: ...
+    @property
+    def end(self) -> Lsn: ...
+    @property
+    def history_files(self) -> Mapping[int, bytes]:
+        """The history files of all known timelines, also of abandoned ones."""
+        ...
+
+    @property
+    def notes(self) -> Sequence[str]:
+        """Uncertainties that the reader found, as sentences for the operator."""
+        ...
+
+
+class OpenLog(Protocol):
+    """The log in the state that it had when it was opened."""
+
+    @property
+    def extent(self) -> LogExtent: ...
+
+    def read(self, start: Lsn, end: Lsn, *, may_stop: bool = False) -> AsyncGenerator[tuple[int, Lsn, bytes]]:
+        """(timeline, start, bytes) in order and without a gap, verified. Raises Damaged, Unavailable, NotFound.
+
+        ``may_stop``: fetch little ahead.
+        """
+        ...
+
+
+class LogOpener(Protocol):
+    """Opens the log on all stores, or on one of them: its newest part, or an earlier one by its number."""
+
+    async def __call__(
+        self,
+        stores: Mapping[str, ObjectStore],
+        keyring: Keyring,
+        clock: Clock,
+        note: Callable[[str], None],
+        *,
+        part: int | None = None,
+    ) -> OpenLog:
+        """Raises Unavailable, NotFound, BadInput, Refused."""
+        ...
+
+
+class _QuorumLog:
+    def __init__(self, extent: LogExtent, read: Callable[..., AsyncGenerator[tuple[int, Lsn, bytes]]]) -> None:
+        self.extent = extent
+        self.read = read
+
+
+async def has_record_after(log: OpenLog, position: Lsn) -> bool:
+    """Whether a complete record is found that begins at or after ``position``. The log can end within a record.
+
+    False also if the log is damaged there, or if that record ends far away. Raises Unavailable.
+    """
+    end, size = log.extent.end, log.extent.segment_size
+    start = Lsn(position - position % PAGE_BYTES)
+    with suppress(Damaged, NotFound):
+        if not any(await _read(log, start, min(end, start + PAGE_BYTES))):  # zeros fill a segment after a switch record
+            start = segment_start(segment_no(start, size) + 1, size)
+        length = 2 * PAGE_BYTES
+        while start < end:
+            data = await _read(log, start, min(end, start + length))
+            first = first_boundary(data, start=start)
+            found = records(data, start=start, at=first, segment_size=size) if first else ()
+            if any(each.start >= position for each in found):
+                return True
+            if start + length >= end or length > _MAX_SEARCH_BYTES:
+                break
+            length *= 8
+    return False
+
+
+async def _read(log: OpenLog, start: Lsn, end: int) -> bytes:
+    return b"".join([piece async for _, _, piece in log.read(start, Lsn(end))])
+
+
+async def open_quorum_log(
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    clock: Clock,
+    note: Callable[[str], None],
+    *,
+    part: int | None = None,
+) -> OpenLog:
+    """Open the quorum log (quorum/recovery_reader.py)."""
+    return opened_log(stores, keyring, clock, note, await read_extent(stores, keyring, clock, note, part=part))
+
+
+async def open_log_quickly(
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    clock: Clock,
+    note: Callable[[str], None],
+    *,
+    part: int | None = None,
+    cache: EntryCache | None = None,
+) -> OpenLog:
+    """Open the quorum log during a switch, without waiting for a slow store whose answer could only add warnings."""
+    extent = await read_extent(stores, keyring, clock, note, hurried=True, part=part, cache=cache)
+    return opened_log(stores, keyring, clock, note, extent)
+
+
+async def open_fenced_log(
+    stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, note: Callable[[str], None], fenced: Extent
+) -> OpenLog:
+    """Open the log that this process has just fenced. Reads only the history files, which ``fenced`` lacks."""
+    reader = Reader({name: stores[name] for name in fenced.stores}, clock, note)
+    extent = replace(fenced, history_files=await read_histories(reader, keyring, fenced.found))
+    return opened_log(stores, keyring, clock, note, extent)
+
+
+def opened_log(
+    stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, note: Callable[[str], None], extent: Extent
+) -> OpenLog:
+    """The log whose extent was already read."""
+
+    def read(start: Lsn, end: Lsn, *, may_stop: bool = False) -> AsyncGenerator[tuple[int, Lsn, bytes]]:
+        return read_wal(stores, keyring, clock, extent, start=start, end=end, note=note, may_stop=may_stop)
+
+    return _QuorumLog(extent, read)
+
+
+async def open_partial_log(
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    clock: Clock,
+    snapshots: Sequence[Summary],
+    note: Callable[[str], None],
+) -> OpenLog | None:
+    """Open the intact part of a damaged log (partial_log.py)."""
+    extent = await read_partial_log(stores, keyring, clock, snapshots, note)
+    return None if extent is None else opened_log(stores, keyring, clock, note, extent)

@@ -1,0 +1,157 @@
+"""Plans a recovery: which snapshot to restore, and how far to replay the log. Pure.
+
+A snapshot is usable if the log has all WAL from its start to its stop LSN, and its timeline is the log's newest one or
+an ancestor that was left no earlier than the snapshot's stop. Of the usable snapshots, the newest one at or before the
+target is chosen; one with damaged pages only if there is no other, because an earlier one and the log give intact
+pages. For a target without a position, the oldest one is chosen; `recover` first finds a restore point's position.
+
+The WAL begins at the start of the segment that contains the snapshot's start, because PostgreSQL first reads that
+segment's first page. Positions are compared as LSNs of one history; times are compared only for a target time.
+
+All compared times come from the primary's clock. It stamps the commits, and the snapshot's stop time was read from it
+after the stop. So a snapshot that stopped at or before the target has no later commit, whatever the local clock says.
+Later commits could not be undone, and PostgreSQL would not notice them. This requires that the primary's clock is never
+set back, neither manually nor by a new primary whose clock is behind. After that, use an LSN as the target.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime
+
+from threefold.engine.recover.plan.log import LogExtent
+from threefold.engine.recover.plan.targets import Immediate, Latest, Position, RestorePoint, Target, Time
+from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.time_text import iso
+from threefold.postgres.wal.layout import segment_no, segment_start
+from threefold.postgres.wal.timeline import contains, parse_history, timeline_at
+from threefold.storage.vault.manifest import Summary
+from threefold.storage.vault.revisions import original
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """Restore ``snapshot``, then replay [start, end) of ``timeline``.
+
+    ``idle``: the log is known to be complete up to the target time, even if it has no later commit.
+    """
+
+    snapshot: Summary
+    target: Target
+    timeline: int
+    start: Lsn
+    end: Lsn
+    idle: bool = False
+
+    @property
+    def wal_bytes(self) -> int:
+        return self.end - self.start
+
+    @property
+    def min_wal_room(self) -> int:
+        """The disk space that the WAL is known to need. A time has no position until its log is fetched."""
+        end = self.snapshot.stop if isinstance(self.target, Time) else self.end
+        return end - self.start + self.snapshot.segment_size
+
+
+def choose(snapshots: Sequence[Summary], extent: LogExtent, target: Target, *, snapshot: str | None = None) -> Plan:
+    """The plan. Raises BadInput for a target that the stores do not reach, NotFound where nothing can be restored."""
+    history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
+    if snapshot is not None:
+        # The name may have another revision, or none: use the revision that exists.
+        snapshots = [each for each in snapshots if original(each.id) == original(snapshot)]
+        if not snapshots:
+            raise BadInput(f"snapshot {snapshot} not found", hint="`threefold list` shows the snapshots")
+    if not snapshots:
+        raise NotFound("the stores have no snapshot", hint="take one with `threefold snapshot`")
+    usable = usable_snapshots(snapshots, extent)
+    if not usable:
+        newest = max(snapshots, key=lambda each: each.id)
+        raise NotFound(
+            f"snapshot {newest.id} is not usable: {why_unusable(newest, extent)}",
+            hint="`threefold verify` shows what is missing; another store may have it",
+        )
+    chosen = _newest_before(usable, extent, target)
+    match target:
+        case Position(lsn):
+            end = lsn
+        case Immediate():
+            end = chosen.stop
+        case Latest() | Time() | RestorePoint():
+            end = extent.end
+    return Plan(
+        snapshot=chosen,
+        target=target,
+        timeline=timeline_at(history, end - 1) if isinstance(target, Position | Immediate) else extent.timeline,
+        start=segment_begin(chosen),
+        end=end,
+    )
+
+
+def checked_end(plan: Plan, newest: datetime | None, complete_until: datetime) -> Plan:
+    """The plan for a target time, after the log's end was read. Raises BadInput where the log does not reach the time.
+
+    ``newest``: the latest commit in the log. ``complete_until``: the log has all commits up to this time. Between the
+    two, the database was idle.
+    """
+    if not isinstance(plan.target, Time) or (newest is not None and newest > plan.target.at):
+        return plan
+    if plan.target.at <= complete_until:
+        return replace(plan, idle=True)
+    last = f"its last commit was at {iso(newest)}" if newest else f"it has no commit after {iso(plan.snapshot.stopped)}"
+    raise BadInput(
+        f"the log does not reach {iso(plan.target.at)}: {last}", hint="`--to latest` recovers everything in the log"
+    )
+
+
+def segment_begin(snapshot: Summary) -> Lsn:
+    """The start of the WAL that a snapshot needs."""
+    return segment_start(segment_no(snapshot.start, snapshot.segment_size), snapshot.segment_size)
+
+
+def usable_snapshots(snapshots: Sequence[Summary], extent: LogExtent) -> list[Summary]:
+    """The snapshots from which this log can be replayed, oldest first."""
+    return sorted((each for each in snapshots if not why_unusable(each, extent)), key=lambda each: (each.stop, each.id))
+
+
+def why_unusable(snapshot: Summary, extent: LogExtent) -> str:
+    """The reason why a snapshot is not usable; "" if it is."""
+    history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
+    if snapshot.system_identifier != extent.system_identifier:
+        return "it belongs to another database cluster than the log"
+    if snapshot.part != extent.part:
+        return f"it belongs to part {snapshot.part} of the log, not to part {extent.part}"
+    if segment_begin(snapshot) < extent.start:
+        return f"it needs WAL from {segment_begin(snapshot)} on, but the log begins at {extent.start}"
+    if snapshot.stop > extent.end:
+        return f"it needs WAL up to {snapshot.stop}, but the log ends at {extent.end}"
+    if not contains(history, snapshot.timeline, snapshot.stop):
+        return f"its timeline {snapshot.timeline} was left before its stop, {snapshot.stop}"
+    return ""
+
+
+def _newest_before(usable: Sequence[Summary], extent: LogExtent, target: Target) -> Summary:
+    oldest, newest = usable[0], usable[-1]
+    match target:
+        case Immediate():
+            return newest
+        case Latest():
+            before = list(usable)
+        case RestorePoint():
+            return oldest
+        case Position(lsn):
+            if lsn > extent.end:
+                raise _out_of_range_error(f"{lsn} is after the last recovery point, {extent.end}")
+            before = [each for each in usable if each.stop <= lsn]
+        case Time(at):
+            before = [each for each in usable if each.stopped <= at]
+    if not before:
+        first = oldest.stop if isinstance(target, Position) else iso(oldest.stopped)
+        raise _out_of_range_error(f"{target} is before the first recovery point, {first}")
+    return next((each for each in reversed(before) if not each.damaged_pages), before[-1])
+
+
+def _out_of_range_error(message: str) -> ThreefoldError:
+    return BadInput(message, hint="`threefold list` shows the recovery points")

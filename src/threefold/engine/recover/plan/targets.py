@@ -1,0 +1,97 @@
+"""The recovery targets that ``--to`` accepts. Pure.
+
+``recovery_target_lsn`` is not used, because PostgreSQL aborts if the WAL ends before a configured target. Instead, it
+gets only the WAL up to the target, and replays up to the last complete record there. The position of a time or a
+restore point is found in the WAL first (wal/stop_point.py).
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from datetime import datetime
+
+from threefold.kernel import time_text
+from threefold.kernel.errors import BadInput
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.text_file import stripped
+
+_HINT = f"write latest, an LSN (16/B374D848), a time with its zone ({time_text.EXAMPLE}), name:NAME, or immediate"
+_LSN = re.compile(r"(?:lsn\b[ :=]*)?([0-9a-f]{1,8}/[0-9a-f]{1,8})", re.ASCII | re.IGNORECASE)
+_TIME_OF_DAY = re.compile(r"\d{1,2}:\d\d(?!.*\d{4}).*")
+
+
+@dataclass(frozen=True, slots=True)
+class Latest:
+    """The end of the log."""
+
+    def __str__(self) -> str:
+        return "latest"
+
+
+@dataclass(frozen=True, slots=True)
+class Immediate:
+    """The moment at which a snapshot is consistent, which needs the least replay."""
+
+    def __str__(self) -> str:
+        return "immediate"
+
+
+@dataclass(frozen=True, slots=True)
+class Position:
+    """Every record that ends at or before ``lsn``."""
+
+    lsn: Lsn
+
+    def __str__(self) -> str:
+        return str(self.lsn)
+
+
+@dataclass(frozen=True, slots=True)
+class Time:
+    """Every transaction committed up to ``at``, by the primary's clock."""
+
+    at: datetime
+
+    def __str__(self) -> str:
+        return self.at.isoformat()
+
+
+@dataclass(frozen=True, slots=True)
+class RestorePoint:
+    """The position that ``pg_create_restore_point('name')`` has marked."""
+
+    name: str
+
+    def __str__(self) -> str:
+        return f"name:{self.name}"
+
+
+Target = Latest | Immediate | Position | Time | RestorePoint
+
+
+def parse_target(text: str) -> Target:
+    """Parse the value of ``--to``. Raises BadInput."""
+    kind, colon, name = text.strip().partition(":")
+    if stripped(kind).lower() == "name" and colon:
+        if not 0 < len(name.encode()) < 64:
+            raise BadInput("the name of a restore point has 1 to 63 bytes", hint=_HINT)
+        return RestorePoint(name)
+    plain = time_text.clean(text)
+    match plain.lower():
+        case "latest":
+            return Latest()
+        case "immediate":
+            return Immediate()
+    if lsn := _LSN.fullmatch(plain):
+        return Position(Lsn.parse(lsn[1]))
+    if time := time_text.parse_written_time(text):
+        return Time(time.moment())
+    raise BadInput(f"not a recovery target: {text!r}{_missing_part(plain)}", hint=_HINT)
+
+
+def _missing_part(text: str) -> str:
+    """What an incomplete time lacks, as the end of a message; empty for other text."""
+    if time_text.parse_written_time(f"{text} 00:00"):
+        return " is a date without a time of day"
+    return " is a time of day without a date" if _TIME_OF_DAY.fullmatch(text) else ""

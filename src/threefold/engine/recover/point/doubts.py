@@ -1,0 +1,84 @@
+"""Says what a recovery cannot prove: that no commit was confirmed after its end, or without its files."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from datetime import datetime
+from typing import Final
+
+from threefold.engine.recover.plan.log import LogExtent
+from threefold.engine.recover.plan.targets import Latest
+from threefold.engine.recover.point.point_search import PointSearch
+from threefold.engine.recover.point.protected_server import LeaderReport
+from threefold.engine.recover.wal.stop_point import StopPoint
+from threefold.kernel.errors import Damaged, Unavailable
+from threefold.kernel.lsn import Lsn
+from threefold.storage.quorum.declarations import Declared
+from threefold.storage.quorum.degraded import DRAINED
+from threefold.storage.quorum.period_keys import place_of
+from threefold.storage.quorum.recovery_reader import Extent
+
+_MIN_WAIT_S: Final = 5.0  # the shortest max_wait: no period can have begun within this time of a leader's report
+_READ_PERIODS: Final = 3
+
+
+async def note_guard(search: PointSearch, extent: LogExtent, stop: StopPoint) -> None:
+    """Note what the guard may have confirmed that this recovery lacks. Reading the log has noted open periods."""
+    if not isinstance(extent, Extent) or extent.declared is None:
+        return
+    if not isinstance(search.target, Latest):
+        doubt = await _within_period(extent.declared, extent.system_identifier, stop)
+    elif search.protected is not None and (extent.declared.limited or not extent.declared.complete):
+        doubt = await limit_doubt(
+            extent, stop.last_commit, await search.protected.last_report(), search.vault.clock.now()
+        )
+    else:
+        doubt = ""
+    if doubt:
+        search.progress.note(doubt)
+
+
+async def limit_doubt(extent: Extent, last: datetime | None, leader: LeaderReport | None, now: datetime) -> str:
+    """Why commits after the log's end may be missing, although no period is declared; "" if they cannot be.
+
+    A site that is cut off looks like a lost one, and cannot declare that it goes on. ``last``: the log's last commit.
+    """
+    streams = leader is not None and leader.streaming and abs((now - leader.at).total_seconds()) <= _MIN_WAIT_S
+    if extent.declared is None or streams:
+        return ""
+    declared = await extent.declared.completed()
+    after = f"{last:%Y-%m-%d %H:%M:%S} UTC ({extent.end})" if last else str(extent.end)
+    if declared.limited:
+        return (
+            f"commits after {after} may be missing: [system] max_wait lets work go on without the stores, and they "
+            "cannot show whether it did"
+        )
+    return (
+        "" if declared.complete else f"unknown whether a guard confirmed commits after {after}: too few stores answer"
+    )
+
+
+async def _within_period(declared: Declared, system: int, stop: StopPoint) -> str:
+    """A commit of a period can be ahead of its file, and so can a recovery that stops there."""
+    places = {key: place for key in declared.holders if key.endswith(DRAINED) and (place := place_of(key))}
+    earlier = [key for key, at in places.items() if at[:2] == (system, stop.timeline) and at.start < stop.end]
+    for key in sorted(earlier, reverse=True)[:_READ_PERIODS]:
+        with suppress(Damaged, Unavailable):
+            if ((ended := await declared.read(key)).end or 0) > stop.end:
+                return (
+                    f"this moment is in a period in which work went on unprotected, from {ended.start} until "
+                    f"{ended.moment}: files that were saved in it may be missing, as they were stored later"
+                )
+    return ""
+
+
+def single_store_note(only: str, end: Lsn) -> str:
+    """The note about a recovery from a single store.
+
+    A store that was behind looks complete by itself. An entry that only this store has may come from a fenced writer.
+    """
+    return (
+        f"only {only} was read. It has the log without a gap up to {end}, and every byte that is used is verified. It "
+        f"cannot prove that the log ends there: changes that were confirmed while {only} was behind are only on the "
+        "other two stores, and its last changes may never have been confirmed"
+    )

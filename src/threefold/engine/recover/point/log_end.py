@@ -1,0 +1,93 @@
+"""Checks whether the log reaches a target time, by reading its last commits before the restore.
+
+A recovery to a time ends before the first later commit, and fails if the log has none. An idle database writes no
+commits: its last state is also its state at any later time, as long as the leader was receiving its WAL. The leader's
+last beacon says until when, also after a disaster.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+from typing import Final
+
+from threefold.engine.recover.plan.log import OpenLog
+from threefold.engine.recover.plan.replay_plan import Plan, checked_end, usable_snapshots
+from threefold.engine.recover.plan.targets import Time
+from threefold.engine.recover.point.protected_server import FRESH, LeaderReport
+from threefold.kernel.errors import Damaged, NotFound, Unavailable
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.wal.timed_records import commit_times
+from threefold.storage.vault.manifest import Summary
+
+_FIRST_READ_BYTES: Final = 1024 * 1024
+_GROWTH: Final = 8
+_MAX_WINDOW_BYTES: Final = 64 * 1024 * 1024
+_MAX_READ_BYTES: Final = 1024 * 1024 * 1024
+
+
+async def check_end(
+    plan: Plan, log: OpenLog, snapshots: Sequence[Summary], report: LeaderReport | None, now: datetime
+) -> Plan:
+    """Adapt the plan to the log's end. Raises BadInput where the log does not reach the target time.
+
+    ``report`` is None where ``log`` is an earlier part: the leader writes the newest one. It has to be read before
+    the log, and ``now`` with it.
+    """
+    if not isinstance(plan.target, Time):
+        return plan
+    usable = usable_snapshots(snapshots, log.extent)
+    if plan.target.at <= (proven := complete_until(None, log.extent.end, usable, report, now)):
+        return checked_end(plan, None, proven)
+    try:
+        newest = await _newest_commit(plan, log)
+    except (Damaged, NotFound, Unavailable):
+        return plan  # the recovery reads the same bytes and reports the error with more details
+    return checked_end(plan, newest, complete_until(newest, log.extent.end, usable, report, now))
+
+
+async def last_moment(
+    plan: Plan, log: OpenLog, snapshots: Sequence[Summary], report: LeaderReport | None, now: datetime
+) -> datetime | None:
+    """The last time that `check_end` accepts, also if the leader fails now; None: unknown."""
+    try:
+        newest = await _newest_commit(plan, log)
+    except (Damaged, NotFound, Unavailable):
+        return None
+    return complete_until(
+        newest, log.extent.end, usable_snapshots(snapshots, log.extent), report, report.at if report else now
+    )
+
+
+def complete_until(
+    newest: datetime | None, end: Lsn, snapshots: Sequence[Summary], report: LeaderReport | None, now: datetime
+) -> datetime:
+    """The time up to which the log has all commits, rounded up, because commands print times in whole seconds."""
+    known = [each.stopped for each in snapshots if each.stop <= end]
+    if newest is not None:
+        known.append(newest)
+    if report is not None and report.wal_end is not None and report.wal_end[1] <= end:
+        known.append(report.wal_end[0])
+    if report is not None and report.streaming and (report.settled or end) <= end:
+        known.append(now if abs(now - report.at) <= FRESH else report.at)
+    return max(known).replace(microsecond=0) + timedelta(seconds=1)
+
+
+async def _newest_commit(plan: Plan, log: OpenLog) -> datetime | None:
+    """The latest commit, found by reading backwards in growing windows. Raises Unavailable if that would take too long.
+
+    No window spans two WAL segments: after a switch record, the rest of a segment is zeros, and the search for records
+    cannot continue there.
+    """
+    end, size = plan.end, _FIRST_READ_BYTES
+    while end > plan.start:
+        if plan.end - end > _MAX_READ_BYTES:
+            raise Unavailable("the last commit is too far from the log's end")
+        start = Lsn(max(plan.start, (end - 1) // size * size))
+        until = Lsn(min(plan.end, end + _FIRST_READ_BYTES))  # a record may begin in one window and end in the next
+        data = b"".join([part async for _, _, part in log.read(start, until)])
+        times = commit_times(data, start=start, segment_size=plan.snapshot.segment_size)
+        if times:
+            return max(times)
+        end, size = start, min(size * _GROWTH, _MAX_WINDOW_BYTES, plan.snapshot.segment_size)
+    return None

@@ -1,0 +1,142 @@
+"""Finds the snapshot and the part of the log for a recovery's target. Reads the stores, and writes nothing."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from functools import partial
+from pathlib import Path
+
+from threefold.engine.recover.plan.log import LogOpener, OpenLog, open_partial_log
+from threefold.engine.recover.plan.log_part import part_for
+from threefold.engine.recover.plan.replay_plan import Plan, choose
+from threefold.engine.recover.plan.targets import Immediate, Latest, Position, RestorePoint, Target, Time
+from threefold.engine.recover.point.after_upgrade import check_not_superseded, last_state_command, stopped_note
+from threefold.engine.recover.point.log_end import check_end
+from threefold.engine.recover.point.newest_point import find_newest_point, with_newest_point
+from threefold.engine.recover.point.protected_server import LeaderReport, ProtectedServer
+from threefold.engine.recover.point.restore_points import find_restore_point
+from threefold.kernel.errors import BadInput, Damaged, NotFound, ThreefoldError, Unavailable
+from threefold.kernel.progress import Progress
+from threefold.storage.stores.store import ObjectStore
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.manifest import Summary
+from threefold.storage.vault.revisions import original
+
+
+@dataclass
+class PointSearch:
+    """``vault`` has the stores to read. `find` replaces a ``target`` that is a restore point by its position."""
+
+    vault: Vault
+    all_stores: Mapping[str, ObjectStore]
+    progress: Progress
+    open_log: LogOpener
+    target: Target
+    protected: ProtectedServer | None = None
+    log: OpenLog | None = None
+    snapshots: Sequence[Summary] = ()
+    chosen: Plan | None = None
+    point_at: datetime | None = None  # the time of the restore point
+
+    async def find(self, snapshot: str | None) -> tuple[Plan, OpenLog]:
+        """``snapshot``: the one that the user has named. Raises BadInput, Refused, NotFound, Damaged, Unavailable."""
+        self.progress.step("plan", "finding the recovery points", unit="objects")
+        now = self.vault.clock.now()
+        report = await self._report() if isinstance(self.target, Time) else None
+        catalogue, opened = await asyncio.gather(self.vault.catalogue(), self._open())
+        self.snapshots = catalogue.summaries
+        for note in catalogue.notes:
+            self.progress.note(note)
+        log = opened if not isinstance(opened, ThreefoldError) else await self._open_damaged(opened)
+        if isinstance(self.target, RestorePoint):
+            snapshot = await self._find_restore_point(self.target, log, snapshot)
+        self.log = log = await self._part(log, snapshot)
+        plan = self.chosen = choose(self.snapshots, log.extent, self.target, snapshot=snapshot)
+        plan = await self._check_end(plan, log, report, now, newest=log is opened)
+        if snapshot is None and isinstance(self.target, Latest | Immediate):
+            await check_not_superseded(self.all_stores, self.vault.keyring, plan, self.progress.note)
+        return plan, log
+
+    async def _find_restore_point(self, target: RestorePoint, newest: OpenLog, snapshot: str | None) -> str:
+        """Replace the target by its position. Returns the snapshot to start from."""
+        open_part = partial(self.open_part, newest)
+        named = [each for each in self.snapshots if snapshot is None or original(each.id) == original(snapshot)]
+        if not named:
+            choose(named, newest.extent, target, snapshot=snapshot)  # raises the error for a missing snapshot
+        point = await find_restore_point(target, named, open_part, self.progress, first=snapshot is not None)
+        self.target, self.point_at = Position(point.end), point.at
+        return point.snapshot.id
+
+    async def open_part(self, opened: OpenLog, part: int) -> OpenLog:
+        """A part of the log; ``opened`` if it is that one."""
+        if part == opened.extent.part:
+            return opened
+        return await self.open_log(
+            self.vault.stores, self.vault.keyring, self.vault.clock, self.progress.note, part=part
+        )
+
+    async def _report(self) -> LeaderReport | None:
+        return await self.protected.last_report() if self.protected else None
+
+    async def _check_end(
+        self, plan: Plan, log: OpenLog, report: LeaderReport | None, now: datetime, *, newest: bool
+    ) -> Plan:
+        """``newest``: ``log`` is the part that the leader writes, and is undamaged."""
+        if newest and isinstance(self.target, Latest) and (last := await self._report()) and last.stopped:
+            self.progress.note(stopped_note(last))
+        try:
+            return await check_end(plan, log, self.snapshots, report if newest else None, now)
+        except BadInput as error:
+            if newest:
+                raise
+            hint = f"{last_state_command(plan.snapshot, plan.end)} gives the last state before that time"
+            raise BadInput(error.message, hint=hint) from None
+
+    async def _open(self) -> OpenLog | ThreefoldError:
+        vault = self.vault
+        try:
+            return await self.open_log(vault.stores, vault.keyring, vault.clock, self.progress.note)
+        except (Damaged, NotFound, Unavailable) as error:
+            return error
+
+    async def _part(self, newest: OpenLog, snapshot: str | None) -> OpenLog:
+        """The part of the log that contains the target."""
+        part, vault = part_for(self.snapshots, newest.extent, self.target, snapshot=snapshot), self.vault
+        if part == newest.extent.part:
+            return newest
+        self.progress.note(f"the recovery point is in an earlier part of the log: part {part}")
+        return await self.open_log(vault.stores, vault.keyring, vault.clock, self.progress.note, part=part)
+
+    async def _open_damaged(self, why: ThreefoldError) -> OpenLog:
+        """The readable part of a damaged log, where it contains the requested point. Raises ``why`` otherwise."""
+        vault, target = self.vault, self.target
+        log = self.log = await open_partial_log(
+            vault.stores, vault.keyring, vault.clock, self.snapshots, self.progress.note
+        )
+        if log is None:
+            raise why
+        named = isinstance(target, Time | Immediate) or (isinstance(target, Position) and target.lsn <= log.extent.end)
+        if not named:
+            raise why if isinstance(why, Damaged) else Damaged(why.message, hint=why.hint)
+        self.progress.note(f"{why.message}: the readable part of the log ends at {log.extent.end}")
+        return log
+
+    async def with_newest_point(self, error: ThreefoldError, into: Path) -> ThreefoldError:
+        """The error, extended by the newest recoverable point and the command for it."""
+        if self.log is None or not self.snapshots:
+            return error
+        self.progress.note(f"{error.message}; searching for the newest recoverable point")
+        try:
+            point = await find_newest_point(self.vault, self.log, self.snapshots, self.progress)
+        except ThreefoldError:
+            return error
+        same = (
+            point is not None
+            and self.chosen is not None
+            and (point.snapshot, point.lsn) == (self.chosen.snapshot.id, self.chosen.end)
+        )
+        only = next(iter(self.vault.stores)) if len(self.vault.stores) == 1 else ""
+        return error if same else with_newest_point(error, point, str(into), only=only)

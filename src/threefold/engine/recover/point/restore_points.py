@@ -1,0 +1,91 @@
+"""Finds a restore point by its name, by reading the log before anything is restored.
+
+PostgreSQL allows a name many times and would stop at the first one, which may be months before the one that is meant.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+
+from threefold.engine.recover.plan.log import OpenLog
+from threefold.engine.recover.plan.replay_plan import choose, usable_snapshots
+from threefold.engine.recover.plan.targets import Position, RestorePoint
+from threefold.engine.recover.point.after_upgrade import last_state_command
+from threefold.engine.recover.wal.wal_files import scan_log
+from threefold.engine.recover.wal.wal_scan import RESTORE_POINT
+from threefold.kernel.errors import BadInput
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.progress import Progress
+from threefold.kernel.time_text import iso
+from threefold.postgres.wal.record_search import WholeRecord
+from threefold.postgres.wal.timed_records import timed
+from threefold.storage.vault.manifest import Summary
+
+
+@dataclass(frozen=True, slots=True)
+class FoundPoint:
+    """A restore point, and the snapshot to start from."""
+
+    at: datetime
+    end: Lsn
+    snapshot: Summary
+
+    def __str__(self) -> str:
+        return f"{iso(self.at.replace(microsecond=0))}: {last_state_command(self.snapshot, self.end)}"
+
+
+async def find_restore_point(
+    target: RestorePoint,
+    snapshots: Sequence[Summary],
+    open_part: Callable[[int], Awaitable[OpenLog]],
+    progress: Progress,
+    *,
+    first: bool,
+) -> FoundPoint:
+    """The only point of this name after one of the ``snapshots``. Raises BadInput if there are none or several.
+
+    ``first``: the user has named the snapshot, so the first point after it is meant, and the search ends there.
+    """
+    found: list[FoundPoint] = []
+    for part in sorted({each.part for each in snapshots}):
+        found += await _points(target, snapshots, await open_part(part), progress, first=first)
+    if not found:
+        raise BadInput(
+            f"restore point {target.name!r} not found in the log after {'this' if first else 'the oldest'} snapshot",
+            hint="names are case-sensitive; recover --to latest gives everything that is there",
+        )
+    if first:
+        at = iso(found[0].at.replace(microsecond=0))
+        progress.note(
+            f"this is the first restore point {target.name!r} after the snapshot, from {at}; others may follow"
+        )
+    elif len(found) > 1:
+        ways = "".join(f"\n{each}" for each in reversed(found))
+        raise BadInput(
+            f"the log has {len(found)} restore points with the same name, {target.name!r}",
+            hint=f"choose one; the newest is first:{ways}",
+        )
+    return found[0]
+
+
+async def _points(
+    target: RestorePoint, snapshots: Sequence[Summary], log: OpenLog, progress: Progress, *, first: bool
+) -> list[FoundPoint]:
+    usable = usable_snapshots(snapshots, log.extent)
+    if not usable:
+        return []
+
+    def named(records: Sequence[WholeRecord]) -> list[FoundPoint]:
+        points = (timed(each) for each in records if each.type == RESTORE_POINT)
+        return [
+            FoundPoint(point.at, end, choose(usable, log.extent, Position(end)).snapshot)
+            for point in points
+            if point
+            and point.name == target.name.encode()
+            and (end := min(point.end, log.extent.end)) >= usable[0].stop
+        ]
+
+    title = "searching the log for the restore point"
+    return named(await scan_log(log, usable[0], log.extent.end, progress, title, until=named if first else None))

@@ -1,0 +1,1 @@
+"""Completes the restored folder, and lets PostgreSQL replay the log until the server can be opened."""

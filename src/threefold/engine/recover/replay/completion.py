@@ -1,0 +1,94 @@
+"""Turns a restored snapshot and its WAL into a folder that replays to the target however it is started.
+
+The target is in no setting: the WAL ends there. The limits and the timeline are in the control file, too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from threefold.engine.recover.folder.destination import Destination, shown_path, write_durably
+from threefold.engine.recover.plan.log import OpenLog, has_record_after
+from threefold.engine.recover.plan.replay_plan import Plan
+from threefold.engine.recover.plan.targets import Time
+from threefold.engine.recover.replay.replay_control import for_replay, limits_of
+from threefold.engine.recover.wal import wal_scan
+from threefold.engine.recover.wal.stop_point import StopPoint, cut, find_stop_point
+from threefold.kernel.folders import sync_folder
+from threefold.kernel.progress import Progress
+from threefold.postgres.wal.record_search import WholeRecord
+from threefold.postgres.wal.timeline import parse_history
+
+# PostgreSQL refuses to start with this file. Writing the settings needs the control file, so this one stays longer.
+_GUARD: Final = "recovery.conf"
+_GUARD_TEXT: Final = "# This recovery is unfinished. Run the same threefold recover command again.\n"
+
+
+@dataclass(frozen=True, slots=True)
+class Replay:
+    """``highest_limits``: those that the replay needs. ``last_limits``: the primary's at the target, or lower."""
+
+    destination: Destination
+    tablespaces: Mapping[int, Path]  # those that exist at the target
+    stop: StopPoint
+    highest_limits: Mapping[str, str]
+    last_limits: Mapping[str, str]
+
+
+async def prepare_replay(
+    destination: Destination, plan: Plan, log: OpenLog, found: Sequence[WholeRecord], progress: Progress
+) -> Replay:
+    """End the WAL at the target, and create the folders that the replay needs. No server can start until `unlock`."""
+    pg_wal, extent = destination.into / "pg_wal", log.extent
+    history = parse_history(plan.timeline, extent.history_files.get(plan.timeline))
+    find = partial(find_stop_point, pg_wal, plan, history, found, log_end=extent.end)
+    stop = await asyncio.to_thread(find)
+    # A server that has every complete record continues the log, so it must not skip one (invariant 16).
+    if stop.skipped and not await has_record_after(log, stop.end):
+        stop = await asyncio.to_thread(find, may_skip=False)
+    await asyncio.to_thread(cut, pg_wal, plan, stop)
+    replayed = wal_scan.between(found, plan.snapshot.start, stop.end)
+    created = wal_scan.created_tablespaces(replayed)
+    # A standby keeps the link of a dropped tablespace, so its snapshot can have one without files.
+    empty = {oid for oid, folder in destination.tablespaces.items() if not any(folder.iterdir())}
+    spaces = dict.fromkeys((*(each for each in plan.snapshot.tablespaces if each.oid not in empty), *created))
+    destination = await asyncio.to_thread(destination.only({each.oid for each in spaces}).extended, created)
+    for note in stop.notes:
+        progress.note(note)
+    dropped = wal_scan.dropped_tablespaces([each for each in replayed if each not in stop.skipped])
+    remaining = {oid: folder for oid, folder in destination.tablespaces.items() if oid not in dropped}
+    for space in spaces:
+        if folder := remaining.get(space.oid):
+            progress.note(
+                f"tablespace {space.oid} was in {shown_path(space.location)}, and is in {shown_path(str(folder))}"
+            )
+    # A restart has no time in the WAL. If no transaction follows it, it may be from after a target time.
+    certain = stop.quiet_from if isinstance(plan.target, Time) else stop.end
+    destination.withheld_control.parent.mkdir(mode=0o700, exist_ok=True)
+    destination.withheld_control.touch(mode=0o600)  # PostgreSQL reports one that the snapshot lacks as invalid
+    highest, last = wal_scan.limits(limits_of(destination.withheld_control.read_bytes()), replayed, certain)
+    await asyncio.to_thread(_release_locked, destination, plan, stop, highest)
+    return Replay(destination, remaining, stop, highest, last)
+
+
+def _release_locked(destination: Destination, plan: Plan, stop: StopPoint, limits: Mapping[str, str]) -> None:
+    with destination.withheld_control.open("r+b") as file:
+        os.pwrite(file.fileno(), for_replay(file.read(), timeline=stop.timeline, limits=limits), 0)
+        os.fsync(file.fileno())
+    sync_folder(destination.into / "pg_wal")
+    write_durably(destination.into / _GUARD, _GUARD_TEXT)
+    write_durably(destination.into / "recovery.signal", "")
+    destination.amend_marker(replay_end=str(stop.end), segment_size=plan.snapshot.segment_size)
+    destination.release()
+
+
+def unlock(destination: Destination) -> None:
+    """Let a server start. Call this when the settings are written."""
+    (destination.into / _GUARD).unlink()
+    sync_folder(destination.into)

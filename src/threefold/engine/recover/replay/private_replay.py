@@ -1,0 +1,47 @@
+"""Lets a recovery be refused after its replay, which can take hours, and before the server accepts a write.
+
+PostgreSQL promotes itself at the end of the WAL. So it replays where no client reaches it, and is stopped for the
+check. Without a TCP port, the check cannot mistake it for the old server at the same address.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from threefold.engine.recover.conf_files.settings_files import effective
+from threefold.engine.recover.folder.destination import Destination
+from threefold.engine.recover.settings.isolation import PRELOADED, WORKERS_OFF, libraries_kept
+from threefold.postgres.server.process import Server
+
+# The server takes no rows from publishers, and keeps the WAL that it has to archive.
+NO_OUTBOUND: Final = {**WORKERS_OFF, "archive_command": "", "archive_library": ""}
+# A commit of ANALYZE would count as a use of the folder (machine/first_checks.py).
+_PRIVATE: Final = {**NO_OUTBOUND, "listen_addresses": "", "autovacuum": "off"}
+
+
+@asynccontextmanager
+async def privately(server: Server) -> AsyncIterator[None]:
+    """In the block, the server starts with only a private socket, and connects to nothing. Afterwards it is stopped."""
+    own, libraries = server.settings, libraries_kept(effective(server.data_dir).get(PRELOADED, ""))
+    with TemporaryDirectory(prefix="threefold-", dir="/tmp") as folder:  # a socket needs a short path
+        if os.geteuid() == 0:
+            os.chown(folder, server.account.uid, server.account.gid)
+        server.settings = {**own, **_PRIVATE, PRELOADED: libraries, "unix_socket_directories": folder}
+        try:
+            yield
+            await server.stop("fast", timeout=math.inf)  # the checkpoint writes what the replay has changed
+        finally:
+            server.kill()
+            server.settings = own
+
+
+async def check_while_stopped(destination: Destination, check: Callable[[], Awaitable[None]]) -> None:
+    """No server can start on the folder unless ``check`` returns."""
+    destination.withhold()
+    await check()
+    destination.release()

@@ -1,0 +1,154 @@
+"""`recover --only`: restores some databases, and drops the others before a client can reach the server.
+
+A database that is left out has placeholders and no PG_VERSION, so PostgreSQL refuses to open it. A copy that the replay
+makes of its files lacks PG_VERSION too. So after the replay, exactly the complete databases have that file.
+
+The result gets its own system identifier, so that no DRaaS server continues the log with it (invariant 16). Until then,
+a line in postgresql.conf prevents every start but that of this recovery (invariant 15).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import shlex
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+from threefold.engine.recover.folder.destination import disk_errors, write_durably
+from threefold.engine.recover.replay.invalid_pages import REPLAY_SETTINGS, InvalidPages
+from threefold.engine.recover.replay.new_identity import give_new_identifier
+from threefold.engine.recover.snapshot.snapshot_part import SnapshotCatalogs, SnapshotPart, database_of, number_of
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput
+from threefold.kernel.progress import Progress
+from threefold.postgres.server.process import Server
+from threefold.postgres.server.single_user import SingleUser
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.manifest import File, Manifest
+from threefold.storage.vault.server_record import CONF
+
+_BUILT_IN: Final = frozenset({"postgres", "template0", "template1"})
+_PG_DATABASE: Final = 1262
+_NAME_BYTES: Final = 64
+_VERSION: Final = "PG_VERSION"
+_GUARD: Final = "\ndata_directory = '/this recovery is unfinished: run threefold recover again'\n"
+_DATABASES: Final = """SELECT oid::int8, datname AS name, dattablespace AS space,
+    ARRAY(SELECT transaction::text::int8 FROM pg_prepared_xacts WHERE database = datname) AS prepared
+    FROM pg_database ORDER BY 2"""
+# DROP DATABASE refuses a template, and a database with subscriptions. DROP SUBSCRIPTION needs a session in it.
+_DROP: Final = (
+    """DELETE FROM pg_shdepend WHERE classid = 'pg_subscription'::regclass
+        AND objid IN (SELECT oid FROM pg_subscription WHERE subdbid = {oid})""",
+    "DELETE FROM pg_subscription WHERE subdbid = {oid}",
+    "UPDATE pg_database SET datistemplate = false, datname = 'threefold_left_out_{oid}' WHERE oid = {oid}",
+    "DROP DATABASE threefold_left_out_{oid}",
+)
+
+_Database = Mapping[str, Any]  # a row of _DATABASES
+
+
+@dataclass(slots=True)
+class SelectedDatabases:
+    """``restored``: OID → name in the snapshot. ``dropped``: the names of the other databases, after `finish`."""
+
+    names: frozenset[str]
+    restored: Mapping[int, str]
+    part: SnapshotPart
+    dropped: Sequence[str] = ()
+    _invalid_pages: InvalidPages = field(init=False)
+
+    @classmethod
+    async def of(
+        cls, names: Collection[str], vault: Vault, manifest: Manifest, progress: Progress
+    ) -> SelectedDatabases:
+        """A name that the snapshot lacks is accepted, because the log may create the database."""
+        restored = await _find_databases(SnapshotCatalogs(vault, manifest), _BUILT_IN.union(names))
+        for name in sorted(set(names).difference(restored.values())):
+            progress.note(f"database {name} not found in the snapshot: the replay shows whether it was created later")
+
+        def is_left_out(file: File) -> bool:
+            other = (oid := database_of(file)) and oid not in restored
+            return bool(other and (number_of(file) or file.path.endswith(f"/{_VERSION}")))
+
+        return cls(frozenset(names), restored, SnapshotPart.without(manifest, is_left_out))
+
+    def reserve(self, server: Server) -> None:
+        """Let only ``server`` start on the folder, until `finish`."""
+        conf = server.data_dir / CONF
+        with disk_errors(conf):
+            write_durably(conf, conf.read_text(errors="surrogateescape") + _GUARD)
+        server.settings = {**server.settings, **_while_reserved(server)}
+        self._invalid_pages = InvalidPages(server.log_file)
+
+    async def finish(self, server: Server, clock: Clock, progress: Progress) -> None:
+        """Call this when the server is promoted and stopped. Raises BadInput, Damaged, Unavailable."""
+        progress.step("drop-databases", "dropping the other databases", unit="databases")
+        folder, settings = server.data_dir, {**server.settings, "shared_preload_libraries": ""}
+        single = SingleUser(server.binaries, folder, server.account, settings, server.before_exec)
+        databases = await single.run("template1", query=_DATABASES)
+        others = [each for each in databases if not (self._is_selected(each) and _is_complete(folder, each))]
+        self._check(databases, others, progress)
+        kept = {0, *(each["oid"] for each in databases if each not in others)}
+        with disk_errors(folder):
+            await asyncio.to_thread(self._invalid_pages.check, lambda database, _: database not in kept)
+            _discard_prepared(folder, others)
+            await single.run("template1", [line.format(oid=each["oid"]) for each in others for line in _DROP])
+            await asyncio.to_thread(give_new_identifier, server, clock)
+            write_durably(folder / CONF, (folder / CONF).read_text(errors="surrogateescape").replace(_GUARD, ""))
+        server.settings = {
+            name: value for name, value in server.settings.items() if name not in _while_reserved(server)
+        }
+        self.dropped = [each["name"] for each in others]
+        progress.note(f"databases that are left out: {', '.join(map(shlex.quote, self.dropped)) or 'none'}")
+
+    def _is_selected(self, database: _Database) -> bool:
+        return database["oid"] in self.restored or database["name"] in self.names | _BUILT_IN
+
+    def _check(self, databases: Sequence[_Database], others: Sequence[_Database], progress: Progress) -> None:
+        """A name from the snapshot may be gone at the target: it can be given for a template, or as a former name."""
+        if incomplete := sorted(self.names.intersection(each["name"] for each in others)):
+            raise BadInput(
+                f"database {incomplete[0]} was renamed or copied after the snapshot, from one that is left out",
+                hint="run the command again, and add --only for its former name or its template",
+            )
+        existing = [each["name"] for each in databases]
+        absent = self.names.difference(existing)
+        for name in sorted(absent):
+            if absent == self.names or name not in self.restored.values():
+                raise BadInput(
+                    f"database {name} not found at the target",
+                    hint="run the command again with another --to, or with one of: "
+                    f"{', '.join(map(shlex.quote, existing))}",
+                )
+            progress.note(f"database {name} was renamed or dropped before the target")
+
+
+async def _find_databases(catalogs: SnapshotCatalogs, names: Collection[str]) -> dict[int, str]:
+    """A row of pg_database begins with the OID and the padded name (catalog/pg_database.h)."""
+    file = (await catalogs.mapped("global")).get(_PG_DATABASE, _PG_DATABASE)
+    return {
+        int.from_bytes(pages[found.start() - 4 : found.start()], "little"): name
+        async for pages in catalogs.read("global", file)
+        for name in names
+        for found in re.finditer(re.escape(os.fsencode(name).ljust(_NAME_BYTES, b"\0")), pages)
+    }
+
+
+def _while_reserved(server: Server) -> dict[str, str]:
+    return {"data_directory": str(server.data_dir), **REPLAY_SETTINGS}
+
+
+def _is_complete(folder: Path, database: _Database) -> bool:
+    places = [folder / "base", *folder.glob(f"pg_tblspc/{database['space']}/PG_*")]
+    return any((place / str(database["oid"]) / _VERSION).exists() for place in places)
+
+
+def _discard_prepared(folder: Path, databases: Sequence[_Database]) -> None:
+    """A prepared transaction prevents the drop. After a shutdown it is a file, without which it counts as aborted."""
+    for xid in (xid for each in databases for xid in each["prepared"]):
+        for file in folder.glob(f"pg_twophase/*{xid:08X}"):
+            file.unlink()

@@ -1,0 +1,134 @@
+"""Starts PostgreSQL on restored files, and waits for the end of the replay and for the promotion.
+
+The replay has no timeout: it is awaited while the server runs. The outcome is read from the control file, the exit code
+and the history files. It is not read from PostgreSQL's log, because its language and path depend on the user's
+settings. Error messages quote the end of the log.
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+from dataclasses import dataclass
+from typing import Final
+
+import psutil
+
+from threefold.engine.health.chosen_end import CHOSEN_END, chosen_ends
+from threefold.engine.recover.folder.destination import write_durably
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput, Damaged, ThreefoldError, Unavailable
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.progress import Progress
+from threefold.postgres.server.process import Server
+from threefold.postgres.wal.layout import parse_segment_name
+from threefold.postgres.wal.timeline import History, begins_at, history_name, parse_history
+
+_POLL_S: Final = 0.02
+_PROGRESS_INTERVAL: Final = 10  # polls; listing the processes is slow
+_DISK_FULL_BYTES: Final = 16 * 1024 * 1024  # the next WAL segment needs more
+_SEGMENT: Final = re.compile(r"\b[0-9A-F]{24}\b")
+
+
+@dataclass(frozen=True, slots=True)
+class Promoted:
+    """The result of a promotion: the server writes on ``timeline``, which begins at ``at``, the end of the replay."""
+
+    timeline: int
+    at: Lsn
+    last_commit: str  # its time by the primary's clock; "": no transaction was replayed
+
+
+async def start_and_promote(
+    server: Server,
+    clock: Clock,
+    progress: Progress,
+    *,
+    segment_size: int,
+    total: int,
+    last_commit: str,
+) -> Promoted:
+    """Start the server and wait for its promotion. ``total``: the bytes to replay.
+
+    Raises Damaged where the replay fails, Unavailable where the server was killed, and BadInput where it does not start
+    on this machine. The server is stopped in these cases.
+    """
+    progress.step("replay", "replaying the log", total=total, unit="bytes")
+    first, replayed, polls = None, 0, 0
+    await server.start(wait=False)
+    try:
+        # In this order: until the replay begins, the control file has the state of the snapshot's running primary.
+        while not (server.ready() and server.in_production()):
+            polls += 1
+            if server.pid is None:
+                raise recovery_error(server)
+            at = _replaying(server, segment_size) if polls % _PROGRESS_INTERVAL == 0 else None
+            if at is not None:
+                first = at if first is None else first
+                progress.advance(max(at - first - replayed, 0))
+                replayed = max(at - first, replayed)
+            await clock.sleep(_POLL_S)
+    except BaseException:
+        server.kill()
+        raise
+    history = _newest_history(server)
+    return Promoted(history.timeline, begins_at(history), last_commit)
+
+
+def mark_chosen_end(server: Server, promoted: Promoted) -> None:
+    """Mark the new timeline's history file, where PostgreSQL could not run its recovery_end_command."""
+    path = server.data_dir / "pg_wal" / history_name(promoted.timeline)
+    content = path.read_bytes()
+    if parse_history(promoted.timeline, content).switches[-1].timeline not in chosen_ends(content):
+        write_durably(path, f"{content.decode(errors='surrogateescape')}{CHOSEN_END}\n")
+
+
+async def wait_until_open(server: Server, clock: Clock, timeout_s: float, poll_s: float) -> None:
+    """Wait until a standby accepts connections. It does so when the restored files are consistent."""
+    until = clock.monotonic() + timeout_s
+    while not server.ready():
+        if server.pid is None:
+            raise recovery_error(server)
+        if clock.monotonic() > until:
+            raise Unavailable(f"the standby accepts no connections after {timeout_s:g} s: {server.log_tail()}")
+        await clock.sleep(poll_s)
+
+
+def recovery_error(server: Server) -> ThreefoldError:
+    """The error for a server that ended during the recovery."""
+    log_tail = server.log_tail() or "its log is empty"
+    if server.exit_code is not None and server.exit_code < 0:
+        return Unavailable(
+            f"PostgreSQL was ended by signal {-server.exit_code} during the recovery: {log_tail}",
+            hint="run the same command again; where memory is short, lower shared_buffers with --set",
+        )
+    if shutil.disk_usage(server.data_dir).free < _DISK_FULL_BYTES:
+        return Unavailable(
+            f"the disk of {server.data_dir} is full: {log_tail}", hint="free disk space and run the same command again"
+        )
+    if server.recovering():
+        return Damaged(
+            f"PostgreSQL cannot replay the restored WAL: {log_tail}",
+            hint="recover from an earlier snapshot, and report this",
+        )
+    return BadInput(
+        f"PostgreSQL on this machine does not start on {server.data_dir}: {log_tail}",
+        hint="install what is missing, or change a setting with --set NAME=VALUE, and run the same command again",
+    )
+
+
+def _replaying(server: Server, segment_size: int) -> Lsn | None:
+    """The segment that is being replayed, from the process title of PostgreSQL's startup process. None: unknown."""
+    try:
+        titles = [" ".join(each.cmdline()) for each in psutil.Process(server.pid).children()] if server.pid else []
+    except psutil.Error:
+        return None
+    found = next((match for title in titles if (match := _SEGMENT.search(title))), None)
+    return Lsn(parse_segment_name(found[0], segment_size)[1] * segment_size) if found else None
+
+
+def _newest_history(server: Server) -> History:
+    """The history of the new timeline, which PostgreSQL has written into pg_wal."""
+    names = sorted(path.name for path in (server.data_dir / "pg_wal").glob("*.history"))
+    timeline = int(names[-1].removesuffix(".history"), 16)
+    return parse_history(timeline, (server.data_dir / "pg_wal" / history_name(timeline)).read_bytes())

@@ -1,0 +1,1 @@
+"""Gives the recovered server the old server's settings and access rules, adapted to this machine and to its role."""

@@ -1,0 +1,158 @@
+"""Decides whether a recovered server may connect to other servers: a successor may, an isolated copy may not."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Final
+
+from threefold.engine.recover.conf_files import overrides
+from threefold.engine.recover.conf_files.settings_files import effective
+from threefold.engine.recover.folder.destination import write_durably
+from threefold.engine.recover.point.protected_server import ProtectedServer
+from threefold.engine.recover.settings.configure import AUTO_CONF
+from threefold.engine.recover.settings.isolation import (
+    PRELOADED,
+    WORKERS_OFF,
+    OutboundConnection,
+    libraries_kept,
+    separate,
+    switched_off,
+)
+from threefold.engine.recover.settings.original_server import Decision, decide, decide_again
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Unavailable
+from threefold.kernel.progress import Progress
+from threefold.postgres.server.process import Server
+from threefold.postgres.server.single_user import SingleUser
+
+_ARCHIVING: Final = frozenset({"archive_mode", "archive_command", "archive_library"})
+_DRILL: Final = Decision(isolated=True, reason="it is a drill")
+PARTIAL: Final = Decision(isolated=True, reason="--only was given")
+_WORKERS: Final = "max_logical_replication_workers"
+_ENABLE: Final = (
+    "run ALTER SUBSCRIPTION ... DISABLE and ALTER SUBSCRIPTION ... SET (slot_name = NONE) for those that the copy must "
+    f"not use, or that you drop; then ALTER SYSTEM RESET {_WORKERS}, and restart"
+)
+
+
+@dataclass
+class Connections:
+    """``decision``: None if the original is not checked; then subscriptions are kept, and archiving is off."""
+
+    progress: Progress
+    decision: Decision | None = None
+    disabled: list[OutboundConnection] = field(default_factory=list)
+    named: list[OutboundConnection] = field(default_factory=list)
+    last_check: Callable[[], Awaitable[None]] | None = None
+    _before: Mapping[str, str] = field(default_factory=dict)
+    _deciding: asyncio.Task[Decision] | None = None
+    _protected: ProtectedServer | None = None
+
+    @classmethod
+    def of(
+        cls,
+        protected: ProtectedServer | None,
+        clock: Clock,
+        progress: Progress,
+        *,
+        production: bool,
+        drill: bool = False,
+        isolated: bool = False,
+    ) -> Connections:
+        """Start to check the original server, which takes seconds. `decided` waits for the result."""
+        if drill:
+            return cls(progress, _DRILL)
+        if isolated:
+            return cls(progress, Decision(isolated=True, reason="--isolated was given"))
+        if production:
+            return cls(progress, Decision(isolated=False, reason="--production was given"))
+        deciding = asyncio.create_task(decide(protected, clock)) if protected else None
+        return cls(progress, _deciding=deciding, _protected=protected)
+
+    @property
+    def isolated(self) -> bool:
+        return self.decision is not None and self.decision.isolated
+
+    async def decided(self) -> None:
+        if self.last_check is not None:
+            await self.last_check()
+        if self._deciding is None or self._protected is None:
+            return
+        earlier = self._deciding.done()
+        self.decision = await self._deciding
+        if earlier:
+            self.decision = await decide_again(self.decision, self._protected)
+
+    def start_overrides(
+        self, severed: Mapping[str, str], before: Mapping[str, str], *, started: bool, advice: str = ""
+    ) -> dict[str, str]:
+        """The settings to start with, instead of ``severed``. ``before``: the old server's settings.
+
+        ``started``: `separate` is called later. Otherwise the user starts the server, and its replication workers stay
+        disabled. ``advice``: how to enable a setting, where ALTER SYSTEM is not the way.
+        """
+        self._before = dict(before)
+        if self.decision is None:
+            return dict(severed)
+        if not self.isolated:
+            self.progress.note(
+                "subscriptions, scheduled jobs and archiving stay as they were, because "
+                f"{self.decision.reason}. If the old server still works, stop one of the two"
+            )
+            return {name: value for name, value in severed.items() if name not in _ARCHIVING}
+        if self.decision is PARTIAL:
+            self.progress.note("this is a copy with its own system identifier: it cannot take the old server's place")
+        elif self.decision is not _DRILL:
+            self.progress.note(
+                f"this is a copy, because {self.decision.reason}: it does not connect to other servers by itself. With "
+                "--production it takes the old server's place"
+            )
+        self._disabled(*(replace(each, enable="", advice=advice) if advice else each for each in switched_off(before)))
+        if not started:
+            self._workers_stay_off()
+        kept = libraries_kept(before.get(PRELOADED, ""))
+        return {**severed, **WORKERS_OFF, **({PRELOADED: kept} if before.get(PRELOADED) else {})}
+
+    async def separate(self, server: Server) -> None:
+        """Disable the subscriptions of a copy that was promoted, and start it again with its workers allowed."""
+        if not self.isolated:
+            return
+        self.progress.step("separate", "disabling the copy's subscriptions", unit="databases")
+        await server.stop("fast")
+        single = SingleUser(server.binaries, server.data_dir, server.account, server.settings, server.before_exec)
+        try:
+            disabled, named = await separate(single, server.port)
+        except Unavailable as error:  # the copy is complete, and safe while its workers are disabled
+            self.progress.note(error.message)
+            self._workers_stay_off()
+            await server.start()
+            return
+        self._disabled(*disabled)
+        self.named += named
+        for each in named:
+            self.progress.note(each.sentence)
+        await asyncio.to_thread(self._allow_workers, server.data_dir / AUTO_CONF)
+        await server.start()
+
+    def end(self) -> None:
+        """Stop the check of the original server."""
+        if self._deciding is not None:
+            self._deciding.cancel()
+
+    def _allow_workers(self, auto_conf: Path) -> None:
+        text = overrides.without(auto_conf.read_text(errors="surrogateescape"), WORKERS_OFF)
+        write_durably(auto_conf, text)
+        if (own := self._before.get(_WORKERS)) and own != effective(auto_conf.parent).get(_WORKERS):
+            write_durably(auto_conf, overrides.appended(text, {_WORKERS: own}))
+
+    def _workers_stay_off(self) -> None:
+        self.disabled.append(OutboundConnection("subscription", "*", enable=_ENABLE))
+        self.progress.note(f"logical subscriptions stay disabled by {_WORKERS} = 0. To use them: {_ENABLE}")
+
+    def _disabled(self, *found: OutboundConnection) -> None:
+        self.disabled += found
+        for each in found:
+            self.progress.note(each.sentence)

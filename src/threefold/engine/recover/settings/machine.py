@@ -1,0 +1,111 @@
+"""Inspects this machine for the recovered server, with the permissions of the user that PostgreSQL runs as."""
+
+from __future__ import annotations
+
+import grp
+import os
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import psutil
+
+from threefold.engine.recover.settings.local_settings import MachineChecks
+from threefold.kernel.errors import NotFound
+from threefold.postgres.binaries import Account, Binaries, library_folder
+
+_HUGE_PAGES: Final = Path("/sys/kernel/mm/hugepages")
+_MEMINFO: Final = Path("/proc/meminfo")
+_CGROUP_LIMITS: Final = (Path("/sys/fs/cgroup/memory.max"), Path("/sys/fs/cgroup/memory/memory.limit_in_bytes"))
+
+
+def inspect_machine(binaries: Binaries, account: Account, data_dir: Path) -> MachineChecks:
+    folder: Path | None = None
+    with suppress(NotFound):
+        folder = library_folder(binaries)
+
+    def has_library(name: str) -> bool:
+        if folder is None:  # unknown: keep the settings, and let PostgreSQL report missing libraries
+            return True
+        path = Path(name.replace("$libdir", str(folder)))
+        path = path if path.is_absolute() else folder / path
+        return path.exists() or any(path.parent.glob(f"{path.name}.*"))
+
+    return MachineChecks(
+        # The data folder may not belong to PostgreSQL's user yet.
+        readable=lambda path: (
+            _has_permission(account, "-r", path) if path.startswith("/") else (data_dir / path).exists()
+        ),
+        writable=lambda path: Path(path).is_dir() and _has_permission(account, "-w", path),
+        has_library=has_library,
+        has_group=_has_group,
+    )
+
+
+def _has_group(name: str) -> bool:
+    try:
+        return name.isdecimal() or bool(grp.getgrnam(name))
+    except KeyError:
+        return False
+
+
+def existing_files(data_dir: Path) -> MachineChecks:
+    """The checks that are possible without knowing PostgreSQL's programs and user."""
+
+    def exists(path: str) -> bool:
+        try:
+            return (data_dir / path).exists()
+        except PermissionError:  # PostgreSQL's user may have the permission
+            return True
+
+    return MachineChecks(readable=exists, writable=exists, has_library=lambda _: True)
+
+
+def usable_for_sockets(folder: str, port: int, account: Account) -> bool:
+    """Whether a server can create its socket for ``port`` there: the folder is writable and the port is not in use."""
+    if folder.startswith("@"):  # Linux's abstract sockets need no folder
+        return True
+    lock = Path(folder, f".s.PGSQL.{port}.lock")
+    try:
+        if psutil.pid_exists(int(lock.read_text().split("\n", 1)[0])):
+            return False
+    except (OSError, ValueError):
+        pass
+    return Path(folder).is_dir() and _has_permission(account, "-w", folder)
+
+
+def memory_bytes() -> int:
+    """The memory of the machine, or of the container if that has a lower limit."""
+    found = [int(psutil.virtual_memory().total)]
+    for path in _CGROUP_LIMITS:
+        try:
+            found.append(int(path.read_text()))
+        except (OSError, ValueError):
+            continue
+    return min(found)
+
+
+def free_huge_bytes(page_size: str = "0") -> int:
+    """The bytes in free, unreserved huge pages. ``page_size``: as huge_page_size, in kB; 0: the system's default."""
+    size = page_size if page_size.isdigit() and page_size != "0" else _default_huge_kb()
+    folder = _HUGE_PAGES / f"hugepages-{size}kB"
+    try:
+        free, reserved = (int((folder / f"{name}_hugepages").read_text()) for name in ("free", "resv"))
+    except (OSError, ValueError):
+        return 0
+    return max(free - reserved, 0) * int(size) * 1024
+
+
+def _default_huge_kb() -> str:
+    try:
+        lines = _MEMINFO.read_text().splitlines()
+    except OSError:
+        return "2048"
+    return next((line.split()[1] for line in lines if line.startswith("Hugepagesize:")), "2048")
+
+
+def _has_permission(account: Account, right: str, path: str) -> bool:
+    if os.geteuid() != 0:
+        return os.access(path, os.R_OK if right == "-r" else os.W_OK | os.X_OK)
+    return subprocess.run(["/usr/bin/test", right, path], check=False, cwd="/", **account.popen()).returncode == 0

@@ -1,0 +1,151 @@
+"""Finds the settings and access rules that the primary had at a recovery's target.
+
+The leader stores them after each reload or restart (protect/settings_recorder.py). A document's name has the exact time
+of the reload, and an LSN from about a second later. So a time is compared with the time. For an LSN, a reload counts
+if its LSN is lower, or if a replayed record has a later time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from datetime import datetime
+from typing import Final
+
+from threefold.engine.recover.conf_files.overrides import SEVERED
+from threefold.engine.recover.plan.log import LogExtent
+from threefold.engine.recover.plan.targets import Immediate, Latest, Target, Time
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.majority import QUORUM
+from threefold.kernel.progress import Progress
+from threefold.kernel.time_text import iso
+from threefold.postgres.wal.timeline import History, contains, parse_history, timeline_at
+from threefold.storage.quorum.documents import StoredDocuments
+from threefold.storage.quorum.parts import line_of, part_of, timeline_of
+from threefold.storage.stores.store import ObjectStore
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.manifest import Manifest, Summary
+from threefold.storage.vault.server_record import (
+    DOCUMENT_KIND,
+    HBA,
+    IDENT,
+    DocumentName,
+    ServerRecord,
+    from_document,
+)
+
+_TIMEOUT_S: Final = 8.0
+
+
+async def record_at(
+    vault: Vault,
+    manifest: Manifest,
+    progress: Progress,
+    *,
+    history: History,
+    target: Target,
+    end: Lsn,
+    at: datetime | None = None,
+) -> ServerRecord | None:
+    """The snapshot's record, with the settings at the target. Where they are unknown, a note says so.
+
+    ``end``: where the replay ends. ``at``: the time of the last replayed commit or restore point.
+    """
+    summary, own = manifest.summary, manifest.server
+    # A standby's files can be older than the record, which is the primary's; and the record later than the target.
+    of_standby = any(file.path == "standby.signal" for file in manifest.files)
+    own = replace(own, replaces_files=True) if own and of_standby else own
+    documents = StoredDocuments(vault.stores, vault.keyring, vault.clock, DOCUMENT_KIND)
+    unknown = f"the settings and access rules are those of snapshot {summary.id}"
+    try:
+        async with asyncio.timeout(_TIMEOUT_S):
+            stored = await documents.names(at_least=min(QUORUM, len(vault.stores)))
+        names = _on_history(stored, summary.part, history)
+        name = in_force(names, history, target, end, at or (None if of_standby else summary.stopped))
+        too_late = name is not None and any(each > name and each.loaded == _loaded(own) for each in names)
+        if name is None or not (too_late or is_newer(name, summary, own)):
+            if (name is None or name.loaded != _loaded(own)) and not isinstance(target, Immediate):
+                progress.note(f"{unknown}: the DRaaS server has not recorded whether they changed later")
+            if own and own.invalid and name:  # the server ran with the rules that it had loaded earlier
+                own = own.with_rules_in_force(await _read(documents, name))
+            return replace(own, document=str(name or "")) if own else None
+        newer = await _read(documents, name)
+    except TimeoutError:
+        progress.note(f"{unknown}: too few stores listed later changes within {_TIMEOUT_S:g} s")
+        return own
+    except ThreefoldError as error:
+        progress.note(f"{unknown}: later changes cannot be read ({error.message})")
+        return own
+    if own is None:
+        return replace(newer, invalid=())
+    if changed := sorted(_changed(own, newer)):
+        progress.note(f"recovered as of {iso(name.loaded)}, unlike in the snapshot: {', '.join(changed)}")
+    return replace(
+        newer,
+        invalid=own.invalid,
+        slots=own.slots,
+        databases=own.databases,
+        processor=own.processor,
+        wal_linked=own.wal_linked,
+    )
+
+
+async def record_after(
+    stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, extent: LogExtent, document: str
+) -> ServerRecord | None:
+    """The newest stored settings; None unless they are newer than ``document``. Raises Unavailable, Damaged."""
+    documents = StoredDocuments(stores, keyring, clock, DOCUMENT_KIND)
+    history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
+    name = max(_on_history(await documents.names(), extent.part, history), default=None)
+    return await _read(documents, name) if name is not None and str(name) > document else None
+
+
+def in_force(
+    names: Iterable[DocumentName], history: History, target: Target, end: Lsn, at: datetime | None
+) -> DocumentName | None:
+    """The last reload before the target. Pure."""
+    if isinstance(target, Latest):
+        return max(names, default=None)
+    reached = (each for each in names if timeline_of(each.line) <= timeline_at(history, end - 1))
+    if isinstance(target, Time):
+        return max((each for each in reached if each.loaded <= target.at), default=None)
+    return max((each for each in reached if each.lsn < end or (at and each.loaded <= at)), default=None)
+
+
+def is_newer(name: DocumentName, snapshot: Summary, record: ServerRecord | None) -> bool:
+    """Whether the document is from a later reload than the snapshot's record. Pure."""
+    line, loaded = line_of(snapshot.part, snapshot.timeline), _loaded(record)
+    if name.line != line:
+        return name.line > line
+    if name.loaded == loaded:
+        return False
+    return name.lsn > snapshot.start or name.loaded > (loaded or snapshot.stopped)
+
+
+def _on_history(names: Iterable[str], part: int, history: History) -> list[DocumentName]:
+    parsed = filter(None, map(DocumentName.parse, names))
+    return [
+        each for each in parsed if part_of(each.line) == part and contains(history, timeline_of(each.line), each.lsn)
+    ]
+
+
+async def _read(documents: StoredDocuments, name: DocumentName) -> ServerRecord:
+    record = from_document(str(name), await documents.read(str(name)))
+    return replace(record, document=str(name), replaces_files=True)
+
+
+def _loaded(record: ServerRecord | None) -> datetime | None:
+    return datetime.fromisoformat(record.loaded) if record and record.loaded else None
+
+
+def _changed(before: ServerRecord, after: ServerRecord) -> set[str]:
+    """The names of the settings and files that differ. Values are not shown, because some are secret."""
+    old, new = ({(each.name, each.value) for each in record.settings} for record in (before, after))
+    names = {name for name, _ in old ^ new if before.covers(name.lower()) and after.covers(name.lower())}
+    rules = ((HBA, before.hba, after.hba), (IDENT, before.ident, after.ident))
+    files = {name for name, one, two in rules if one is not None and two is not None and one != two}
+    return (names - SEVERED.keys()) | files

@@ -1,0 +1,1 @@
+"""Writes the files of a snapshot into the recovery's folders."""

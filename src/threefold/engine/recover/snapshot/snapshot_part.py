@@ -1,0 +1,85 @@
+"""Selects part of a snapshot's files by its own catalogs, and creates placeholders for the others.
+
+A placeholder is a sparse file of the original size. Without it, the replay of a page would fill the file with zeros up
+to that page. PostgreSQL reads a placeholder as an empty table, so the caller must keep every query away from it.
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Iterable
+from dataclasses import dataclass, replace
+from typing import Final
+
+from threefold.engine.recover.folder.destination import Destination
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.manifest import File, Manifest
+
+_IN_DATABASE: Final = re.compile(r"(?:base|pg_tblspc/\d+/[^/]+)/(\d+)/[^/]+")
+_RELATION: Final = re.compile(r"(\d+)(?:_fsm|_vm)?(?:\.\d+)?")
+_MAP: Final = "pg_filenode.map"
+
+
+def database_of(file: File) -> int:
+    """The OID of the database in whose folder the file is; 0: none."""
+    return int(found[1]) if (found := _IN_DATABASE.fullmatch(file.path)) else 0
+
+
+def number_of(file: File) -> int:
+    """The file number of a database's relation; 0 for other files, and for the init fork of an unlogged one."""
+    found = _RELATION.fullmatch(file.path.rpartition("/")[2])
+    return int(found[1]) if found and database_of(file) else 0
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotPart:
+    """``manifest``: with only the files to restore."""
+
+    manifest: Manifest
+    left_out: tuple[File, ...]
+
+    @classmethod
+    def without(cls, manifest: Manifest, is_left_out: Callable[[File], bool]) -> SnapshotPart:
+        kept = tuple(file for file in manifest.files if not is_left_out(file))
+        return cls(replace(manifest, files=kept), tuple(filter(is_left_out, manifest.files)))
+
+    def create_placeholders(self, destination: Destination) -> None:
+        """Call this after the restore. Raises OSError."""
+        for file in filter(number_of, self.left_out):
+            if path := destination.path(file.path):
+                with path.open("xb") as placeholder:
+                    placeholder.truncate(file.size)
+                path.chmod(file.mode)
+
+
+class SnapshotCatalogs:
+    """Reads catalogs without a server. Their pages may be torn and have dead rows, so a result is only an estimate."""
+
+    def __init__(self, vault: Vault, manifest: Manifest) -> None:
+        self._vault = vault
+        self._manifest = manifest
+        self._segments: dict[str, list[File]] = defaultdict(list)
+        for file in manifest.files:
+            self._segments[re.sub(r"\.\d+$", "", file.path)].append(file)
+
+    def database_folders(self) -> list[str]:
+        maps = (file for file in self._manifest.files if file.path.endswith(f"/{_MAP}") and database_of(file))
+        return [file.path.rpartition("/")[0] for file in maps]
+
+    async def mapped(self, folder: str) -> dict[int, int]:
+        """OID → file number of the catalogs for which pg_class has none (utils/cache/relmapper.c)."""
+        data = b"".join([chunk async for chunk in self.read(folder, _MAP)])
+        count = min(int.from_bytes(data[4:8], "little"), len(data) // 8 - 1)
+        return dict(struct.iter_unpack("<II", data[8 : 8 + 8 * count]))
+
+    async def read(self, folder: str, name: str | int) -> AsyncIterator[bytes]:
+        """The file's pages in any order, with those that its patches replace. Nothing for an absent file."""
+        for number in _chunks(self._segments.get(f"{folder}/{name}", ())):
+            (data,) = await self._vault.chunks([(self._manifest.names[number], self._manifest.places[number])])
+            yield data
+
+
+def _chunks(files: Iterable[File]) -> list[int]:
+    return [number for file in files for number in (*file.chunks, *(patch.chunk for patch in file.patches))]

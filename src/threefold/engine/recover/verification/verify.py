@@ -1,0 +1,248 @@
+"""`threefold verify`: checks whether the stored data is restorable, without restoring it.
+
+For each snapshot it checks that the manifest is readable, which stores have its packs (by reading the end of each pack,
+not by a listing), and that the log has all WAL from the snapshot's start on. ``deep`` also reads the whole log and
+every chunk of every copy, decrypts it and compares its digest. This proves that each store alone can restore the same
+bytes.
+
+A problem names the store, the object and a remedy. The report distinguishes a damaged copy, of which another store has
+an intact one, from a lost recovery point.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from threefold.engine.recover.plan.log import OpenLog, open_quorum_log
+from threefold.engine.recover.plan.replay_plan import choose
+from threefold.engine.recover.plan.targets import Latest
+from threefold.kernel.errors import BadInput, Damaged, NotFound, ThreefoldError, Unavailable
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.progress import Progress
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.manifest import Manifest, Summary, snapshot_key
+from threefold.storage.vault.pack import ChunkLocation, ends, pack_key
+from threefold.storage.vault.page_damage import DamagedFile
+from threefold.storage.vault.revisions import original
+
+_PACKS_AT_ONCE: Final = 3
+_MISSING_REMEDY: Final = "a running `threefold protect` copies missing objects from another store"
+_DAMAGED_REMEDY: Final = (
+    "delete this copy on that store: a running `threefold protect` copies it again from another store"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class VerifyProblem:
+    """``store``: "" for a problem of all stores. ``costs_recovery``: some recovery point is not restorable."""
+
+    store: str
+    key: str
+    what: str
+    remedy: str
+    costs_recovery: bool
+
+
+@dataclass(slots=True)
+class VerifiedSet:
+    """A set of files (verify_files.py). ``incomplete``: why the stores lack some of its files."""
+
+    name: str
+    objects: int = 0
+    bytes_read: int = 0
+    incomplete: str = ""
+
+
+@dataclass(slots=True)
+class VerifyReport:
+    """What was checked, and the problems found. ``damaged_pages``: by snapshot, those that the server already had."""
+
+    snapshots: int = 0
+    packs: int = 0
+    chunks_read: int = 0
+    bytes_read: int = 0
+    wal_start: Lsn | None = None
+    wal_end: Lsn | None = None
+    wal_bytes_read: int = 0
+    problems: list[VerifyProblem] = field(default_factory=list)
+    damaged_pages: dict[str, tuple[DamagedFile, ...]] = field(default_factory=dict)
+    files: list[VerifiedSet] = field(default_factory=list)
+
+    @property
+    def restorable(self) -> bool:
+        return self.snapshots > 0 and not any(problem.costs_recovery for problem in self.problems)
+
+
+async def verify_stored(vault: Vault, log: OpenLog | ThreefoldError, progress: Progress, *, deep: bool) -> VerifyReport:
+    """Run all checks. ``log``: the opened log, or the error from opening it. Raises Unavailable: no store answers."""
+    report = VerifyReport()
+    progress.step("verify-snapshots", "reading the snapshots' manifests", unit="objects")
+    catalogue = await vault.catalogue()
+    for snapshot in catalogue.damaged:
+        report.problems.append(
+            VerifyProblem(
+                "",
+                snapshot_key(snapshot),
+                "no copy of the manifest is readable",
+                "take a new snapshot",
+                costs_recovery=True,
+            )
+        )
+    places: dict[str, dict[bytes, ChunkLocation]] = {}
+    used_by: dict[str, list[str]] = {}
+    for summary in catalogue.summaries:
+        report.snapshots += 1
+        if summary.damaged_pages:
+            report.damaged_pages[original(summary.id)] = summary.damaged_pages
+        _copies(report, snapshot_key(summary.id), vault.stores, catalogue.found_on[summary.id])
+        try:
+            manifest = await vault.restorable(summary.id)
+        except (Damaged, NotFound, Unavailable) as error:
+            report.problems.append(
+                VerifyProblem("", snapshot_key(summary.id), error.message, "take a new snapshot", costs_recovery=True)
+            )
+            continue
+        for pack in manifest.packs():
+            used_by.setdefault(pack, []).append(summary.id)
+        _by_pack(manifest, places)
+        progress.advance(1)
+    await _verify_presence(vault, report, places, used_by)
+    if deep:
+        await _verify_chunks(vault, report, places, used_by, progress)
+    await _verify_log(vault, log, report, progress, deep=deep)
+    return report
+
+
+async def _verify_presence(
+    vault: Vault,
+    report: VerifyReport,
+    places: Mapping[str, Mapping[bytes, ChunkLocation]],
+    used_by: Mapping[str, Sequence[str]],
+) -> None:
+    report.packs = len(places)
+    reaches = ends(place for chunks in places.values() for place in chunks.values())
+    for pack, presence in (await vault.presence(reaches)).items():
+        _copies(report, pack_key(pack), vault.stores, presence.on, unknown=presence.unknown)
+        if not presence.on and not presence.unknown:
+            report.problems.append(_lost(pack, "it is on no store", used_by[pack]))
+
+
+async def _verify_chunks(
+    vault: Vault,
+    report: VerifyReport,
+    places: Mapping[str, Mapping[bytes, ChunkLocation]],
+    used_by: Mapping[str, Sequence[str]],
+    progress: Progress,
+) -> None:
+    """Check each store's copies separately. A pack is lost only if one of its chunks is damaged on every store."""
+    progress.step("verify-packs", "reading every copy of every pack", total=len(places), unit="packs")
+    room = asyncio.Semaphore(_PACKS_AT_ONCE)
+
+    async def one(pack: str, chunks: Mapping[bytes, ChunkLocation]) -> None:
+        async with room:
+            bad_everywhere, copies = set(chunks), 0
+            for name in vault.stores:
+                bad = await vault.bad_chunks(name, pack, chunks)
+                if isinstance(bad, Unavailable):
+                    report.problems.append(_unknown(name, pack_key(pack), bad.message))
+                    bad_everywhere.clear()
+                    continue
+                if bad is None:
+                    continue  # missing, which is already reported
+                copies += 1
+                report.chunks_read += len(chunks) - len(bad)
+                report.bytes_read += sum(place.stored for chunk, place in chunks.items() if chunk not in bad)
+                bad_everywhere &= bad
+                if bad:
+                    what = f"{len(bad)} of its {len(chunks)} chunks are damaged"
+                    report.problems.append(
+                        VerifyProblem(name, pack_key(pack), what, _DAMAGED_REMEDY, costs_recovery=False)
+                    )
+            if copies and bad_everywhere:
+                what = f"{len(bad_everywhere)} of its chunks are damaged on every store"
+                report.problems.append(_lost(pack, what, used_by[pack]))
+            progress.advance(1)
+
+    await asyncio.gather(*(one(pack, chunks) for pack, chunks in places.items()))
+
+
+async def _verify_log(
+    vault: Vault, log: OpenLog | ThreefoldError, report: VerifyReport, progress: Progress, *, deep: bool
+) -> None:
+    if isinstance(log, ThreefoldError):
+        report.problems.append(
+            VerifyProblem("", "log", log.message, log.hint or "start `threefold protect`", costs_recovery=True)
+        )
+        return
+    report.wal_start, report.wal_end = log.extent.start, log.extent.end
+    summaries = (await vault.catalogue()).summaries
+    for part in sorted({log.extent.part, *(summary.part for summary in summaries)}, reverse=True):
+        of_part = [summary for summary in summaries if summary.part == part]
+        try:
+            opened = log if part == log.extent.part else await _open_part(vault, part, progress)
+        except (Damaged, NotFound, Unavailable) as error:
+            what = f"cannot open part {part} of the log: {error.message}"
+            report.problems.append(VerifyProblem("", "log", what, error.hint, costs_recovery=True))
+            continue
+        await _verify_part(opened, of_part, report, progress, deep=deep)
+
+
+async def _open_part(vault: Vault, part: int, progress: Progress) -> OpenLog:
+    return await open_quorum_log(vault.stores, vault.keyring, vault.clock, progress.note, part=part)
+
+
+async def _verify_part(
+    log: OpenLog, summaries: Sequence[Summary], report: VerifyReport, progress: Progress, *, deep: bool
+) -> None:
+    """Check one part of the log, and whether each of its snapshots is usable."""
+    start: Lsn | None = None
+    for summary in summaries:
+        try:
+            plan = choose(summaries, log.extent, Latest(), snapshot=summary.id)
+            start = plan.start if start is None else min(start, plan.start)
+        except (NotFound, BadInput) as error:
+            report.problems.append(
+                VerifyProblem("", snapshot_key(summary.id), error.message, "take a new snapshot", costs_recovery=True)
+            )
+    if start is None or not deep:
+        return
+    progress.step("verify-wal", "reading the log", total=log.extent.end - start)
+    read = 0
+    try:
+        async for _, _, data in log.read(start, log.extent.end):
+            read += len(data)
+            progress.advance(len(data))
+    except (Damaged, NotFound, Unavailable) as error:
+        what = f"cannot read the log from {Lsn(start + read)} on: {error.message}"
+        report.problems.append(VerifyProblem("", "wal", what, "take a new snapshot", costs_recovery=True))
+    report.wal_bytes_read += read
+
+
+def _copies(
+    report: VerifyReport, key: str, stores: Iterable[str], on: frozenset[str], *, unknown: frozenset[str] = frozenset()
+) -> None:
+    for name in stores:
+        if name in unknown:
+            report.problems.append(_unknown(name, key, "the store does not answer"))
+        elif name not in on:
+            what = f"it is missing or incomplete; {len(on)} of the other stores have it"
+            report.problems.append(VerifyProblem(name, key, what, _MISSING_REMEDY, costs_recovery=False))
+
+
+def _unknown(store: str, key: str, what: str) -> VerifyProblem:
+    return VerifyProblem(store, key, what, "verify again when the store is back", costs_recovery=False)
+
+
+def _lost(pack: str, what: str, snapshots: Sequence[str]) -> VerifyProblem:
+    where = ", ".join(snapshots)
+    return VerifyProblem(
+        "", pack_key(pack), f"{what}; snapshots that need it: {where}", "take a new snapshot", costs_recovery=True
+    )
+
+
+def _by_pack(manifest: Manifest, places: dict[str, dict[bytes, ChunkLocation]]) -> None:
+    for name, place in zip(manifest.names, manifest.places, strict=True):
+        places.setdefault(place.pack, {})[name] = place

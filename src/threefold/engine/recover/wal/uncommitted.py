@@ -1,0 +1,138 @@
+"""Handles statements that change files before their commit, where the replay ends between the two. Pure.
+
+These are DROP DATABASE, DROP TABLESPACE, and the copy of a database (postgres/wal/database_records.py). PostgreSQL
+cannot roll their records back, so a replay up to their commit would leave a database that does not open.
+
+- If no transaction has ended since such a record, the replay ends before it (`earlier_end`).
+- Otherwise the records of a drop are replaced by ones without effect (`review`). The recovered server then differs from
+  a replay of the log, and must never continue it. So the log has to have a complete record after the replay.
+- What remains is reported, with the target that avoids it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.wal.database_records import (
+    COPY_DATABASE,
+    DROP_DATABASE,
+    UPDATE_IN_PLACE,
+    database_oid,
+    invalid_mark,
+    moves,
+)
+from threefold.postgres.wal.record_search import WholeRecord
+from threefold.postgres.wal.tablespace_records import DROP_TABLESPACE, tablespace_oid
+
+
+class ReplayedWal(Protocol):
+    """The WAL up to the end of the replay."""
+
+    def commits_after(self, found: WholeRecord) -> bool:
+        """Whether the record's transaction commits."""
+        ...
+
+    def has_image_after(self, found: WholeRecord, page: bytes) -> bool:
+        """Whether a later record has an image of this page."""
+        ...
+
+
+@dataclass(slots=True)
+class Review:
+    """``skipped``: the records that the replay must not apply."""
+
+    skipped: list[WholeRecord] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+
+
+def statement(found: WholeRecord) -> str:
+    """The statement of a record that precedes its commit and cannot be rolled back; empty for other records."""
+    if found.type == UPDATE_IN_PLACE and (mark := invalid_mark(found)):
+        return f"DROP DATABASE {mark.name}"
+    if found.type == DROP_DATABASE and found.xid:  # without a transaction: the old files, after the commit of a move
+        return f"DROP DATABASE (OID {database_oid(found)})"
+    if found.type == COPY_DATABASE:
+        verb = "ALTER DATABASE SET TABLESPACE" if moves(found) else "CREATE DATABASE"
+        return f"{verb} (OID {database_oid(found)})"
+    return f"DROP TABLESPACE (OID {tablespace_oid(found)})" if found.type == DROP_TABLESPACE else ""
+
+
+def earlier_end(replayed: Sequence[WholeRecord], after: Lsn) -> WholeRecord | None:
+    """The first such record from ``after`` on, which is the end of the last transaction or of the snapshot."""
+    return next((each for each in replayed if each.record.start >= after and statement(each)), None)
+
+
+def first_records(found: Sequence[WholeRecord]) -> list[WholeRecord]:
+    """The first such record of each statement."""
+    marked = {mark.oid for each in found if each.type == UPDATE_IN_PLACE and (mark := invalid_mark(each))}
+    return [
+        each for each in found if statement(each) and not (each.type == DROP_DATABASE and database_oid(each) in marked)
+    ]
+
+
+def review(replayed: Sequence[WholeRecord], wal: ReplayedWal, *, skip_from: Lsn | None) -> Review:
+    """Find the statements without a commit. ``skip_from``: the end of the snapshot; None: no record may be skipped."""
+    result = Review()
+    for first, records, can_skip in _uncommitted_drops(replayed, wal):
+        if can_skip and skip_from is not None and first.record.start >= skip_from:
+            result.skipped += records
+            result.notes.append(f"{statement(first)} had begun at the target, without a commit: it is left out")
+        else:
+            result.notes.append(
+                f"{statement(first)} had begun, without a commit: it is still listed, but cannot be used. Drop it "
+                f"again, or recover it from before the statement, into another folder, with --to {first.record.start}"
+            )
+    result.notes += _unfinished_moves(replayed)
+    return result
+
+
+def _uncommitted_drops(
+    replayed: Sequence[WholeRecord], wal: ReplayedWal
+) -> Iterator[tuple[WholeRecord, list[WholeRecord], bool]]:
+    """For each database or tablespace: the first record, all records, and whether skipping them restores it."""
+    begun: dict[tuple[str, int], list[WholeRecord]] = {}
+    for each in replayed:
+        if each.type == UPDATE_IN_PLACE and (mark := invalid_mark(each)):
+            begun.setdefault(("database", mark.oid), []).append(each)
+        elif each.type in {DROP_DATABASE, DROP_TABLESPACE} and each.xid:
+            key = (
+                ("database", database_oid(each)) if each.type == DROP_DATABASE else ("tablespace", tablespace_oid(each))
+            )
+            begun.setdefault(key, []).append(each)
+            if wal.commits_after(each):
+                del begun[key]
+    for records in begun.values():
+        first = records[0]
+        mark = invalid_mark(first) if first.type == UPDATE_IN_PLACE else None
+        # A later image of the catalog's page would bring the mark back.
+        yield first, records, not wal.has_image_after(first, mark.page) if mark else first.type == DROP_TABLESPACE
+
+
+def _unfinished_moves(replayed: Sequence[WholeRecord]) -> Iterator[str]:
+    moving: dict[int, WholeRecord] = {}
+    for each in replayed:
+        if each.type == COPY_DATABASE and moves(each):
+            moving[database_oid(each)] = each
+        elif each.type == DROP_DATABASE:
+            moving.pop(database_oid(each), None)
+    for oid, copy in moving.items():
+        yield (
+            f"{statement(copy)} had not ended: the database is complete, but a second folder {oid} is unused, and "
+            "prevents a move to its tablespace. The folder in use, which must stay, is in the result of "
+            "SELECT pg_relation_filepath('pg_class') in that database"
+        )
+
+
+def move_warnings(replayed: Sequence[WholeRecord], snapshot_stop: Lsn) -> Iterator[str]:
+    """The replay of a move deletes the destination and copies the source, which therefore has to be complete."""
+    for copy in (each for each in replayed if each.type == COPY_DATABASE and moves(each)):
+        if copy.record.start < snapshot_stop:
+            yield (
+                f"the database may be incomplete: {statement(copy)} ran during the snapshot. Use another "
+                "snapshot (recover --snapshot), or take a new one"
+            )
+        else:
+            yield f"the replay has {statement(copy)}: if PostgreSQL crashes before its end, recover into a new folder"

@@ -1,0 +1,155 @@
+"""Fetches the log for a recovery, prepares it for the replay, and places it in ``pg_wal``."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import aclosing
+from dataclasses import replace
+from pathlib import Path
+from typing import Self
+
+from threefold.engine.recover.plan.log import OpenLog
+from threefold.engine.recover.plan.replay_plan import Plan, segment_begin
+from threefold.engine.recover.plan.targets import Time
+from threefold.engine.recover.wal.pg_wal import WalFiles, refuse_early_end, refuse_gap, sync_wal, write_histories
+from threefold.engine.recover.wal.target_watch import TargetWatch
+from threefold.engine.recover.wal.wal_scan import Piece, WalScan
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.progress import NoProgress, Progress
+from threefold.kernel.tasks import cancel_and_wait
+from threefold.postgres.wal.record_search import WholeRecord
+from threefold.storage.quorum.object_keys import SEGMENT_BYTES
+from threefold.storage.vault.manifest import Summary
+
+Enough = Callable[[Lsn, bytes], bool]  # gets each piece of the log; True: nothing after it is needed
+
+
+async def prepared_wal(log: OpenLog, scan: WalScan, end: Lsn, enough: Enough | None = None) -> AsyncIterator[Piece]:
+    """The log from the scan's start up to ``end``, prepared for a replay. Raises Damaged where there is a gap.
+
+    With ``enough``, it may end earlier, unless at most one segment is left.
+    """
+    async with aclosing(log.read(scan.end, end, may_stop=True) if enough else log.read(scan.end, end)) as pieces:
+        async for timeline, at, data in pieces:
+            refuse_gap(scan.end, at)
+            if scan.add(timeline, data):
+                for piece in await asyncio.to_thread(scan.take, last=False):
+                    yield piece
+            if enough and end - scan.end > SEGMENT_BYTES and await asyncio.to_thread(enough, at, data):
+                break
+        else:
+            refuse_early_end(scan.end, end)
+    for piece in await asyncio.to_thread(scan.take, last=True):
+        yield piece
+
+
+async def scan_log(
+    log: OpenLog,
+    snapshot: Summary,
+    end: Lsn,
+    progress: Progress,
+    title: str,
+    *,
+    until: Callable[[list[WholeRecord]], object] | None = None,
+) -> list[WholeRecord]:
+    """Read the log after a snapshot without writing it. Returns the records of wal_scan.py.
+
+    ``until``: whether the records so far are enough.
+    """
+    scan = WalScan(segment_begin(snapshot), snapshot.segment_size)
+    progress.step("search-wal", title, total=end - scan.end)
+    async for _, _, data in prepared_wal(log, scan, end, (lambda *_: bool(until(scan.found))) if until else None):
+        progress.advance(len(data))
+    return scan.found
+
+
+async def place_wal(log: OpenLog, snapshot: Summary, into: Path, progress: Progress, *, end: Lsn) -> list[WholeRecord]:
+    """Write the log into ``pg_wal``, from the position that the snapshot needs up to ``end``. No server may run there.
+
+    Returns the records of wal_scan.py; new tablespaces need links (`Destination.extended`).
+    """
+    _announce(progress, snapshot, end)
+    scan = await _place(log, snapshot, into, progress.advance, end=end, newest=None)
+    await asyncio.to_thread(sync_wal, into / "pg_wal")
+    return scan.found
+
+
+def _announce(progress: Progress, snapshot: Summary, end: Lsn) -> None:
+    progress.step("fetch-wal", "fetching the log", total=end - segment_begin(snapshot))
+
+
+async def _place(
+    log: OpenLog,
+    snapshot: Summary,
+    into: Path,
+    advance: Callable[[int], None],
+    *,
+    end: Lsn,
+    newest: int | None,
+    enough: Enough | None = None,
+) -> WalScan:
+    """``newest``: the timeline to replay. PostgreSQL would follow the history files of later ones (timelines.py)."""
+    pg_wal, start = into / "pg_wal", segment_begin(snapshot)
+    pg_wal.mkdir(mode=0o700, exist_ok=True)
+    files, scan = WalFiles(pg_wal, snapshot.segment_size, start, sync=False), WalScan(start, snapshot.segment_size)
+    run = asyncio.get_running_loop().run_in_executor
+    with ThreadPoolExecutor(1, "wal") as thread:  # one thread, so that `close` waits for a cancelled write
+        try:
+            async for timeline, at, data in prepared_wal(log, scan, end, enough):
+                await run(thread, files.write, timeline, at, data)
+                advance(len(data))
+            await run(thread, files.finish, scan.end)
+        finally:
+            await run(thread, files.close)
+    histories = log.extent.history_files
+    kept = {number: histories[number] for number in histories if newest is None or number <= newest}
+    await asyncio.to_thread(write_histories, pg_wal, kept)
+    return scan
+
+
+class BackgroundWal:
+    """Does the work of `place_wal` while the snapshot is restored. Leaving the context cancels it.
+
+    For a target time, it stops soon after that time. After `finish`, ``plan`` ends where the placed WAL does.
+    """
+
+    def __init__(self, log: OpenLog, plan: Plan, into: Path) -> None:
+        self.plan = plan
+        self._pg_wal = into / "pg_wal"
+        self._started = asyncio.Event()
+        self._progress: Progress = NoProgress()
+        self._placed = 0
+        self._task = asyncio.create_task(self._run(log, into))
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        await cancel_and_wait(self._task)
+
+    def start(self) -> None:
+        self._started.set()
+
+    async def finish(self, progress: Progress) -> list[WholeRecord]:
+        """Report the progress from now on, and wait for the end. Returns and raises what `place_wal` does."""
+        self.start()
+        self._progress = progress
+        _announce(progress, self.plan.snapshot, self.plan.end)
+        progress.advance(self._placed)
+        found = await self._task
+        await asyncio.to_thread(sync_wal, self._pg_wal)
+        return found
+
+    async def _run(self, log: OpenLog, into: Path) -> list[WholeRecord]:
+        await self._started.wait()
+        plan = self.plan
+        enough = TargetWatch(plan.snapshot, plan.target.at).has_passed if isinstance(plan.target, Time) else None
+        scan = await _place(log, plan.snapshot, into, self._advance, end=plan.end, newest=plan.timeline, enough=enough)
+        self.plan = replace(plan, end=scan.end)
+        return scan.found
+
+    def _advance(self, amount: int) -> None:
+        self._placed += amount
+        self._progress.advance(amount)

@@ -1,0 +1,113 @@
+"""Prepares the log for a replay while it is fetched, and keeps the few records that a recovery has to know.
+
+These are the records that create or drop the folders of tablespaces and databases, the restore points, and the changes
+of the limits that a replay needs. CREATE TABLESPACE is rewritten (postgres/wal/tablespace_records.py).
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import deque
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.server.control import LIMITS
+from threefold.postgres.wal.database_records import COPY_DATABASE, DROP_DATABASE, UPDATE_IN_PLACE, invalid_mark
+from threefold.postgres.wal.layout import PAGE_BYTES
+from threefold.postgres.wal.record_search import WholeRecord, find_records
+from threefold.postgres.wal.tablespace_records import (
+    CREATE_TABLESPACE,
+    DROP_TABLESPACE,
+    keep_inside,
+    location,
+    tablespace_oid,
+)
+from threefold.storage.vault.manifest import Tablespace
+
+PARAMETER_CHANGE: Final = (0, 0x60)  # begins with `LIMITS`, each an i32 (access/xlog_internal.h)
+RESTORE_POINT: Final = (0, 0x70)
+_TYPES: Final = (
+    CREATE_TABLESPACE,
+    DROP_TABLESPACE,
+    COPY_DATABASE,
+    DROP_DATABASE,
+    UPDATE_IN_PLACE,
+    PARAMETER_CHANGE,
+    RESTORE_POINT,
+)
+_HELD_BYTES: Final = 3 * PAGE_BYTES  # more than the longest of these records, which has the image of a page
+_BATCH_BYTES: Final = 1024 * 1024
+
+Piece = tuple[int, Lsn, bytes]  # timeline, start, WAL
+
+
+class WalScan:
+    """Takes the log from the page at ``start`` on, and returns it with a short delay. ``found``: in WAL order."""
+
+    def __init__(self, start: Lsn, segment_size: int) -> None:
+        self.found: list[WholeRecord] = []
+        self._size = segment_size
+        self._start = int(start)
+        self._held = bytearray()
+        self._timelines: deque[tuple[int, int]] = deque()  # (timeline, end) of the held bytes
+
+    def add(self, timeline: int, data: bytes) -> bool:
+        """Add the next bytes. True: there are enough for `take`."""
+        self._held += data
+        if self._timelines and self._timelines[-1][0] == timeline:
+            self._timelines.pop()
+        self._timelines.append((timeline, self.end))
+        return len(self._held) >= _BATCH_BYTES
+
+    @property
+    def end(self) -> Lsn:
+        """The end of the bytes that were added."""
+        return Lsn(self._start + len(self._held))
+
+    def take(self, *, last: bool) -> list[Piece]:
+        """The prepared bytes. Before the ``last`` call, some pages stay, because a record in them may be incomplete."""
+        until = self.end if last else max(self.end - self.end % PAGE_BYTES - _HELD_BYTES, self._start)
+        for found in list(find_records(self._held, _TYPES, start=self._start, segment_size=self._size)):
+            if found.record.start < until and (found.type != UPDATE_IN_PLACE or invalid_mark(found)):
+                self.found.append(found)
+                if found.type == CREATE_TABLESPACE:
+                    keep_inside(self._held, found, start=self._start, segment_size=self._size)
+        return list(self._release(until))
+
+    def _release(self, until: int) -> Iterator[Piece]:
+        while self._start < until:
+            timeline, end = self._timelines[0]
+            count = min(end, until) - self._start
+            yield timeline, Lsn(self._start), bytes(memoryview(self._held)[:count])
+            del self._held[:count]
+            self._start += count
+            if self._start == end:
+                self._timelines.popleft()
+
+
+def between(found: Sequence[WholeRecord], start: int, end: int) -> list[WholeRecord]:
+    """The records that a replay from ``start`` to ``end`` applies. The log may lack the padding of its last record."""
+    return [each for each in found if start <= each.record.start and each.record.end <= end + -end % 8]
+
+
+def created_tablespaces(found: Sequence[WholeRecord]) -> tuple[Tablespace, ...]:
+    """The tablespaces that these records create in folders of their own, also those that they drop again."""
+    created = (each for each in found if each.type == CREATE_TABLESPACE and location(each))
+    return tuple(Tablespace(tablespace_oid(each), location(each)) for each in created)
+
+
+def dropped_tablespaces(found: Sequence[WholeRecord]) -> set[int]:
+    return {tablespace_oid(each) for each in found if each.type == DROP_TABLESPACE}
+
+
+def limits(first: Sequence[int], found: Sequence[WholeRecord], since: int) -> tuple[dict[str, str], dict[str, str]]:
+    """The highest values of `LIMITS`, and the lowest ones from the position ``since`` on.
+
+    ``first``: the values before these records.
+    """
+    changes = [each for each in found if each.type == PARAMETER_CHANGE]
+    values = [first, *(struct.unpack_from("<5i", each.data) for each in changes)]
+    later = values[sum(each.record.start < since for each in changes) :]
+    highest = {name: str(max(each[at] for each in values)) for at, name in enumerate(LIMITS)}
+    return highest, {name: str(min(each[at] for each in later)) for at, name in enumerate(LIMITS)}
