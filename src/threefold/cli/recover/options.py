@@ -1,5 +1,6 @@
 """The options and the help of `threefold recover`."""
 
+from enum import StrEnum
 from pathlib import Path
 from typing import Annotated
 
@@ -8,6 +9,11 @@ import typer
 from threefold.cli.shared.options import (
     KeyOptions,
 )
+
+
+class Owners(StrEnum):
+    NAME = "name"
+    NUMBER = "number"
 
 
 class RecoverOptions(KeyOptions, work="run:recover"):
@@ -65,6 +71,13 @@ class RecoverOptions(KeyOptions, work="run:recover"):
             help="Write each set of files as DIR/NAME. Default: the database's folder with .files appended; with "
             "--production, each set's original path if it is absent or empty.",
             metavar="DIR",
+        ),
+    ] = None
+    owners: Annotated[
+        Owners | None,
+        typer.Option(
+            help="Give the files their owners by name or by number. Default: by number for a container's volume, "
+            "otherwise by name."
         ),
     ] = None
     no_files: Annotated[bool, typer.Option("--no-files", help="Recover only the database.")] = False

@@ -93,7 +93,7 @@ async def recover(given: RecoverOptions) -> None:
     _check_exclusive_options(given)
     no_files = given.no_files or (bool(as_method or given.only) and not given.files_into)
     reuse = Reuse({each.name: each.exclude for each in settings.files}, settings.folder) if given.reuse else None
-    wanted = FilesRequest(folder, given.files_into, given.production, reuse=reuse)
+    wanted = FilesRequest(folder, given.files_into, given.production, reuse=reuse, owners=given.owners)
     wanted.check()
     keep_large_blocks()
     if not no_files and only_files_remain(folder, target, reuse=given.reuse):

@@ -65,6 +65,7 @@ class FilesRequest:
     production: bool = False
     configured: Mapping[str, str] = field(default_factory=dict)
     reuse: Reuse | None = None
+    owners: str | None = None  # "name" or "number"; None: chosen for each set
 
     @property
     def folder(self) -> Path:
