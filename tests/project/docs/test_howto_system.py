@@ -93,12 +93,13 @@ async def _recover(system: System) -> None:
         "2026-11-22T10:15:00Z": f'"{now.output.strip()}"',
         "db1.example": f"127.0.0.1 -p {system.home.primary_port}",
     }
-    guide = system.guide("docs/howto/recover.md", **primary)
-    await guide.to("threefold recover --to")
+    await system.guide("docs/howto/recover.md").rest()
     await system.remove("srv/crm")
+    guide = system.guide("docs/howto/recover-an-earlier-moment.md", **primary)
+    await guide.to("threefold recover --to")
     await guide.run()
     assert re.search(r"\n +[1-9]\d*\n", await guide.run())  # contacts
-    await guide.to("threefold files list")  # this system has no files; test_howto_files.py runs such commands
+    await guide.rest()
     assert not (system.shell.home / "srv/before").exists()
 
 
