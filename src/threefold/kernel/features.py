@@ -20,6 +20,7 @@ class Feature(StrEnum):
     IDLE_BEACONS = "idle-beacons"  # an idle process writes its beacon rarely
     WIDE_WINDOW = "wide-window"  # slot 0 declares more than eight slots in flight
     LIMITED_WAIT = "limited-wait"  # a guard may confirm commits without the stores (quorum/degraded.py)
+    FILE_ATTRIBUTES = "file-attributes"  # the version of a file has extended attributes (files/version.py)
 
 
 # Returns why the feature must not be used now; "" if it may be used.

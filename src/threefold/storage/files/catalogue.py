@@ -20,7 +20,7 @@ from threefold.kernel.time_text import iso
 from threefold.storage.files import object_keys, objects
 from threefold.storage.files.choice import Chooser, Chosen, Moment, as_tree, lineage
 from threefold.storage.files.journal import WINDOW, RewoundError, Slot, copies_of, read_journal
-from threefold.storage.files.objects import ChunkRow, Container, Entry, Manifest, Place, Summary
+from threefold.storage.files.objects import ChunkRow, Container, Entry, Manifest, Place, Summary, Unstored
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import Version, decode, microseconds, split, time_of
 from threefold.storage.files.version_table import VersionTable
@@ -113,6 +113,14 @@ class Catalogue:
         if state.pending and (state.up_to < moment.end):
             return f"{words.plural(state.pending, 'changed file')} of {name} had not been stored yet"
         return ""
+
+    def unstored(self, moment: Moment) -> list[Unstored]:
+        """The first paths that the agent had not stored at its last entry. An earlier moment gets those it can lack."""
+        lines = (line for line in lineage(self.summary.branches, moment) if line in self.summary.completeness)
+        if (state := self.summary.completeness.get(next(lines, 0))) is None:
+            return []
+        paths = self.summary.unstored.get(state.line, ())
+        return [each for each in paths if (state.up_to < moment.end if each.pending else moment.at is None)]
 
     def place(self, name: bytes) -> Place:
         """Raises NotFound."""

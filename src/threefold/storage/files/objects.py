@@ -70,6 +70,14 @@ class Completeness(NamedTuple):
     pending: int  # or NEVER_SCANNED
 
 
+class Unstored(NamedTuple):
+    """A path whose current state the stores lack, as people read it. ``pending``: it counts in `Completeness`."""
+
+    path: str
+    reason: str
+    pending: bool
+
+
 @dataclass(frozen=True, slots=True)
 class Entry:
     """A slot of the journal. The entry's own pack is the container with an empty key.
@@ -77,6 +85,7 @@ class Entry:
     ``settled``: the slots of its run that were on two stores when it was sent. ``packs``: later entries of its run name
     no pack with a lower count. ``follows``, in slot 0: the previous run, and how many of its slots count.
     ``healed``: lost entries after which everything was stored again, with the time of that.
+    ``unstored``: the first such paths, on the line of the last ``completeness``.
     """
 
     versions: bytes = b""
@@ -89,6 +98,7 @@ class Entry:
     packs: int = 0
     follows: tuple[int, int] = (0, 0)
     healed: tuple[tuple[str, int], ...] = ()
+    unstored: tuple[Unstored, ...] = ()
 
 
 @dataclass(slots=True)
@@ -104,12 +114,14 @@ class Summary:
     ends: dict[int, int] = field(default_factory=dict)  # earlier run → its slots that count
     lost: dict[str, int] = field(default_factory=dict)  # entries that no store has → when healed, or 0
     expired: tuple[int, int, int] = (0, 0, 0)  # line, position and time before which versions were dropped
+    unstored: dict[int, tuple[Unstored, ...]] = field(default_factory=dict)  # by line
 
     def add(self, run: int, slot: int, entry: Entry) -> None:
         self.run, self.count, self.packs = run, slot + 1, entry.packs
         self.source = entry.source or self.source
         self.branches |= {each.line: each for each in entry.branches}
         self.completeness |= {each.line: each for each in entry.completeness}
+        self.unstored |= {each.line: entry.unstored for each in entry.completeness[-1:]}
         self.lost |= dict(entry.healed)
         if slot == 0 and entry.follows[0]:
             self.ends[entry.follows[0]] = entry.follows[1]
@@ -152,6 +164,7 @@ def encode_entry(entry: Entry, pack: bytes, key: str, keyring: Keyring, nonce: b
         "packs": entry.packs,
         "follows": entry.follows,
         "healed": entry.healed,
+        "unstored": entry.unstored,
         "chunks": len(entry.chunks),
     }
     return _encode(record, entry.chunks + entry.versions, key, keyring, nonce) + pack
@@ -171,6 +184,7 @@ def encode_manifest(manifest: Manifest, key: str, keyring: Keyring, nonce: bytes
         "branches": list(map(astuple, summary.branches.values())),
         "completeness": list(summary.completeness.values()),
         "lost": summary.lost,
+        "unstored": list(summary.unstored.items()),
         "expired": summary.expired,
         "ends": list(summary.ends.items()),
         "containers": manifest.containers,
@@ -204,6 +218,7 @@ def decode_slot(key: str, body: bytes, keyring: Keyring) -> Entry | Seal:
         packs=record["packs"],
         follows=tuple(record["follows"]),
         healed=tuple(map(tuple, record["healed"])),
+        unstored=tuple(map(Unstored._make, record.get("unstored", ()))),
     )
 
 
@@ -221,6 +236,7 @@ def decode_manifest(key: str, body: bytes, keyring: Keyring) -> Manifest:
         ends=dict(record["ends"]),
         lost=record["lost"],
         expired=tuple(record["expired"]),
+        unstored={line: tuple(map(Unstored._make, paths)) for line, paths in record.get("unstored", ())},
     )
     containers = tuple(Container(*each) for each in record["containers"])
     return Manifest(summary, containers, pieces[: record["versions"]], pieces[record["versions"] :])
@@ -261,6 +277,7 @@ def joined(entries: Sequence[Entry]) -> Entry:
             branches=found.branches + entry.branches,
             completeness=found.completeness + entry.completeness,
             source=entry.source or found.source,
+            unstored=entry.unstored if entry.completeness else found.unstored,
         )
     return found
 

@@ -1,6 +1,9 @@
 """A version: the state of one path, and when the agent saw it. Pure.
 
 A record is `_FIXED`, then the path, the user's name, the group's name and the data. Numbers are big-endian.
+The mode's upper four bits are the `Flag`s. Extended attributes (attributes.py) follow the names of a file's chunks in
+the data, and are all of a folder's data. An earlier build ignores the flags and a folder's data. It cannot restore a
+file with attributes, which therefore needs the feature ``file-attributes``.
 """
 
 from __future__ import annotations
@@ -12,7 +15,7 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from threefold.kernel.errors import Damaged
-from threefold.storage.vault.chunker import CHUNK_ID_BYTES
+from threefold.storage.vault.chunker import CHUNK_BYTES, CHUNK_ID_BYTES
 
 _FIXED: Final = struct.Struct(">IBBIBHIIQqqQIIQQq?")
 _LENGTHS: Final = struct.Struct(">IBBI")  # of the four parts that follow `_FIXED`
@@ -29,7 +32,18 @@ class Kind(IntEnum):
     LINK = 3
 
 
+class Flag:
+    """The bits of `Version.flags`. They are plain numbers, because a scan combines them for each file."""
+
+    ATTRIBUTES_READ: Final = 0o010000  # the entry had exactly the version's extended attributes
+    ATTRIBUTES_OMITTED: Final = 0o020000  # it had some, but the feature was held back
+    OWNERS_BY_NUMBER: Final = 0o040000  # of the root: the set is a container's volume, or its settings say so
+    OWNERS_BY_NAME: Final = 0o100000  # of the root: its settings say so
+    ALL: Final = 0o170000
+
+
 _KINDS: Final = tuple(Kind)
+_FILE, _FOLDER = int(Kind.FILE), int(Kind.FOLDER)
 
 
 class Version(NamedTuple):
@@ -58,6 +72,8 @@ class Version(NamedTuple):
     before: int = 0
     changed_us: int = 0
     watched: bool = False
+    flags: int = 0
+    attributes: bytes = b""
 
     @property
     def chunks(self) -> list[bytes]:
@@ -83,17 +99,22 @@ def time_of(micros: int) -> datetime:
 
 
 def encode(version: Version) -> bytes:
-    parts = version[:4]
-    return b"".join((_FIXED.pack(*map(len, parts), *version[4:]), *parts))
+    parts = *version[:3], version.data + version.attributes
+    return b"".join((_FIXED.pack(*map(len, parts), version.kind, version.mode | version.flags, *version[6:18]), *parts))
 
 
 def decode(record: bytes) -> Version:
-    path, user, group, _, kind, *numbers = _FIXED.unpack_from(record)
+    path, user, group, _, kind, mode, *numbers = _FIXED.unpack_from(record)
     path += _FIXED.size
     user += path
     group += user
-    parts = record[_FIXED.size : path], record[path:user], record[user:group], record[group:]
-    return Version(*parts, _KINDS[kind], *numbers)
+    flags, end = mode & Flag.ALL, len(record)
+    if flags and kind == _FILE:
+        end = group + -(-numbers[2] // CHUNK_BYTES) * CHUNK_ID_BYTES  # a name for each chunk of its size
+    elif flags and kind == _FOLDER:
+        end = group
+    parts = record[_FIXED.size : path], record[path:user], record[user:group], record[group:end]
+    return tuple.__new__(Version, (*parts, _KINDS[kind], mode - flags, *numbers, flags, record[end:]))
 
 
 # Parts of a record, for loops over all files.
