@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from tests.support.storage.written_versions import FOLDER, MTIME_NS, Content, Link, WrittenSet, found_in
+from threefold.engine.files import holes, restore_disk
 from threefold.engine.files import restore as module
-from threefold.engine.files import restore_disk
-from threefold.engine.files.restore import Existing, Restored, is_temporary, restore_files
+from threefold.engine.files.restore import Existing, Restored, restore_files
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.progress import NoProgress
 from threefold.storage.files.catalogue import open_catalogue
@@ -203,7 +203,7 @@ async def test_content_that_has_moved_is_found_and_lost_content_is_named(tmp_pat
 async def test_a_full_disk_leaves_no_half_file_and_the_next_run_continues(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    written, write = await _stored({b"": FOLDER, b"large": LARGE}), restore_disk.write_at
+    written, write = await _stored({b"": FOLDER, b"large": LARGE, b"small": b"1"}), holes.write_at
 
     def until_full(descriptor: int, data: bytes, offset: int) -> None:
         if offset == CHUNK_BYTES:
@@ -211,13 +211,20 @@ async def test_a_full_disk_leaves_no_half_file_and_the_next_run_continues(
         write(descriptor, data, offset)
 
     with monkeypatch.context() as patch:
-        patch.setattr(restore_disk, "write_at", until_full)
+        patch.setattr(holes, "write_at", until_full)
         patch.setattr("threefold.engine.files.restore_list._READ_PLAIN_BYTES", 1)
         with pytest.raises(Unavailable, match=f"the disk of {tmp_path} is full"):
             await _restore(written, tmp_path)
-    assert [is_temporary(os.fsencode(each.name)) for each in tmp_path.iterdir()] == [True]
-    assert (await _restore(written, tmp_path)).fetched <= CHUNK_BYTES + 5
-    assert found_in(tmp_path) == {b"": FOLDER, b"large": LARGE}
+    assert found_in(tmp_path) == {b"": FOLDER, b"small": b"1"}
+    assert (await _restore(written, tmp_path)).fetched == len(LARGE)
+    assert found_in(tmp_path) == {b"": FOLDER, b"large": LARGE, b"small": b"1"}
+
+
+async def test_an_interrupted_large_file_is_continued_without_the_data_of_another_version(tmp_path: Path) -> None:
+    content = LARGE[:CHUNK_BYTES] + bytes(CHUNK_BYTES + 8192) + b"end"
+    (tmp_path / os.fsdecode(restore_disk.partial_name(b"large"))).write_bytes(LARGE)
+    done = await _restore(await _stored({b"": FOLDER, b"large": content}), tmp_path)
+    assert (found_in(tmp_path), done.fetched) == ({b"": FOLDER, b"large": content}, 8195)
 
 
 async def test_many_files_take_few_requests_and_one_sync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

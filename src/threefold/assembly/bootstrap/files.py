@@ -12,6 +12,7 @@ from threefold.assembly.bootstrap.components import Components, check_membership
 from threefold.assembly.bootstrap.file_paths import path_at
 from threefold.assembly.bootstrap.files_bucket import open_bucket
 from threefold.assembly.bootstrap.files_primary import primary_finder
+from threefold.assembly.bootstrap.files_secrets import all_excluded, store_keys, withheld
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.files.agent import Agent, Where
@@ -78,4 +79,9 @@ def _protected(parts: Components, each: FileSet, root: Path, *, store_all: bool)
     scan_s = each.scan.total_seconds()
     if each.is_bucket:
         return ProtectedSet(stores, open_bucket(parts.settings, each), each.path, False, scan_s, store_all)
-    return ProtectedSet(stores, Folder(root, each.exclude), str(root), each.wait, scan_s, store_all)
+    settings, secret = parts.settings, withheld(parts.settings, each, root)
+    if present := [path for path in secret if os.path.lexists(root / path)]:
+        log_event("left out, because no store may have a store's key", set=each.name, paths=", ".join(present))
+    exclude = all_excluded(settings, each, root)
+    folder = Folder(root, exclude, withheld=secret, store_keys=store_keys(settings))
+    return ProtectedSet(stores, folder, str(root), each.wait, scan_s, store_all, parts.registry.gate)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.bootstrap.file_paths import path_at
+from threefold.assembly.bootstrap.files_secrets import all_excluded, withheld
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.check.files import LocalSet, check_path, check_query, check_watches
@@ -41,7 +42,8 @@ async def _check_set(
         ]
     else:
         waits = files.wait and settings.source is None
-        local = LocalSet(files.name, root, files.exclude, waits, _server_folders(settings))
+        exclude, secret = all_excluded(settings, files, root), tuple(withheld(settings, files, root))
+        local = LocalSet(files.name, root, exclude, waits, _server_folders(settings), secret)
         findings, survey = await check_path(local, parts.clock)
     if agent and status:
         findings += [

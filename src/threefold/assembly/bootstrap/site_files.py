@@ -10,6 +10,7 @@ from pathlib import Path
 from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.bootstrap.file_paths import files_folder, moving_standbys, path_at
 from threefold.assembly.bootstrap.files import set_stores
+from threefold.assembly.bootstrap.files_secrets import all_excluded
 from threefold.assembly.bootstrap.keys import keyring_from, opener_of_environment
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings, Site
@@ -51,7 +52,8 @@ def _copy_of(parts: Components, site: Site, files: FileSet, progress: Progress, 
         return newest_moment((await open_log_quickly(parts.stores, parts.keyring, parts.clock, progress.note)).extent)
 
     path = Path(path_at(parts.settings, site, files))
-    place = CopyPlace(path, files_folder(site), excluding(files.exclude), _conflict(parts.settings, site, files))
+    excluded = excluding(all_excluded(parts.settings, files, path))
+    place = CopyPlace(path, files_folder(site), excluded, _conflict(parts.settings, site, files))
     return FilesCopy(set_stores(parts, files.name, progress.note), place, newest, progress, report)
 
 

@@ -18,6 +18,7 @@ from threefold.engine.files import browse
 from threefold.engine.files.browse import Entry, SetSummary, exact, full_name
 from threefold.engine.recover.folder.destination import shown_path
 from threefold.kernel.words import plural, sentence, size
+from threefold.storage.files import attributes
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.version import Kind, Version, shown
 from threefold.storage.quorum.parts import part_of, timeline_of
@@ -99,6 +100,7 @@ def _version_facts(version: Version) -> dict[str, Any]:
         "uid": version.uid,
         "group": shown(version.group),
         "gid": version.gid,
+        "attributes": [shown(name) for name in attributes.unpack(version.attributes) if attributes.is_stored(name)],
         "target": shown(version.target) if version.kind is Kind.LINK else None,
         "part": part_of(version.line),
         "timeline": timeline_of(version.line),

@@ -1,5 +1,6 @@
 """The options and the help of `threefold files`."""
 
+from enum import StrEnum
 from pathlib import Path
 from typing import Annotated
 
@@ -15,6 +16,11 @@ At = Annotated[
     typer.Option(help="Use the state at this time, which needs its zone. Default: the newest.", metavar="TIME"),
 ]
 FromStore = Annotated[str | None, typer.Option("--from", help="Read this store only.", metavar="STORE")]
+
+
+class Owners(StrEnum):
+    NAME = "name"
+    NUMBER = "number"
 
 
 class RunOptions(SystemOptions, work="agent:run_agent"):
@@ -90,4 +96,11 @@ class RestoreOptions(KeyOptions, work="run:restore"):
     ] = False
     at: At = None
     deleted: Annotated[bool, typer.Option("--deleted", help="Also restore the deleted files of a folder.")] = False
+    owners: Annotated[
+        Owners | None,
+        typer.Option(
+            help="Give the files their owners by name or by number, also those that are there already with the same "
+            "content. Default: by number for a container's volume, otherwise by name."
+        ),
+    ] = None
     from_store: FromStore = None

@@ -18,11 +18,11 @@ from threefold.cli.files import listing
 from threefold.cli.files.options import ListOptions, RestoreOptions
 from threefold.engine.files import browse
 from threefold.engine.files.in_place import folders_above
-from threefold.engine.files.restore import restore_files
-from threefold.engine.files.restore_result import Restored
+from threefold.engine.files.restore import Existing, restore_files
+from threefold.engine.files.restore_result import Restored, unstored_lines
 from threefold.engine.recover.folder.destination import shown_path
 from threefold.engine.recover.run import only_store
-from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused
+from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, Unavailable
 from threefold.kernel.malloc import keep_large_blocks
 from threefold.kernel.time_text import read_moment
 from threefold.kernel.words import plural, sentence, size
@@ -93,9 +93,13 @@ async def restore(given: RestoreOptions) -> None:
             target = root
         with output.progress() as progress:
             done = await restore_files(
-                catalogue.stores, catalogue, chosen, root, progress, under=under, follow=given.in_place
-            )
-        notes = [*filter(None, [catalogue.incomplete(catalogue.moment_at(at))]), *done.notes()]
+                catalogue.stores, catalogue, chosen, root, progress, under=under, follow=given.in_place,
+                existing=Existing.ADOPT if given.owners else Existing.KEEP, trusted_before_ns=0,
+                owners=given.owners, all_must_fit=False,
+            )  # fmt: skip
+        moment, prefix = catalogue.moment_at(at), f"{shown(path)}/" if path else ""
+        unstored = unstored_lines(each for each in catalogue.unstored(moment) if f"{each.path}/".startswith(prefix))
+        notes = [*filter(None, [catalogue.incomplete(moment)]), *unstored, *done.notes(has_option=True)]
     if left_out:
         notes.append(f"{plural(left_out, 'deleted file')} left out: add --deleted, or an earlier time with --at")
     output.result(
@@ -105,8 +109,8 @@ async def restore(given: RestoreOptions) -> None:
         *(escape(sentence(note)) for note in notes),
     )
     if done.failed.count:
-        hint = "the reasons are listed above; `threefold verify --deep` checks the stores"
-        raise Damaged(f"{plural(done.failed.count, 'file')} could not be restored", hint=hint)
+        kind = Unavailable if done.no_room else Damaged
+        raise kind(f"{plural(done.failed.count, 'file')} could not be restored", hint=done.hint)
     if done.conflicts.count:
         hint = "nothing was overwritten; name another folder with --into"
         raise Refused(

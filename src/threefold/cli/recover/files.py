@@ -13,11 +13,13 @@ from typing import Any
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.bootstrap.files_secrets import all_excluded
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.up_lock import is_free
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.shared.words import moment
 from threefold.engine.files.hold import Hold, hold_file, read_hold, restored_to, write_hold
+from threefold.engine.files.restore_result import unstored_lines
 from threefold.engine.health.commit_rules import wanted_standby_names
 from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet, recover_files
 from threefold.engine.recover.folder.destination import shown_path
@@ -50,6 +52,7 @@ class FilesOutcome:
                 "incomplete": each.incomplete or None,
                 "no_longer_protected": each.retired or None,
                 **(each.restored.facts() if each.restored else {}),
+                "not_stored": [{"path": path, "reason": reason} for path, reason, _ in each.unstored],
                 "notes": each.notes,
             }
             for each in self.sets
@@ -95,9 +98,8 @@ class FilesOutcome:
             message = f"the database is recovered, but its files are not: {self.error.message}"
             raise ThreefoldError(message, hint="; ".join(filter(None, (self.error.hint, again))))
         if failed := [each for each in self.sets if not each.written]:
-            hint = next(
-                (each.error.hint for each in failed if each.error), "`threefold verify --deep` shows the damage"
-            )
+            hints = [each.error.hint for each in failed if each.error]
+            hint = (hints or [each.restored.hint for each in failed if each.restored])[0]
             futile = all(isinstance(each.error, NotFound) for each in failed)
             raise ThreefoldError(
                 f"the database is recovered, but not all files of {', '.join(each.name for each in failed)}",
@@ -125,7 +127,7 @@ async def files_recovery(
         clock, began = parts.clock, parts.clock.monotonic()
         try:
             names = await (stored_sets(stores, clock) if listing.done() and listing.exception() else listing)
-            wanted = replace(request, configured=_paths(parts.settings))
+            wanted = _with_settings(request, parts.settings)
             sets = await recover_files(
                 wanted, names, stores=stores, keyring=parts.keyring, clock=clock, progress=progress
             )
@@ -188,6 +190,16 @@ def _update_holds(settings: Settings, data_dir: Path, sets: Sequence[RecoveredSe
     return held
 
 
+def _with_settings(request: FilesRequest, settings: Settings) -> FilesRequest:
+    """The stores lack Threefold's own secrets, so --reuse must leave them where they are."""
+    paths, reuse = _paths(settings), request.reuse
+    if reuse:
+        folders = (each for each in settings.files if each.name in reuse.exclude and not each.is_bucket)
+        exclude = {each.name: all_excluded(settings, each, Path(paths[each.name])) for each in folders}
+        reuse = replace(reuse, exclude={**reuse.exclude, **exclude})
+    return replace(request, configured=paths, settings=settings.folder, reuse=reuse)
+
+
 def _paths(settings: Settings) -> dict[str, str]:
     return {
         each.name: each.path if each.is_bucket else str(settings.path(Path(each.path)).absolute())
@@ -210,5 +222,5 @@ def _set_lines(found: RecoveredSet) -> list[str]:
     return [
         f"{where} contains {found.name}: {plural(done.files, 'file')}, {size(done.size)}{missing}.",
         *([f"  the newest file is from {moment(time_of(done.newest_us))}"] if done.newest_us else []),
-        *(f"  {escape(line)}" for line in (*done.problems(), *found.notes)),
+        *(f"  {escape(line)}" for line in (*done.problems(), *unstored_lines(found.unstored), *found.notes)),
     ]

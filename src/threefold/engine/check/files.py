@@ -22,6 +22,7 @@ from threefold.engine.check.rules import Level, PreflightFinding
 from threefold.engine.files.mounts import remote_file_system
 from threefold.engine.files.references import Connection, Folder, check_references, normalised, read_only
 from threefold.engine.files.source import excluding
+from threefold.engine.files.volumes import is_volume
 from threefold.kernel.clock import Clock
 from threefold.kernel.deadline import deadline
 from threefold.kernel.errors import ThreefoldError
@@ -40,13 +41,18 @@ _WATCH_RESERVE: Final = 1.25  # for new folders, and for the user's other progra
 
 @dataclass(frozen=True, slots=True)
 class LocalSet:
-    """A set as this machine would see it. ``servers``: the folders of known servers, with what they are."""
+    """A set as this machine would see it. ``servers``: the folders of known servers, with what they are.
+
+    ``withheld``: the excluded paths with Threefold's secrets. ``owners``: the set's setting.
+    """
 
     name: str
     root: Path
     exclude: tuple[str, ...] = ()
     waits: bool = True
     servers: Mapping[Path, str] = field(default_factory=dict)
+    withheld: tuple[str, ...] = ()
+    owners: str | None = None
 
 
 async def check_path(files: LocalSet, clock: Clock) -> tuple[list[PreflightFinding], Survey | None]:
@@ -55,7 +61,13 @@ async def check_path(files: LocalSet, clock: Clock) -> tuple[list[PreflightFindi
 
     def look() -> tuple[list[PreflightFinding], Survey]:
         found = survey(files.root, excluding(files.exclude), lambda: clock.monotonic() < until)
-        return [*_servers(files, found), *_contents(files, found), *_file_system(files)], found
+        return [
+            *_servers(files, found),
+            *_contents(files, found),
+            *_left_out(files, found),
+            *_file_system(files),
+            *_owners(files),
+        ], found
 
     try:
         async with asyncio.timeout(_TIMEOUT_S):
@@ -100,6 +112,21 @@ def _contents(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
     if found.links_out.count:
         detail = f"the set does not include the targets of {_some(found.links_out, 'link')}, which are outside it"
         yield PreflightFinding(name, Level.WARNING, detail, "add [[files]] for each target that the application needs")
+
+
+def _left_out(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
+    name = f"files {files.name}"
+    if present := [each for each in files.withheld if os.path.lexists(files.root / each)]:
+        detail = f"not stored, because no store may have a store's key: {', '.join(present)}"
+        yield PreflightFinding(name, Level.FINE, detail)
+    if found.special.count:
+        yield PreflightFinding(name, Level.FINE, f"not stored: {_some(found.special, 'special file')}")
+
+
+def _owners(files: LocalSet) -> Iterator[PreflightFinding]:
+    if files.owners is None and is_volume(files.root):
+        detail = "a container's volume: a recovery keeps the numbers of its owners"
+        yield PreflightFinding(f"files {files.name}", Level.FINE, detail)
 
 
 def _file_system(files: LocalSet) -> Iterator[PreflightFinding]:

@@ -41,6 +41,7 @@ class Survey:
     complete: bool = True
     unreadable: Examples = field(default_factory=Examples)
     links_out: Examples = field(default_factory=Examples)  # links to something that exists outside the set
+    special: Examples = field(default_factory=Examples)  # sockets, pipes and devices
     servers: dict[bytes, str] = field(default_factory=dict)  # what these folders are
 
 
@@ -58,7 +59,7 @@ def survey(root: Path, excluded: Callable[[bytes], bool], has_time: Callable[[],
             with os.scandir(os.path.join(base, folder)) as scan:  # noqa: PTH118 - names are bytes
                 entries = list(scan)
         except OSError as error:
-            if not isinstance(error, FileNotFoundError):
+            if not isinstance(error, FileNotFoundError) and folder != b"lost+found":
                 found.unreadable.add(folder or b".")
             continue
         names = {each.name for each in entries}
@@ -90,6 +91,8 @@ def _add_entry(found: Survey, base: bytes, path: bytes, entry: os.DirEntry[bytes
         with suppress(OSError):
             if os.path.commonpath([base, os.path.realpath(entry.path, strict=True)]) != base:
                 found.links_out.add(path)
+    elif not stat.S_ISDIR(info.st_mode):
+        found.special.add(path)
     return stat.S_ISDIR(info.st_mode)
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.files.restore import Existing, restore_files
-from threefold.engine.files.restore_result import Listing
+from threefold.engine.files.restore_result import Listing, unstored_lines
 from threefold.engine.files.retired import retired_sets
 from threefold.engine.recover.folder.destination import disk_errors, write_durably
 from threefold.kernel.clock import Clock
@@ -98,7 +98,7 @@ async def _export(
         done = await restore_files(
             stores, catalogue, chain([first], rest), to / folder / found.name, progress,
             existing=Existing.REPLACE if newest else Existing.KEEP,
-            trusted_before_ns=0, follow=False,
+            trusted_before_ns=0, follow=False, all_must_fit=False,
         )  # fmt: skip
         found.problems += (done if newest else replace(done, conflicts=Listing())).problems()
         for note in done.notes() if folder == FILES else ():
@@ -110,6 +110,9 @@ async def _export(
         progress.note(f"{found.name}: this store is behind the earlier export, so only missing files are added")
     if incomplete := catalogue.incomplete(moment):
         found.problems.append(incomplete)
+    found.problems += unstored_lines(each for each in catalogue.unstored(moment) if each.pending)
+    for line in unstored_lines(each for each in catalogue.unstored(moment) if not each.pending):
+        progress.note(f"{found.name}: {line}")
     current = _current(catalogue, moment, to / FILES / found.name) if newest else catalogue.select(moment)
     found.files, found.bytes = await write(FILES, current)
     deleted = (each for each in catalogue.select(moment, deleted=True) if each.why is Why.DELETED)

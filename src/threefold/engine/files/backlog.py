@@ -33,6 +33,10 @@ class Backlog(Scratch):
                     self.files, self.size = self.files + 1, self.size + max(change.size, 0)
                     self.earliest = min(change.stamp, self.earliest or change.stamp)
 
+    def first_paths(self, count: int) -> list[bytes]:
+        """Of the files that are not taken yet."""
+        return [path for (path,) in self.query("SELECT path FROM changes WHERE gone = 0 LIMIT ?", count)]
+
     def take(self, files: int, size: int) -> list[Change]:
         """The next changes, up to these limits, and at least one."""
         with self._counting:

@@ -7,10 +7,11 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from threefold.engine.files.changes import Change, is_within
-from threefold.engine.files.source import Opened, Source
+from threefold.engine.files.source import Opened, Source, Stat
 from threefold.engine.files.stored import StoredFiles
+from threefold.storage.files import attributes
 from threefold.storage.files.packing import Packer
-from threefold.storage.files.version import Kind, Version
+from threefold.storage.files.version import Flag, Kind, Version
 from threefold.storage.vault.chunker import Chunker, ChunkNamer
 from threefold.storage.vault.pack import compress
 
@@ -53,10 +54,11 @@ class Batch:
     compared: set[bytes] = field(default_factory=set)
     deleted_since: list[Change] = field(default_factory=list)  # read, and gone when they were read again
     cancelled: bool = False
+    has_attributes: bool = False  # of a file
     _packed: set[bytes] = field(default_factory=set)
 
     def read(self, changes: Sequence[Change]) -> Iterator[bool]:
-        """Blocks. Yields whenever a pack is full, so that it can be uploaded."""
+        """Blocks. Yields whenever a pack is full, and when `StoredFiles.takes_attributes` has to be decided."""
         for at, change in enumerate(changes):
             if self.cancelled:
                 return
@@ -107,6 +109,9 @@ class Batch:
         trusted = previous if previous and self.reading.stored.is_trusted(previous) else None
         data = bytearray()
         if stat.kind is Kind.FILE:
+            if opened.attributes and self.reading.stored.takes_attributes is None:
+                self.has_attributes = True
+                yield True
             own, size = set(trusted.chunks if trusted else ()), 0
             for chunk in _chunks(opened.content):
                 data += self._name(chunk, own, reused)
@@ -120,10 +125,20 @@ class Batch:
             data += b"".join(opened.content)
             if stat.is_folder:
                 self.folders.add(change.path)
-        version = Version(change.path, opened.user, opened.group, bytes(data), *stat)
+        version = self._version(change.path, opened, stat, bytes(data), previous)
         first = self.reads.pop(change.path, None)
-        if trusted is None or version[:12] != trusted[:12]:
+        if trusted is None or (version[:12], version[-2:]) != (trusted[:12], trusted[-2:]):
             self.reads[change.path] = Read(first.change if first else change, version, previous, frozenset(reused))
+
+    def _version(self, path: bytes, opened: Opened, stat: Stat, data: bytes, previous: Version | None) -> Version:
+        flags, mode, packed = stat.mode & Flag.ALL, stat.mode & ~Flag.ALL, opened.attributes
+        if previous and not flags & Flag.OWNERS_BY_NAME:  # a volume stays one while its container is stopped
+            flags |= previous.flags & Flag.OWNERS_BY_NUMBER
+        if packed and stat.kind is Kind.FILE and not self.reading.stored.takes_attributes:
+            mode = attributes.mode_without_acl(mode, attributes.unpack(packed).get(attributes.ACCESS_ACL, b""))
+            flags, packed = flags & ~Flag.ATTRIBUTES_READ | Flag.ATTRIBUTES_OMITTED, b""
+        version = Version(path, opened.user, opened.group, data, *stat)
+        return version._replace(mode=mode, flags=flags, attributes=packed)
 
     def _name(self, chunk: bytes, own: set[bytes], reused: set[bytes]) -> bytes:
         names = self.reading.namer.names(chunk)

@@ -6,6 +6,7 @@ from collections.abc import Container, Iterator
 from typing import Final
 
 from threefold.engine.files.changes import UNREADABLE_MAX, Change, is_within
+from threefold.engine.files.unstored import HAS_KEY
 from threefold.engine.health.files_beacon import FilesProblem, FilesProblemKind
 from threefold.kernel import words
 from threefold.kernel.time_text import iso
@@ -78,10 +79,13 @@ class Condition:
         if self.unreadable:
             path, (_, reason) = min(self.unreadable.items())
             more = f", and {words.plural(len(self.unreadable) - 1, 'other path')}" if len(self.unreadable) > 1 else ""
+            cause, remedy = "the agent cannot read it", "give the agent's user read access"
+            if reason.startswith(HAS_KEY):
+                cause, remedy = "no store may have a store's key", "remove the key from the file"
             yield FilesProblem(
                 FilesProblemKind.UNREADABLE,
-                f"not protected, because the agent cannot read it: {shown(path) or self._location} ({reason}){more}",
-                "give the agent's user read access, or add the path to `exclude`",
+                f"not protected, because {cause}: {shown(path) or self._location} ({reason}){more}",
+                f"{remedy}, or add the path to `exclude`",
             )
         if self.blind_folders:
             yield FilesProblem(

@@ -16,10 +16,11 @@ import shlex
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
-from itertools import islice
+from itertools import count, islice
 from pathlib import Path
 from typing import Final
 
+from threefold.engine.files.mounts import is_mount_point
 from threefold.kernel.errors import Refused
 from threefold.kernel.folders import sync_folder
 
@@ -62,12 +63,30 @@ class Hold:
                 f"{self.path} is not stored until `threefold recover` has restored the files of {self.name}",
                 hint=f"if it has ended, run the same command again, into {self.data_dir} ({keep})",
             )
-        path, old, aside = map(shlex.quote, (self.path, f"{self.path}.replaced", self.aside))
-        away = f"mv -T {path} {old} && " if os.path.lexists(self.path) else ""
         return Refused(
             f"{self.path} is not stored until it has the recovered files of {self.name}",
-            hint=f"stop the application, then: {away}mv -T {aside} {path} ({keep})",
+            hint=f"stop the application, then: {self._command()} ({keep})",
         )
+
+    def _command(self) -> str:
+        """The shell command that puts the recovered files at the path, and keeps what is there."""
+        real = Path(os.path.realpath(self.path))  # a link at the path stays, because it may lead to another disk
+        path, aside = shlex.quote(str(real)), shlex.quote(self.aside)
+        if not os.path.lexists(real):
+            parent = "" if os.path.lexists(real.parent) else f"mkdir -p {shlex.quote(str(real.parent))} && "
+            return f"{parent}mv -T {aside} {path}"
+        holds_recovery = any(Path(os.path.realpath(each)).is_relative_to(real) for each in (self.aside, self.data_dir))
+        if not (holds_recovery or is_mount_point(real)):
+            return f"mv -T {path} {_free_name(real)} && mv -T {aside} {path}"
+        if os.path.isdir(real):  # noqa: PTH112 - never raises
+            return f"cp -aT --backup=numbered {aside} {path}"
+        return f"cp -a {path} {_free_name(Path(self.aside))} && cp -a {aside} {path}"
+
+
+def _free_name(path: Path) -> str:
+    """An unused name for what is replaced at a path, quoted for the shell."""
+    names = (f"{path}.replaced{number or ''}" for number in count())
+    return shlex.quote(next(each for each in names if not os.path.lexists(each)))
 
 
 def hold_file(folder: Path, system: str, name: str) -> Path:

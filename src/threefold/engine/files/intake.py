@@ -17,6 +17,7 @@ from threefold.engine.files.changes import (
     Noticed,
     Stamp,
 )
+from threefold.engine.files.folder import Folder
 from threefold.engine.files.source import Source, Stat
 from threefold.engine.files.stored import StoredFiles
 
@@ -54,8 +55,9 @@ class Intake:
     def changes(self, noticed: Noticed) -> Iterator[Change]:
         for path, stamp in noticed.paths.items():
             yield from self._checked(path, stamp, next(self.source.walk(path, deep=False), (path, None))[1])
+        has_attributes = self.source.has_attributes if isinstance(self.source, Folder) else lambda _: False
         for tree, stamp in noticed.outermost_trees().items():
-            for path, found in self.stored.differences(tree, self._walk(tree), self.doubt_ns):
+            for path, found in self.stored.differences(tree, self._walk(tree), self.doubt_ns, has_attributes):
                 if not (found is None and self.root_missing):
                     yield from self._checked(path, stamp, found)
 

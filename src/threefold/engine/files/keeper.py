@@ -12,23 +12,28 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
+from itertools import islice
 from typing import Final
 
 from threefold.engine.files.backlog import Backlog
 from threefold.engine.files.batch import Batch, Reading
 from threefold.engine.files.changes import WAIT_FILES, Change, Noticed, Stamp
 from threefold.engine.files.condition import Condition
+from threefold.engine.files.folder import Folder
+from threefold.engine.files.holes import FileNamer
 from threefold.engine.files.intake import Intake
 from threefold.engine.files.observer import Observer, Primary, ProtectedSet
 from threefold.engine.files.recorder import Recorder, begin_recording
+from threefold.engine.files.unstored import MAX_NAMED, unstored_paths
 from threefold.engine.health.files_beacon import FilesProblem, FilesProblemKind, SetStatus
 from threefold.kernel import words
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.features import Feature
+from threefold.kernel.report import log_event
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.kernel.time_text import iso
-from threefold.storage.files.objects import NEVER_SCANNED
+from threefold.storage.files.objects import NEVER_SCANNED, Unstored
 from threefold.storage.files.version import microseconds, shown, time_of
-from threefold.storage.vault.chunker import ChunkNamer
 from threefold.storage.vault.uploads import Uploads
 
 _TICK_S: Final = 0.1
@@ -37,6 +42,7 @@ _FEW_FILES: Final = 16  # up to these local files, handing the work to a thread 
 _FEW_BYTES: Final = 2**20
 _REREADS: Final = 2
 _STALLED_S: Final = 10.0
+_REVIEW_S: Final = 300.0  # of a feature that is held back, and of the containers
 
 
 @dataclass(slots=True)
@@ -66,6 +72,7 @@ class Keeper:
         self._waits: deque[_Wait] = deque()
         self._round: list[Stamp] = []  # what the running round has taken
         self._from_backlog: Sequence[Change] = ()
+        self._is_backlog_sent = False  # an entry has all of ``_from_backlog``, and is not settled yet
         self._scanned = self._first_copy = False
         self._store_seconds = 0.0
         self._wake, self._wake_backlog = asyncio.Event(), asyncio.Event()
@@ -103,10 +110,12 @@ class Keeper:
             stack.callback(self._backlog.close)
             stack.callback(self._observer.close)
             recorder = await stack.enter_async_context(begin_recording(self._set, self._primary, self._condition))
+            recorder.list_unstored = self._unstored
+            await self._look_for_containers()
             self._first_copy = recorder.completeness.pending == NEVER_SCANNED
             self._observer.begin(recorder.completeness.up_to, recorder.last_change_ns, self._on_event)
             self._recorder, recorder.writer.on_change = recorder, self._settled
-            namer = ChunkNamer(stores.keyring)
+            namer = FileNamer(stores.keyring)
             reading = Reading(self._set.source, recorder.stored, namer, self._observer.root_exists)
             lanes = [await stack.enter_async_context(Uploads(stores.stores, self._clock)) for _ in range(2)]
             work = (
@@ -114,6 +123,7 @@ class Keeper:
                 self._work_off_backlog(recorder, reading, lanes[1]),
                 self._ticks(recorder),
                 self._check_regularly(recorder),
+                self._review_regularly(recorder),
             )
             tasks = list(map(asyncio.create_task, work))
             stack.push_async_callback(cancel_and_wait, *tasks)
@@ -263,7 +273,29 @@ class Keeper:
         few = self._set.waits and len(changes) <= _FEW_FILES and sum(each.size for each in changes) <= _FEW_BYTES
         while next(steps, False) if few else await asyncio.to_thread(next, steps, False):
             few = False
+            if batch.has_attributes and batch.reading.stored.takes_attributes is None:
+                batch.reading.stored.takes_attributes = await self._may_store_attributes(warn=True)
             await batch.packer.upload_full()
+
+    async def _may_store_attributes(self, *, warn: bool = False) -> bool:
+        if (reason := await self._set.gate(Feature.FILE_ATTRIBUTES)) and warn:
+            event, hint = "the ACLs and extended attributes of files are not stored yet", "threefold upgrade check"
+            log_event(event, level="warning", set=self._set.name, reason=reason, hint=hint)
+        return not reason
+
+    async def _look_for_containers(self) -> bool:
+        source = self._set.source
+        return isinstance(source, Folder) and await asyncio.to_thread(source.look_for_containers)
+
+    async def _review_regularly(self, recorder: Recorder) -> None:
+        """Scan again when attributes become possible, or a container has mounted the set."""
+        while True:
+            await self._clock.sleep(_REVIEW_S)
+            if recorder.stored.takes_attributes is False and await self._may_store_attributes():
+                recorder.stored.takes_attributes = True
+                self._observer.scan_soon()
+            if await self._look_for_containers():
+                self._observer.scan_soon()
 
     async def _work_off_backlog(self, recorder: Recorder, reading: Reading, uploads: Uploads) -> None:
         while True:
@@ -273,10 +305,11 @@ class Keeper:
                 with recorder.batch(reading, uploads) as batch:
                     await self._read(batch, changes)
                     again = await recorder.append(batch, uploads, self._completeness, len(changes))
+                self._is_backlog_sent = not again
                 await recorder.writer.wait_for_slots(recorder.writer.sent)
                 self._backlog.add(again)
                 self._backlog.done(changes)
-                self._from_backlog = ()
+                self._from_backlog, self._is_backlog_sent = (), False
             self._first_copy = self._first_copy and bool(self._backlog.files)
 
     async def _take_backlog(self) -> Sequence[Change]:
@@ -287,6 +320,8 @@ class Keeper:
         """Store what no event announces, without making commits wait."""
         while True:
             await self._clock.sleep(1.0)
+            if self._scanned and not self._round:
+                await recorder.name_unstored()
             noticed = self._observer.take_unannounced(scan=self._scanned and not self._backlog.files)
             if not noticed:
                 continue
@@ -298,11 +333,22 @@ class Keeper:
             self._learn(noticed, intake)
             self._wake_backlog.set()
 
+    def _unstored(self, from_backlog: bool) -> tuple[Unstored, ...]:
+        source, taken = self._set.source, () if from_backlog or self._is_backlog_sent else self._from_backlog
+        waiting = self._backlog.first_paths(MAX_NAMED) if self._backlog.files else []
+        return unstored_paths(
+            self._set.location,
+            unreadable={path: reason for path, (_, reason) in islice(self._condition.unreadable.items(), MAX_NAMED)},
+            waiting={*waiting, *(each.path for each in taken[:MAX_NAMED] if each.size >= 0)},
+            still_open=self._observer.still_open(),
+            left_out=dict(source.left_out) if isinstance(source, Folder) else {},
+        )
+
     def _completeness(self, from_backlog: int) -> tuple[int, int]:
         """The position and the number of pending changes, once an entry with this many of the backlog is stored."""
         if not self._scanned and self._recorder is not None:
             return self._recorder.completeness.up_to, self._recorder.completeness.pending
-        pending = self._backlog.files - from_backlog
+        pending = self._backlog.files - (len(self._from_backlog) if self._is_backlog_sent else from_backlog)
         stamps = [*self._observer.noticed.stamps(), *(self._round if from_backlog else ())]
         stamps += [self._backlog.earliest] if pending and self._backlog.earliest else []
         up_to, unreadable = self._observer.complete_to, self._condition.unreadable

@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 import re
 import select
+from collections.abc import Iterable
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 _TABLE: Final = Path("/proc/self/mountinfo")
 # Other hosts change these file systems without an event in this kernel.
@@ -15,15 +16,50 @@ _REMOTE: Final = re.compile(
 )
 
 
+class Mount(NamedTuple):
+    """``source``: the folder or file of the ``device``'s file system that appears at ``place``."""
+
+    id: bytes
+    device: bytes
+    source: Path
+    place: Path
+    writable: bool
+    kind: str
+
+
+def parse_mounts(table: bytes) -> list[Mount]:
+    def path(field: bytes) -> Path:
+        return Path(os.fsdecode(re.sub(rb"\\([0-7]{3})", lambda octal: bytes([int(octal[1], 8)]), field)))
+
+    lines = ((line.split(), line.partition(b" - ")[2].split()[0].decode()) for line in table.splitlines())
+    return [Mount(at[0], at[2], path(at[3]), path(at[4]), at[5].startswith(b"rw"), kind) for at, kind in lines]
+
+
+def own_mounts() -> list[Mount]:
+    """The mounts of this process; none on a system without the table."""
+    try:
+        return parse_mounts(_TABLE.read_bytes())
+    except OSError:
+        return []
+
+
+def mount_with(real: Path, mounts: Iterable[Mount]) -> Mount | None:
+    """The mount that has a path without links."""
+    found = {each.place: each for each in mounts}
+    return next((found[each] for each in (real, *real.parents) if each in found), None)
+
+
+def is_mount_point(path: Path) -> bool:
+    """Whether a folder or a file is mounted at this path, so that it cannot be renamed. Links are followed."""
+    real = Path(os.path.realpath(path))
+    return any(each.place == real for each in own_mounts())
+
+
 def mounts_of(path: Path, table: bytes | None = None) -> dict[Path, tuple[bytes, str]]:
     """The mount that has the path, and those below it, each with its id and its type."""
-    real, found = Path(os.path.realpath(path)), {}
-    for line in (_TABLE.read_bytes() if table is None else table).splitlines():
-        fields = line.split()
-        place = Path(os.fsdecode(re.sub(rb"\\([0-7]{3})", lambda octal: bytes([int(octal[1], 8)]), fields[4])))
-        found[place] = fields[0], line.partition(b" - ")[2].split()[0].decode()
-    own = next((each for each in (real, *real.parents) if each in found), None)
-    return {place: each for place, each in found.items() if place == own or place.is_relative_to(real)}
+    real, mounts = Path(os.path.realpath(path)), own_mounts() if table is None else parse_mounts(table)
+    own = mount_with(real, mounts)
+    return {each.place: (each.id, each.kind) for each in mounts if each is own or each.place.is_relative_to(real)}
 
 
 def remote_file_system(path: Path, table: bytes | None = None) -> str:

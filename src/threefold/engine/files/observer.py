@@ -14,11 +14,13 @@ from threefold.engine.files.source import Source
 from threefold.engine.files.watch import Happened, Watch
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.features import FeatureGate, allow_all
 from threefold.storage.files.choice import Forks
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import microseconds
 
 OPEN_S: Final = 10.0  # a file that stays open is stored this often
+_NAMED_OPEN_S: Final = 2.0  # after this, the stores get its name; most files are closed sooner
 _RETRY_S: Final = 60.0  # for unreadable paths
 _FULL_SCAN_S: Final = 3600.0  # finds writes through a mapping, or through another hard link
 _PAUSE_AFTER_S: Final = 1.0
@@ -38,6 +40,7 @@ class ProtectedSet:
     waits: bool = True
     scan_s: float = 10.0
     store_all: bool = False
+    gate: FeatureGate = allow_all
 
     @property
     def name(self) -> str:
@@ -74,6 +77,7 @@ class Observer:
         self._held = Noticed()  # during a pause
         self._paused_at: float | None = None
         self._open: dict[bytes, tuple[Stamp, float]] = {}
+        self._stored_open: dict[bytes, float] = {}  # when each was last stored
         self._doubt_ns = 0
         self._scan_began = 0.0
         self._scan_position = self._scanned_to = 0  # at the start of the last scan, and of the last finished one
@@ -171,6 +175,8 @@ class Observer:
             return found
         for path in [path for path, (_, since) in self._open.items() if now - since >= OPEN_S]:
             found.add(path, self._open.pop(path)[0]._replace(watched=False))
+            self._stored_open[path] = now
+        self._stored_open = {path: at for path, at in self._stored_open.items() if now - at < OPEN_S}
         if now >= self._next_retry:
             self._next_retry = now + _RETRY_S
             for path, (change, _) in self._condition.unreadable.items():
@@ -179,6 +185,14 @@ class Observer:
             self._request_scan(found)
             self.scanned(0)
         return found
+
+    def still_open(self) -> set[bytes]:
+        """The files whose last writes the stores may lack. One that is written all the time stays among them."""
+        now = self._clock.monotonic()
+        return {path for path, (_, since) in self._open.items() if now - since >= _NAMED_OPEN_S} | {*self._stored_open}
+
+    def scan_soon(self) -> None:
+        self._next_scan = min(self._next_scan, self._clock.monotonic())
 
     def _is_paused(self) -> bool:
         return self._paused_at is not None and self._clock.monotonic() >= self._paused_at
@@ -196,6 +210,7 @@ class Observer:
             into.add_tree(path, stamp)
         elif happened is Happened.CLOSED:
             self._open.pop(path, None)
+            self._stored_open.pop(path, None)
             into.add(path, stamp)
         elif path not in self._open:
             into.add(path, stamp, created=happened is Happened.CREATED)

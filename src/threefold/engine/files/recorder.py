@@ -21,7 +21,8 @@ from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Branch, Moment, lineage, parent_of
 from threefold.storage.files.compaction import compact
 from threefold.storage.files.journal_writer import JournalWriter, begin_run
-from threefold.storage.files.objects import NEVER_SCANNED, Completeness, Entry, Summary
+from threefold.storage.files.objects import NEVER_SCANNED, Completeness, Entry, Summary, Unstored
+from threefold.storage.files.packing import Packer
 from threefold.storage.files.version import Version, encode
 from threefold.storage.quorum.parts import line_of
 from threefold.storage.vault.uploads import Uploads
@@ -34,7 +35,10 @@ _COMPACTION_RETRY_S: Final = 60.0
 
 
 class Recorder:
-    """``completeness``: as last stored. ``last_change_ns``: the newest ctime that the stores had at the start."""
+    """``completeness``: as last stored. ``last_change_ns``: the newest ctime that the stores had at the start.
+
+    ``list_unstored``: gives the paths that an entry names; its argument says whether the entry is from the backlog.
+    """
 
     def __init__(
         self,
@@ -51,6 +55,8 @@ class Recorder:
         self.stored = StoredFiles(catalogue.table, lines, writer.run, trusted=trusted)
         self.completeness = catalogue.summary.completeness[moment.line]
         self.last_change_ns = 0
+        self.list_unstored: Callable[[bool], tuple[Unstored, ...]] = lambda _: ()
+        self._unstored = catalogue.summary.unstored.get(moment.line, ())
         self._set = protected
         self._primary = primary
         self._condition = condition
@@ -104,15 +110,28 @@ class Recorder:
                 other.replaced.update(batch.examined)
         up_to, pending = completeness(from_backlog)
         now = Completeness(self.completeness.line, min([up_to, *(each.stamp.after for each in again)]), pending)
-        if batch.reads or bool(pending) != bool(self.completeness.pending) or self.completeness.pending < 0 <= pending:
+        unstored, before = self.list_unstored(bool(from_backlog)), self.completeness.pending
+        renamed = [each for each in unstored if each.pending] != [each for each in self._unstored if each.pending]
+        if batch.reads or renamed or bool(pending) != bool(before) or before < 0 <= pending:
             records = self._record(batch)
             healed = () if pending else tuple((key, self._primary.now_us()) for key in self._lost)
             self._lost = self._lost if pending else []
-            entry = Entry(records, entry.chunks, entry.containers, completeness=(now,), healed=healed)
-            self._bytes += self.writer.append(entry, own_pack, batch.packer)
-            self._sent_at.append((self.writer.sent, self._primary.clock.monotonic()))
-            self._entries, self.completeness = self._entries + 1, now
+            entry = Entry(
+                records, entry.chunks, entry.containers, completeness=(now,), healed=healed, unstored=unstored
+            )
+            self._send(entry, own_pack, batch.packer)
         return again
+
+    async def name_unstored(self) -> None:
+        """Send an entry if the paths that the stores lack have changed without one."""
+        if self.list_unstored(False) != self._unstored:
+            await self.writer.wait_for_room()
+            self._send(Entry(completeness=(self.completeness,), unstored=self.list_unstored(False)))
+
+    def _send(self, entry: Entry, own_pack: bytes = b"", packer: Packer | None = None) -> None:
+        self._bytes += self.writer.append(entry, own_pack, packer)
+        self._sent_at.append((self.writer.sent, self._primary.clock.monotonic()))
+        self._entries, self.completeness, self._unstored = self._entries + 1, entry.completeness[0], entry.unstored
 
     def compact_if_due(self, *, busy: bool) -> None:
         """``busy``: with a backlog, after which another manifest would be due."""
@@ -164,7 +183,7 @@ class Recorder:
             changed_us = min(version.ctime_ns // 1000 + self._primary.ahead_us, self._primary.now_us())
         after = max(stamp.after, previous.after if previous else 0)
         origin = self.writer.run, self.completeness.line, after, self._primary.position, changed_us, stamp.watched
-        return Version(*version[:12], *origin)
+        return Version(*version[:12], *origin, *version[-2:])
 
 
 @asynccontextmanager

@@ -19,30 +19,30 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, TypeVar
 
+from threefold.engine.files.holes import FileNamer
+from threefold.engine.files.owners import OwnerRule, Owners, default_rule
 from threefold.engine.files.restore_disk import is_temporary, opened_parent, sync_file_system
 from threefold.engine.files.restore_list import Piece, Read, WorkList
-from threefold.engine.files.restore_result import Listing, Restored
+from threefold.engine.files.restore_result import FULL_HINT, Listing, Restored
 from threefold.engine.files.restore_writer import Existing, Writer
 from threefold.kernel.cores import compute_threads
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Unavailable
 from threefold.kernel.progress import Progress
 from threefold.kernel.threads import in_own_thread
-from threefold.kernel.words import size
+from threefold.kernel.words import plural
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import NO_LIMIT, Chosen, Why
 from threefold.storage.files.objects import Place
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import Kind, Version, is_safe, shown
-from threefold.storage.vault.chunker import ChunkNamer
+from threefold.storage.files.version import Flag, Kind, Version, is_safe, shown
 
-__all__ = ["Existing", "Restored", "is_temporary", "restore_files", "sync_files"]
+__all__ = ["Existing", "Restored", "is_temporary", "lack_of_room", "restore_files", "sync_files"]
 
 T = TypeVar("T")
 _VERSIONS_AT_ONCE: Final = 400  # choosing them blocks the event loop
 _PARALLEL_READS: Final = 8
 _MAX_UNANSWERED_READS: Final = _PARALLEL_READS  # in a row; more mean that the stores are down, not one object
 _SYNC_BYTES: Final = 64 * 2**20
-_FULL_HINT: Final = "free disk space and run the same command again: it continues where it stopped"
 
 
 async def restore_files(  # noqa: PLR0913 - options with defaults, given by name
@@ -57,18 +57,25 @@ async def restore_files(  # noqa: PLR0913 - options with defaults, given by name
     existing: Existing = Existing.KEEP,
     trusted_before_ns: int | None = None,
     sync: bool = True,
+    owners: str | None = None,
+    all_must_fit: bool = True,
 ) -> Restored:
     """Write ``chosen``, which is in tree order. The path ``under`` becomes ``target``.
 
     A link at ``target`` is followed only for a whole set, and with ``follow``. A restore that adopts files does not
-    read one that has the right size and mtime, unless its ctime is ``trusted_before_ns`` or later. Raises Unavailable
-    for a full disk and for stores that do not answer, BadInput for a target that cannot be written.
+    read one that has the right size and mtime, unless its ctime is ``trusted_before_ns`` or later. ``owners``: an
+    `OwnerRule`; None chooses one. Raises Unavailable for stores that do not answer, and BadInput for a target that
+    cannot be written. With ``all_must_fit``, it also raises `lack_of_room`, after it has written the files that fit.
     """
     began = stores.clock.monotonic()
     target = _resolved(target, follow=follow and not under)
     trusted = NO_LIMIT if trusted_before_ns is None else trusted_before_ns
     with _disk_errors(target), opened_parent(target) as top, closing(WorkList()) as work:
-        writer = Writer(top, under, existing, trusted, ChunkNamer(stores.keyring), work)
+        accounts = Owners(lambda: OwnerRule(owners) if owners else default_rule(catalogue, target))
+        writer = Writer(
+            top, target=target, under=under, existing=existing, trusted_before_ns=trusted,
+            namer=FileNamer(stores.keyring), owners=accounts, work=work,
+        )  # fmt: skip
         restore = _Restore(stores, work, writer, progress, target if sync else None)
         try:
             await restore.prepare(catalogue, _placed(chosen, under, os.fsencode(target.name), writer.result))
@@ -82,7 +89,15 @@ async def restore_files(  # noqa: PLR0913 - options with defaults, given by name
         progress.step("files-sync", f"{stores.name}: writing the files to the disk", unit="files")
         await sync_files(target)
     writer.result.seconds = round(stores.clock.monotonic() - began, 3)
+    if all_must_fit and (error := lack_of_room(writer.result, target)):
+        raise error
     return writer.result
+
+
+def lack_of_room(done: Restored, target: Path) -> Unavailable | None:
+    """The error for files that did not fit. It names none of them, because a drill's report shows it."""
+    message = f"the disk of {shown(os.fsencode(target))} is full: it has no room for {plural(done.no_room, 'file')}"
+    return Unavailable(message, hint=FULL_HINT) if done.no_room else None
 
 
 async def sync_files(target: Path) -> None:
@@ -116,14 +131,18 @@ def _placed(chosen: Iterable[Chosen], under: bytes, name: bytes, result: Restore
         while above and not path.startswith(above[-1][0] + b"/"):
             above.pop()
         if version.kind and path.count(b"/") > len(above):
-            model = above[-1][1] if above else version._replace(kind=Kind.FOLDER, mode=0o750)
+            model = above[-1][1] if above else version._replace(kind=Kind.FOLDER, mode=0o750, flags=0, attributes=b"")
             for parent in list(_parents(path))[::-1][len(above) :]:
                 above.append((parent, model))
                 yield above[-1]
         if version.kind is Kind.FOLDER:
             above.append((path, version))
         _count(version, why, result, name)
-        yield path, version
+        if not version.flags and above and above[-1][1].flags & Flag.ATTRIBUTES_READ:
+            # After an upgrade, the agent stores the folders again, and only those files that have attributes.
+            yield path, version._replace(flags=Flag.ATTRIBUTES_READ)
+        else:
+            yield path, version
 
 
 def _count(version: Version, why: Why, result: Restored, name: bytes) -> None:
@@ -197,8 +216,10 @@ class _Restore:
         return found
 
     async def fetch(self, target: Path) -> None:
+        await self.in_thread(self._writer.room.plan, self._work, _on_its_disk(target))
         total, reads = await self.in_thread(self._work.take_needed)
-        _check_room(target, total)
+        if total and os.statvfs(_on_its_disk(target)).f_flag & os.ST_RDONLY:
+            raise OSError(errno.EROFS, os.strerror(errno.EROFS))
         self._progress.step("files-restore", f"{self._stores.name}: restoring the files", total=total)
         try:
             async with asyncio.TaskGroup() as group:
@@ -219,7 +240,8 @@ class _Restore:
 
     async def _fetch_each(self, reads: Iterable[Read]) -> None:
         for read in reads:
-            await self._fetch(read)
+            if not all(piece.path in self._writer.room.given_up for _, piece in read):
+                await self._fetch(read)
             self._progress.advance(sum(place.size for place, _ in read))
 
     async def _fetch(self, read: Read) -> None:
@@ -288,14 +310,9 @@ async def _unverified(data: bytes) -> bytes:
     return data
 
 
-def _check_room(target: Path, needed: int) -> None:
-    disk = os.statvfs(target if target.is_dir() else target.parent)
-    free = disk.f_frsize * (disk.f_bavail if os.geteuid() else disk.f_bfree)
-    if disk.f_blocks and needed > free:
-        where = shown(os.fsencode(target))
-        raise Unavailable(
-            f"the disk of {where} has {size(free)} free, and the files need {size(needed)}", hint=_FULL_HINT
-        )
+def _on_its_disk(target: Path) -> Path:
+    """An existing path on the file system that gets the files. The target can be a mounted file."""
+    return target if target.exists() and not target.is_symlink() else target.parent
 
 
 @contextmanager
@@ -308,6 +325,6 @@ def _disk_errors(target: Path) -> Iterator[None]:
         raise Unavailable(f"cannot write the list of files to restore: {error}", hint=hint) from None
     except OSError as error:
         if error.errno in {errno.ENOSPC, errno.EDQUOT}:
-            raise Unavailable(f"the disk of {where} is full", hint=_FULL_HINT) from None
+            raise Unavailable(f"the disk of {where} is full", hint=FULL_HINT) from None
         hint = "check the folder and its permissions"
         raise BadInput(f"cannot write {where}: {error.strerror}", hint=hint) from None

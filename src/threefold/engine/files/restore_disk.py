@@ -4,109 +4,25 @@ Nothing is written outside the target. Each folder is opened from its parent's d
 each call names one entry of such a folder. This also holds while another process replaces a folder by a link.
 
 A file is written under its `partial_name`, and gets its own name when content, owner, mode and time are complete.
+Only a mounted file is written in place.
 """
 
 from __future__ import annotations
 
 import ctypes
 import errno
-import grp
 import hashlib
 import os
-import pwd
 import stat
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final, NamedTuple, Self
-
-from threefold.storage.files.version import Kind, Version
+from typing import Final, Self
 
 _FOLDER: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 _EXISTING_FILE: Final = os.O_NOFOLLOW | os.O_NONBLOCK  # opening a FIFO would block
-_NOT_ALLOWED: Final = {errno.EPERM, errno.EINVAL, errno.EOPNOTSUPP}  # EINVAL: an id outside the user namespace
+NOT_ALLOWED: Final = {errno.EPERM, errno.EINVAL, errno.EOPNOTSUPP}  # EINVAL: an id outside the user namespace
 _PARTIAL: Final = b".threefold-partial-"
-_SET_ID: Final = stat.S_ISUID | stat.S_ISGID
-
-
-class Attributes(NamedTuple):
-    """With the ids of this machine."""
-
-    mode: int
-    uid: int
-    gid: int
-    mtime_ns: int
-
-
-class Owners:
-    """Finds owners by name, else by number, and sets the attributes of entries. Thread-safe."""
-
-    def __init__(self) -> None:
-        self.refused = 0
-        self.without_set_id = 0
-        self.unknown: set[str] = set()
-        self._ids: dict[tuple[bytes, bytes], tuple[int | None, int | None]] = {}
-        self._lock = threading.Lock()
-
-    def attributes(self, version: Version) -> Attributes:
-        """A file gets no set-id bit for an owner without a name here: the number may belong to another account."""
-        owner = version.user, version.group
-        if owner not in self._ids:
-            self._ids[owner] = self._id("user", version.user), self._id("group", version.group)
-        (uid, gid), mode = self._ids[owner], stat.S_IMODE(version.mode)
-        if version.kind is Kind.FILE:
-            mode &= ~(stat.S_ISUID * (uid is None) | stat.S_ISGID * (gid is None))
-        return Attributes(
-            mode, version.uid if uid is None else uid, version.gid if gid is None else gid, version.mtime_ns
-        )
-
-    def count_lost_bits(self, wanted: int, given: int) -> None:
-        if wanted & ~given & _SET_ID:
-            with self._lock:
-                self.without_set_id += 1
-
-    def _id(self, kind: str, name: bytes) -> int | None:
-        text = os.fsdecode(name)
-        try:
-            return pwd.getpwnam(text).pw_uid if kind == "user" else grp.getgrnam(text).gr_gid
-        except KeyError:
-            if name:
-                self.unknown.add(f"{kind} {name.decode(errors='backslashreplace')}")
-            return None
-
-    def apply(self, descriptor: int, wanted: Attributes, *, counted: bool = True) -> None:
-        """An entry with another owner gets no set-id bits, which would grant that owner's rights."""
-        mode = wanted.mode
-        try:
-            os.fchown(descriptor, wanted.uid, wanted.gid)
-        except OSError as error:
-            self._refuse(error, counted=counted)
-            mode &= ~_SET_ID
-            with suppress(OSError):
-                os.fchown(descriptor, -1, wanted.gid)
-            if os.geteuid() not in {0, os.fstat(descriptor).st_uid}:
-                return  # an existing folder of another user
-        try:
-            os.fchmod(descriptor, mode)
-        except PermissionError:  # as in a service with RestrictSUIDSGID
-            os.fchmod(descriptor, mode & ~_SET_ID)
-        if counted and wanted.mode & _SET_ID:
-            self.count_lost_bits(wanted.mode, os.fstat(descriptor).st_mode)
-        os.utime(descriptor, ns=(wanted.mtime_ns, wanted.mtime_ns))
-
-    def apply_to_link(self, folder: int, name: bytes, wanted: Attributes) -> None:
-        try:
-            os.chown(name, wanted.uid, wanted.gid, dir_fd=folder, follow_symlinks=False)
-        except OSError as error:
-            self._refuse(error, counted=True)
-        os.utime(name, ns=(wanted.mtime_ns, wanted.mtime_ns), dir_fd=folder, follow_symlinks=False)
-
-    def _refuse(self, error: OSError, *, counted: bool) -> None:
-        if error.errno not in _NOT_ALLOWED:
-            raise error
-        with self._lock:
-            self.refused += counted
 
 
 class Folders:
@@ -198,19 +114,13 @@ def create_partial(folder: int, partial: bytes) -> int:
         return os.open(partial, flags, 0o600, dir_fd=folder)
 
 
-def write_at(descriptor: int, data: bytes, offset: int) -> None:
-    done = os.pwrite(descriptor, data, offset)
-    while done < len(data):
-        done += os.pwrite(descriptor, data[done:], offset + done)
-
-
 def publish(folder: int, partial: bytes, name: bytes, *, overwrite: bool) -> None:
     """Give a complete file its name. Without ``overwrite``, raises FileExistsError if the name is taken."""
     if not overwrite:
         try:
             os.link(partial, name, src_dir_fd=folder, dst_dir_fd=folder, follow_symlinks=False)
         except OSError as error:
-            if error.errno not in _NOT_ALLOWED:  # these mean that the file system has no hard links
+            if error.errno not in NOT_ALLOWED:  # these mean that the file system has no hard links
                 raise
             if status_of(folder, name):
                 raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST)) from None

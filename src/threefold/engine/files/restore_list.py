@@ -8,37 +8,48 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterable, Iterator
+from enum import IntEnum
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from threefold.engine.files.restore_disk import Attributes
+from threefold.engine.files.holes import BLOCK_BYTES
+from threefold.engine.files.owners import Attributes
 from threefold.storage.files.objects import Place
 from threefold.storage.vault.read_groups import adjacent_chunks
 
 _ROWS_AT_ONCE: Final = 4096  # also limits a read of tiny or equal files
 _READ_PLAIN_BYTES: Final = 16 * 2**20
-_PIECE: Final = "path, name, start, pieces, whole, overwrite, mode, uid, gid, mtime_ns"
+_PIECE: Final = "path, name, start, pieces, length, placing, mode, uid, gid, mtime_ns, extended"
 _SCHEMA: Final = f"""
 PRAGMA journal_mode = OFF;
 CREATE TABLE needed (key, pack, base, position, stored, size, {_PIECE});
 CREATE TABLE failed (reason, absent, {_PIECE});
-CREATE TABLE folders (path, mode, uid, gid, mtime_ns);
+CREATE TABLE folders (path, mode, uid, gid, mtime_ns, extended);
 """
 
 
+class Placing(IntEnum):
+    """How a file gets its name."""
+
+    NEW = 0
+    OVERWRITE = 1
+    IN_PLACE = 2  # a mounted file cannot be replaced
+
+
 class Piece(NamedTuple):
-    """A chunk to write at ``start`` of a file. ``pieces``: how many the file lacks. ``whole``: it is the only chunk."""
+    """A chunk to write at ``start`` of a file of ``length`` bytes. ``pieces``: how many the file lacks."""
 
     path: bytes
     name: bytes
     start: int
     pieces: int
-    whole: bool
-    overwrite: bool
+    length: int
+    placing: int
     mode: int
     uid: int
     gid: int
     mtime_ns: int
+    extended: bytes | None
 
     @property
     def attributes(self) -> Attributes:
@@ -59,7 +70,22 @@ class WorkList:
         self._db.close()
 
     def need(self, pieces: Iterable[tuple[Place, Piece]]) -> None:
-        self._db.executemany(f"INSERT INTO needed VALUES (?{',?' * 15})", (place + piece for place, piece in pieces))  # noqa: S608
+        self._db.executemany(f"INSERT INTO needed VALUES (?{',?' * 16})", (place + piece for place, piece in pieces))  # noqa: S608
+
+    def needed_bytes(self) -> tuple[int, int]:
+        """The least and the most space that the needed pieces take on a disk."""
+        statement = "SELECT total(min(stored, size)), total((size + :block - 1) / :block * :block) FROM needed"
+        least, most = self._db.execute(statement, {"block": BLOCK_BYTES}).fetchone()
+        return int(least), int(most)
+
+    def largest_files(self) -> Iterator[tuple[bytes, int]]:
+        """The files with needed pieces, each with the least space that it takes, from the largest down."""
+        return iter(self._db.execute("SELECT path, sum(min(stored, size)) FROM needed GROUP BY path ORDER BY 2 DESC"))
+
+    def drop(self, paths: Iterable[bytes]) -> None:
+        self._db.execute("CREATE TABLE IF NOT EXISTS dropped (path PRIMARY KEY)")
+        self._db.executemany("INSERT OR IGNORE INTO dropped VALUES (?)", ((path,) for path in paths))
+        self._db.execute("DELETE FROM needed WHERE path IN dropped")
 
     def take_needed(self) -> tuple[int, Iterator[Read]]:
         """Sort the needed pieces. Returns their bytes, and the groups that one request reads."""
@@ -75,7 +101,7 @@ class WorkList:
     def fail(self, pieces: Iterable[Piece], reason: str, *, absent: bool = False) -> None:
         """``absent``: the stores lack the object, so the chunk may have moved."""
         rows = ((reason, absent, *piece) for piece in pieces)
-        self._db.executemany(f"INSERT INTO failed VALUES (?{',?' * 11})", rows)  # noqa: S608
+        self._db.executemany(f"INSERT INTO failed VALUES (?{',?' * 12})", rows)  # noqa: S608
 
     def has_absent(self) -> bool:
         return self._db.execute("SELECT 1 FROM failed WHERE absent").fetchone() is not None
@@ -89,7 +115,7 @@ class WorkList:
         return iter(self._db.execute("SELECT path, min(reason) FROM failed GROUP BY path"))
 
     def add_folder(self, path: bytes, attributes: Attributes) -> None:
-        self._db.execute("INSERT INTO folders VALUES (?,?,?,?,?)", (path, *attributes))
+        self._db.execute("INSERT INTO folders VALUES (?,?,?,?,?,?)", (path, *attributes))
 
     def folders(self) -> Iterator[tuple[bytes, Attributes]]:
         """Each folder before its parent."""

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from threefold.kernel.words import plural
 from threefold.storage.files.choice import Why
+from threefold.storage.files.objects import Unstored
 from threefold.storage.files.version import shown, time_of
 
 MAX_LISTED: Final = 100
+FULL_HINT: Final = "free disk space and run the same command again: it continues where it stopped"
 _MAX_IN_NOTE: Final = 3
+_MAX_ACCOUNTS: Final = 10
 _MAX_PROBLEM_LINES: Final = 20
 _EXTRA: Final = {
     Why.DELETED_SHORTLY_BEFORE: "deleted shortly before this moment, and included because rows may refer to them",
@@ -18,6 +22,21 @@ _EXTRA: Final = {
     Why.CHANGED_AFTER_LAST_COMMIT: "overwritten after the last commit, so rows may describe the version before",
     Why.DELETED: "deleted, and restored with their last content",
 }
+
+
+def unstored_lines(paths: Iterable[Unstored]) -> list[str]:
+    """One line for each path that the agent had not stored."""
+    return [f"not stored: {each.path} ({each.reason})" for each in paths]
+
+
+class Renumbering(NamedTuple):
+    """A stored user or group whose name has another number ``here``. ``kept``: the files have the stored number."""
+
+    kind: str
+    name: str
+    stored: int
+    here: int
+    kept: bool
 
 
 @dataclass(slots=True)
@@ -32,10 +51,10 @@ class Listing:
         if len(self.first) < MAX_LISTED:
             self.first.append((path, reason))
 
-    def names(self) -> str:
-        """``a, b, c and 4 more``."""
+    def names(self, skipped: int = 0) -> str:
+        """``a, b, c and 4 more``, without the first ``skipped`` of these three."""
         more = f" and {self.count - _MAX_IN_NOTE:,} more" if self.count > _MAX_IN_NOTE else ""
-        return ", ".join(shown(path) for path, _ in self.first[:_MAX_IN_NOTE]) + more
+        return ", ".join(shown(path) for path, _ in self.first[skipped:_MAX_IN_NOTE]) + more
 
     def facts(self) -> dict[str, Any]:
         return {"count": self.count, "first": [{"path": shown(path), "reason": why} for path, why in self.first]}
@@ -47,7 +66,8 @@ class Restored:
 
     ``unchanged``: files and links that were there already. ``conflicts``: paths at which something else was kept.
     ``wrong_owners``: entries whose owner the process could not set. ``unknown_owners``: names that this machine
-    lacks. The paths are relative to the set; a set's only file has the name of the target.
+    lacks. ``no_room``: how many of the ``failed`` did not fit. ``without_attributes``: entries that lack ACLs or other
+    extended attributes. The paths are relative to the set; a set's only file has the name of the target.
     """
 
     files: int = 0
@@ -66,13 +86,17 @@ class Restored:
     wrong_owners: int = 0
     without_set_id: int = 0
     unknown_owners: list[str] = field(default_factory=list)
+    renumbered: list[Renumbering] = field(default_factory=list)
+    without_attributes: Listing = field(default_factory=Listing)
+    no_room: int = 0
+    unwritable: int = 0  # how many of the ``failed`` the target has refused for another reason
 
     @property
     def complete(self) -> bool:
         return not self.failed.count and not self.conflicts.count
 
-    def notes(self) -> list[str]:
-        """Sentences on extra files and on owners."""
+    def notes(self, *, has_option: bool = False) -> list[str]:
+        """Sentences on extra files, owners and attributes. ``has_option``: the command takes ``--owners``."""
         notes = [f"{plural(each.count, 'file')} {_EXTRA[why]}: {each.names()}" for why, each in self.extra.items()]
         if self.wrong_owners:
             notes.append(
@@ -81,12 +105,40 @@ class Restored:
             )
         elif self.unknown_owners:
             notes.append(f"this machine has no {', no '.join(self.unknown_owners)}: the stored numbers are used")
+        if self.renumbered and not self.wrong_owners:
+            notes.append(self._numbers_note(has_option=has_option))
+        if (lacking := self.without_attributes).count:
+            path, what = lacking.first[0]
+            more = f"; also {lacking.names(skipped=1)}" if lacking.count > 1 else ""
+            notes.append(
+                f"ACLs or extended attributes of {plural(lacking.count, 'entry', 'entries')} were not restored: "
+                f"{shown(path)} lacks {what}{more}"
+            )
         if self.without_set_id:
             notes.append(
                 f"the setuid or setgid bit of {plural(self.without_set_id, 'entry', 'entries')} was left out, because "
-                "its user or group has no name here, or this process may not set it: use chmod"
+                "its user or group has no name or another number here, or this process may not set it: use chmod"
             )
         return notes
+
+    def _numbers_note(self, *, has_option: bool) -> str:
+        other = "name" if self.renumbered[0].kept else "number"
+        way = f"--owners {other}" if has_option else f'owners = "{other}" in [[files]]'
+        listed = self.renumbered[:_MAX_ACCOUNTS]
+        accounts = ", ".join(f"{each.kind} {each.name} was {each.stored} and is {each.here} here" for each in listed)
+        accounts += f", and {len(self.renumbered) - len(listed):,} more" if len(listed) < len(self.renumbered) else ""
+        if self.renumbered[0].kept:
+            return f"the owners keep their stored numbers, although {accounts}; {way} follows the names"
+        return f"the owners have new numbers, because {accounts}; {way} keeps the numbers, as a container needs"
+
+    @property
+    def hint(self) -> str:
+        """What to do about the files that have failed."""
+        if self.no_room:
+            return FULL_HINT
+        if self.unwritable >= self.failed.count:
+            return "remove the reasons that are listed above"
+        return "`threefold verify --deep` shows the damage"
 
     def problems(self) -> list[str]:
         """One line for each of the first paths that were not restored."""
@@ -107,5 +159,7 @@ class Restored:
             "seconds": self.seconds,
             "failed": self.failed.facts(),
             "conflicts": self.conflicts.facts(),
+            "without_attributes": self.without_attributes.facts(),
+            "renumbered": [each._asdict() for each in self.renumbered],
             "extra": {why.value: each.facts() for why, each in self.extra.items()},
         }

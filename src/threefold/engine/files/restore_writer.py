@@ -3,7 +3,8 @@
 `Writer.prepare` creates folders, links and empty files, and returns the chunks that are needed. `Writer.write` writes
 those in any order. `Writer.finish` sets the folders' modes and times last, because writing changes or needs them.
 
-An error at one path fails that path. An error of the whole disk is raised as OSError.
+An error at one path fails that path, and a full disk the largest files (restore_room.py). An error of the device, or at
+the target itself, is raised as OSError.
 """
 
 from __future__ import annotations
@@ -15,18 +16,27 @@ import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from enum import Enum
+from functools import cached_property, partial
+from itertools import chain, zip_longest
+from pathlib import Path
 from typing import Final
 
+from threefold.engine.files import holes
 from threefold.engine.files import restore_disk as disk
-from threefold.engine.files.restore_disk import Attributes, Folders, Owners
-from threefold.engine.files.restore_list import Piece, Read, WorkList
+from threefold.engine.files.mounts import mounts_of
+from threefold.engine.files.owners import Attributes, Owners
+from threefold.engine.files.restore_attributes import AttributeWriter, has_extended
+from threefold.engine.files.restore_disk import Folders
+from threefold.engine.files.restore_list import Piece, Placing, Read, WorkList
 from threefold.engine.files.restore_result import Restored
+from threefold.engine.files.restore_room import Room
 from threefold.kernel.errors import Damaged
 from threefold.storage.files.objects import Place
 from threefold.storage.files.version import Kind, Version
-from threefold.storage.vault.chunker import CHUNK_BYTES, ChunkNamer
+from threefold.storage.vault.chunker import CHUNK_BYTES
 
-_DISK_ERRORS: Final = {errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO}
+_NO_ROOM: Final = {errno.ENOSPC: "the disk has no room left for it", errno.EDQUOT: "the quota has no room left for it"}
+_REFUSED: Final = "cannot write it: "
 _OCCUPIED: Final = "something else has this name, and was kept"
 
 
@@ -51,13 +61,23 @@ class Writer:
     """Paths begin with the target's name, and are relative to ``top``, its parent. ``under``: its path in the set."""
 
     def __init__(
-        self, top: int, under: bytes, existing: Existing, trusted_before_ns: int, namer: ChunkNamer, work: WorkList
+        self,
+        top: int,
+        *,
+        target: Path,
+        under: bytes,
+        existing: Existing,
+        trusted_before_ns: int,
+        namer: holes.FileNamer,
+        owners: Owners,
+        work: WorkList,
     ) -> None:
-        self.result = Restored()
+        self.result, self.room = Restored(), Room()
         self._trusted_before_ns = trusted_before_ns if existing.adopts else 0
         self._top, self._under, self._existing, self._namer, self._work = top, under, existing, namer, work
-        self._owners = Owners()
+        self._target, self._owners, self._attributes = target, owners, AttributeWriter(self.result)
         self._new_folder = b"\0"  # with a final slash: it was just created, so nothing below it exists
+        self._failed_folder = b"\0", ""  # with a final slash, and the reason: it could not be created
         self._lacking: dict[bytes, int] = {}  # the number of chunks, for each large file that is being written
         self._lock = threading.Lock()
 
@@ -71,8 +91,21 @@ class Writer:
                 except OSError as error:
                     if b"/" not in path:
                         raise
-                    self.result.failed.add(self.set_path(path), _reason(error))
+                    self._fail(folders, path, version, error)
         return pieces
+
+    def _fail(self, folders: Folders, path: bytes, version: Version, error: OSError) -> None:
+        folder, reason = self._failed_folder
+        if not path.startswith(folder):
+            reason = _NO_ROOM.get(error.errno or 0) or _reason(error)
+            if version.kind is Kind.FOLDER:
+                self._failed_folder = path + b"/", reason
+        if reason in _NO_ROOM.values():
+            self.result.no_room += 1
+        else:
+            self.result.unwritable += 1
+        self.result.failed.add(self.set_path(path), reason)
+        _discard_partial(folders, path)
 
     def set_path(self, path: bytes) -> bytes:
         """The path by which the result names an entry."""
@@ -88,8 +121,8 @@ class Writer:
             self._folder(folders, path, version, found)
         elif version.kind is Kind.LINK:
             self._link(folders, path, version, found)
-        elif found is None or self._must_write(folders, path, version, found):
-            return self._file(folders, path, version, overwrite=found is not None)
+        elif (placing := self._placing(folders, path, version, found) if found else Placing.NEW) is not None:
+            return self._file(folders, path, version, placing)
         return []
 
     def _make_room(self, folders: Folders, path: bytes) -> bool:
@@ -110,7 +143,7 @@ class Writer:
             folder, name = folders.entry(path)
             os.mkdir(name, 0o700, dir_fd=folder)
             # Already now, because a later run that keeps everything does not change this folder.
-            self._owners.apply(folders.open(path), wanted._replace(mode=wanted.mode | stat.S_IRWXU), counted=False)
+            self._attributes.apply(folders.open(path), wanted._replace(mode=wanted.mode | stat.S_IRWXU), None)
             if not path.startswith(self._new_folder):
                 self._new_folder = path + b"/"
         else:
@@ -128,21 +161,45 @@ class Writer:
             self.result.written += 1
         else:
             return
-        self._owners.apply_to_link(folder, name, self._owners.attributes(version))
+        self._attributes.apply_to_link(folder, name, self._owners.attributes(version))
 
-    def _must_write(self, folders: Folders, path: bytes, version: Version, found: os.stat_result) -> bool:
+    def _placing(self, folders: Folders, path: bytes, version: Version, found: os.stat_result) -> Placing | None:
+        """How to write a file whose name is taken. None: it is not written."""
         if not stat.S_ISREG(found.st_mode):
-            return self._make_room(folders, path)
+            return Placing.OVERWRITE if self._make_room(folders, path) else None
         wanted = self._owners.attributes(version)
-        if found.st_size == version.size and self._adopt(*folders.entry(path), version, wanted, found):
+        if found.st_size == version.size and self._adopt(folders, path, version, wanted, found):
             self.result.unchanged += 1
-            return False
-        if self._existing.replaces or (self._existing is Existing.RESUME and found.st_mtime_ns == wanted.mtime_ns):
-            return True
+            return None
+        replaces = self._existing.replaces or (
+            self._existing is Existing.RESUME and found.st_mtime_ns == wanted.mtime_ns
+        )
+        if path in self._mounted:
+            if self._begin_in_place(folders, path, version, replaces=replaces):
+                return Placing.IN_PLACE
+        elif replaces:
+            return Placing.OVERWRITE
         self.result.conflicts.add(self.set_path(path), "a file with other content has this name, and was kept")
-        return False
+        return None
 
-    def _adopt(self, folder: int, name: bytes, version: Version, wanted: Attributes, found: os.stat_result) -> bool:
+    @cached_property
+    def _mounted(self) -> set[bytes]:
+        real = Path(os.path.realpath(self._target.parent), self._target.name)
+        return {bytes(each.relative_to(real.parent)) for each in mounts_of(real) if each.is_relative_to(real)}
+
+    def _begin_in_place(self, folders: Folders, path: bytes, version: Version, *, replaces: bool) -> bool:
+        """Empty a mounted file if it may be replaced, or has only what an interrupted restore has written."""
+        with disk.opened_file(*folders.entry(path), os.O_RDWR) as (descriptor, found):
+            is_begun = found.st_size == version.size and all(self._differing(descriptor, version).values())
+            if found.st_size and not (replaces or is_begun):
+                return False
+            os.ftruncate(descriptor, 0)
+            os.ftruncate(descriptor, version.size)
+        return True
+
+    def _adopt(
+        self, folders: Folders, path: bytes, version: Version, wanted: Attributes, found: os.stat_result
+    ) -> bool:
         """Whether a file of the right size can stay. Corrects its attributes, if the restore adopts files.
 
         A trusted file is not read if it has the version's mtime and was written after the version.
@@ -150,50 +207,56 @@ class Writer:
         same_time = found.st_mtime_ns == wanted.mtime_ns
         trusted = same_time and version.changed_us * 1000 < found.st_ctime_ns < self._trusted_before_ns
         as_wanted = same_time and (stat.S_IMODE(found.st_mode), found.st_uid, found.st_gid) == wanted[:3]
-        if trusted and as_wanted:
+        if trusted and as_wanted and not wanted.extended:
             return True
-        with suppress(PermissionError), disk.opened_file(folder, name, os.O_RDONLY) as (descriptor, opened):
+        with suppress(PermissionError), disk.opened_file(*folders.entry(path), os.O_RDONLY) as (descriptor, opened):
             if not trusted and self._differing(descriptor, version):
                 return False
-            if self._existing.adopts and not as_wanted:
+            if self._existing.adopts and not (as_wanted and has_extended(descriptor, wanted)):
                 if opened.st_nlink > 1:  # its other name may be outside the target
                     return not self._existing.replaces
-                self._owners.apply(descriptor, wanted)
+                self._attributes.apply(descriptor, wanted, self.set_path(path))
             elif self._existing.replaces and opened.st_nlink == 1 and found.st_ctime_ns <= version.changed_us * 1000:
-                self._owners.apply(descriptor, wanted)  # the new ctime lets the next restore trust it
+                self._attributes.apply(descriptor, wanted, self.set_path(path))  # the next restore trusts the new ctime
             return True
         return False
 
-    def _differing(self, descriptor: int, version: Version) -> list[int]:
-        """The numbers of the chunks that a file lacks."""
+    def _differing(self, descriptor: int, version: Version) -> dict[int, bool]:
+        """The numbers of the chunks that a file lacks, each with whether the file has only zeros there."""
         if self._existing is Existing.RESUME and hasattr(os, "posix_fadvise"):
             os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)  # the cache may have data that the disk refused
-        return [
-            number
-            for number, name in enumerate(version.chunks)
-            if not self._namer.is_named(os.pread(descriptor, CHUNK_BYTES, number * CHUNK_BYTES), name)
-        ]
+        pairs = enumerate(zip_longest(version.chunks, holes.chunks_of(descriptor, version.size), fillvalue=b""))
+        return {number: holes.is_blank(data) for number, (name, data) in pairs if not self._namer.is_named(data, name)}
 
-    def _file(self, folders: Folders, path: bytes, version: Version, *, overwrite: bool) -> list[Piece]:
+    def _file(self, folders: Folders, path: bytes, version: Version, placing: Placing) -> list[Piece]:
         chunks, wanted = version.chunks, self._owners.attributes(version)
-        self._owners.count_lost_bits(version.mode, wanted.mode)
+        self._attributes.count_lost_bits(version.mode, wanted.mode)
         if len(chunks) == 1:
-            return [Piece(path, chunks[0], 0, 1, True, overwrite, *wanted)]
-        if not chunks:
-            self._write(folders, Piece(path, b"", 0, 1, True, overwrite, *wanted), b"")
-            return []
-        lacking = self._begin_large(folders, path, version) or [0]  # writing its last piece completes a file
-        return [Piece(path, chunks[n], n * CHUNK_BYTES, len(lacking), False, overwrite, *wanted) for n in lacking]
+            return [Piece(path, chunks[0], 0, 1, version.size, placing, *wanted)]
+        numbers = (
+            range(len(chunks)) if not chunks or placing is Placing.IN_PLACE else self._begin(folders, path, version)
+        )
+        lacking = [number for number in numbers if chunks[number] not in self._namer.zero_names]
+        if not lacking:
+            self._write(folders, Piece(path, b"", 0, 1, version.size, placing, *wanted), b"")
+        return [Piece(path, chunks[n], n * CHUNK_BYTES, len(lacking), version.size, placing, *wanted) for n in lacking]
 
-    def _begin_large(self, folders: Folders, path: bytes, version: Version) -> list[int]:
-        """Create the partial file, or continue that of an interrupted run. Returns the chunks that it lacks."""
+    def _begin(self, folders: Folders, path: bytes, version: Version) -> Iterable[int]:
+        """Create a large file's partial file, or continue that of an interrupted run. Returns the chunks that it lacks.
+
+        The file has only zeros at these chunks, because a write skips the blocks of zeros.
+        """
         folder, name = folders.entry(path)
-        partial = disk.partial_name(name)
-        with suppress(OSError), disk.opened_file(folder, partial, os.O_RDWR) as (descriptor, found):
+        unfinished = disk.partial_name(name)
+        with suppress(OSError), disk.opened_file(folder, unfinished, os.O_RDWR) as (descriptor, found):
             if found.st_uid == os.geteuid() and found.st_size <= version.size:
-                return self._differing(descriptor, version)
-        os.close(disk.create_partial(folder, partial))
-        return list(range(len(version.chunks)))
+                os.ftruncate(descriptor, version.size)
+                lacking = self._differing(descriptor, version)
+                for start in (number * CHUNK_BYTES for number, blank in lacking.items() if not blank):
+                    holes.erase(descriptor, start)
+                return lacking
+        os.close(disk.create_partial(folder, unfinished))
+        return range(len(version.chunks))
 
     def write(self, read: Read, content: Callable[[Place, bytes], bytes]) -> tuple[Read, list[tuple[Piece, str]]]:
         """Returns the pieces for which ``content`` raises Damaged, and failed ones with the reason. Thread-safe."""
@@ -203,60 +266,93 @@ class Writer:
                 try:
                     if piece.name != last:
                         data, last = content(place, piece.name), piece.name
-                    self._write(folders, piece, data)
+                    self._write_if_room(folders, piece, data)
                 except Damaged:
                     damaged.append((place, piece))
                 except OSError as error:
                     failed.append((piece, _reason(error)))
         return damaged, failed
 
-    def _write(self, folders: Folders, piece: Piece, data: bytes) -> None:
-        folder, name = folders.entry(piece.path)
-        partial = disk.partial_name(name)
-        if piece.whole:
-            descriptor = disk.create_partial(folder, partial)
+    def _write_if_room(self, folders: Folders, piece: Piece, data: bytes) -> None:
+        while piece.path not in self.room.given_up:
             try:
-                disk.write_at(descriptor, data, 0)
-                self._owners.apply(descriptor, piece.attributes)
+                self._write(folders, piece, data)
+            except OSError as error:
+                if error.errno not in _NO_ROOM:
+                    raise
+                self.room.make_way(piece.path, piece.length, _NO_ROOM[error.errno], partial(_discard_partial, folders))
+            else:
+                return
+
+    def _write(self, folders: Folders, piece: Piece, data: bytes) -> None:
+        """Write one piece, and complete the file with its last one. After a lack of space, it can be repeated."""
+        folder, name = folders.entry(piece.path)
+        in_place = piece.placing == Placing.IN_PLACE
+        written = name if in_place else disk.partial_name(name)
+        if piece.length <= CHUNK_BYTES and not in_place:
+            descriptor = disk.create_partial(folder, written)
+            try:
+                if self._write_data(descriptor, piece, data) < piece.length:
+                    os.ftruncate(descriptor, piece.length)
+                self._attributes.apply(descriptor, piece.attributes, self.set_path(piece.path))
             finally:
                 os.close(descriptor)
         else:
-            with disk.opened_file(folder, partial, os.O_WRONLY) as (descriptor, _):
-                disk.write_at(descriptor, data, piece.start)
-                if not self._is_last(piece):
+            self.room.begin(piece.path, piece.length)
+            with disk.opened_file(folder, written, os.O_WRONLY) as (descriptor, _):
+                self._write_data(descriptor, piece, data)
+                if not self._is_last(piece) or not self.room.end(piece.path):
                     return
-                self._owners.apply(descriptor, piece.attributes)
-        disk.publish(folder, partial, name, overwrite=piece.overwrite)
+                os.ftruncate(descriptor, piece.length)
+                self._attributes.apply(descriptor, piece.attributes, self.set_path(piece.path))
+        if not in_place:
+            disk.publish(folder, written, name, overwrite=piece.placing == Placing.OVERWRITE)
         with self._lock:
             self.result.written += 1
+            self._lacking.pop(piece.path, None)
+
+    def _write_data(self, descriptor: int, piece: Piece, data: bytes) -> int:
+        if self.room.is_short(descriptor, data):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        return holes.write_sparse(descriptor, data, piece.start)
 
     def _is_last(self, piece: Piece) -> bool:
         with self._lock:
-            if lacking := self._lacking.pop(piece.path, piece.pieces) - 1:
-                self._lacking[piece.path] = lacking
-        return not lacking
+            lacking = self._lacking[piece.path] = self._lacking.get(piece.path, piece.pieces) - 1
+        return lacking <= 0
 
     def finish(self) -> None:
         """Delete the partial files of those that have failed, and set the folders' attributes."""
+        result, given_up = self.result, self.room.given_up
         with Folders(self._top) as folders:
-            for path, reason in self._work.failed_files():
-                self.result.failed.add(self.set_path(path), reason)
-                with suppress(OSError):
-                    folder, name = folders.entry(path)
-                    os.unlink(disk.partial_name(name), dir_fd=folder)
+            others = (each for each in self._work.failed_files() if each[0] not in given_up)
+            for path, reason in chain(given_up.items(), others):
+                result.failed.add(self.set_path(path), reason)
+                result.unwritable += reason.startswith(_REFUSED)
+                _discard_partial(folders, path)
             for path, wanted in self._work.folders():
                 try:
-                    self._owners.apply(folders.open(path), wanted)
+                    self._attributes.apply(folders.open(path), wanted, self.set_path(path))
                 except OSError as error:
-                    self.result.failed.add(self.set_path(path), _reason(error))
-        self.result.wrong_owners, self.result.unknown_owners = self._owners.refused, sorted(self._owners.unknown)
-        self.result.without_set_id = self._owners.without_set_id
+                    result.failed.add(self.set_path(path), _reason(error))
+                    result.unwritable += 1
+        result.no_room += len(given_up)
+        result.unknown_owners, result.renumbered = sorted(self._owners.unknown), self._owners.renumbered
+
+
+def _discard_partial(folders: Folders, path: bytes) -> None:
+    """Its space is free at once, although another thread may have it open."""
+    with suppress(OSError):
+        folder, name = folders.entry(path)
+        with suppress(OSError), disk.opened_file(folder, disk.partial_name(name), os.O_WRONLY) as (descriptor, _):
+            os.ftruncate(descriptor, 0)
+        os.unlink(disk.partial_name(name), dir_fd=folder)
 
 
 def _reason(error: OSError) -> str:
     """Why one path has failed. Raises an error that concerns the whole disk."""
-    if error.errno in _DISK_ERRORS:
+    if error.errno == errno.EIO:
         raise error
     if error.errno in {errno.ENOTDIR, errno.ELOOP}:
         return "a file or a link is in the place of its folder"
-    return _OCCUPIED if error.errno == errno.EEXIST else f"cannot write it: {error.strerror}"
+    return _OCCUPIED if error.errno == errno.EEXIST else f"{_REFUSED}{error.strerror}"

@@ -13,7 +13,10 @@ from threefold.storage.files.version import Kind
 
 
 class Stat(NamedTuple):
-    """The fields of a `Version` that show a change. In a bucket, ``inode`` can be a hash of the object's tag."""
+    """The fields of a `Version` that show a change. In a bucket, ``inode`` can be a hash of the object's tag.
+
+    ``mode`` includes the flags. A folder has no ctime, and its ``inode`` is a hash of its extended attributes.
+    """
 
     kind: Kind
     mode: int = 0
@@ -36,6 +39,7 @@ class Opened(NamedTuple):
     content: Iterable[bytes] = ()
     user: bytes = b""
     group: bytes = b""
+    attributes: bytes = b""
 
 
 class Source(Protocol):

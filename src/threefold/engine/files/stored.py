@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain
 
 from threefold.engine.files.source import Stat
 from threefold.storage.files import version as versions
 from threefold.storage.files.choice import Lineage, is_visible
-from threefold.storage.files.version import Kind, Version, sort_key
+from threefold.storage.files.version import Flag, Kind, Version, sort_key
 from threefold.storage.files.version_table import VersionTable
 
 _END = (b"\xff" * 301, b"")
@@ -19,10 +19,13 @@ class StoredFiles:
 
     An entry may name a chunk without its content only if a current version has that chunk, because prune keeps those.
     The table ``reusable`` has some of them: those stored since the start, and those of files that may have moved.
+
+    ``takes_attributes``: whether the stores may get files with extended attributes; None until that is needed.
     """
 
     def __init__(self, table: VersionTable, lines: Lineage | None, run: int, *, trusted: bool = True) -> None:
         """``lines``: None if all versions are visible. Without ``trusted``, only what this run has stored counts."""
+        self.takes_attributes: bool | None = None
         self._trusted = trusted
         self._run = run
         self._table = table
@@ -51,7 +54,11 @@ class StoredFiles:
         return files, size, newest
 
     def differences(
-        self, tree: bytes, found: Iterable[tuple[bytes, Stat | OSError]], doubt_ns: int
+        self,
+        tree: bytes,
+        found: Iterable[tuple[bytes, Stat | OSError]],
+        doubt_ns: int,
+        has_attributes: Callable[[bytes], bool] = lambda _: False,
     ) -> Iterator[tuple[bytes, Stat | OSError | None]]:
         """The paths that differ; None for one that is gone. ``found``: a walk of the tree.
 
@@ -64,7 +71,9 @@ class StoredFiles:
             while key < wanted:
                 yield key.replace(b"\0", b"/"), None
                 key, record = next(stored, _END)
-            same = key == wanted and versions.stat_of(record) == stat
+            same = key == wanted and (
+                versions.stat_of(record) == stat or self._lacks_only_flag(path, record, stat, has_attributes)
+            )
             same = same and (self._trusted or self.is_trusted(versions.decode(record)))
             if not same or stat.ctime_ns >= doubt_ns:  # type: ignore[union-attr]
                 yield path, stat
@@ -75,6 +84,17 @@ class StoredFiles:
         while record:
             yield key.replace(b"\0", b"/"), None
             key, record = next(stored, _END)
+
+    def _lacks_only_flag(
+        self, path: bytes, record: bytes, stat: Stat | OSError, has_attributes: Callable[[bytes], bool]
+    ) -> bool:
+        """Whether a file is unchanged since it was stored without its attributes, and need not be read for them."""
+        kind, mode, *rest = versions.stat_of(record)
+        if not path or isinstance(stat, OSError) or stat.is_folder or (kind, *rest) != (stat.kind, *stat[2:]):
+            return False
+        if mode & Flag.ATTRIBUTES_OMITTED:
+            return self.takes_attributes is False
+        return mode == stat.mode & ~Flag.ALL and not has_attributes(path)
 
     def may_have_moved(self, path: bytes) -> None:
         """Make the chunks of a path reusable, until its deletion is stored."""

@@ -19,7 +19,9 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from threefold.engine.files.restore_disk import Folders, is_temporary, opened_parent, sync_file_system
+from threefold.engine.files.holes import copy_content
+from threefold.engine.files.mounts import is_mount_point
+from threefold.engine.files.restore_disk import Folders, is_temporary, opened_file, opened_parent, sync_file_system
 from threefold.storage.files.version import Kind, Version, sort_key
 
 ENTRIES_AT_ONCE: Final = 400  # comparing them blocks the event loop
@@ -130,27 +132,50 @@ def remove_surplus(root: Path, surplus: Surplus, aside: Path) -> None:
         if surplus.only_here:
             sync_file_system(aside)
         for path in copied:
-            folder, last = entry(path)
-            os.unlink(last, dir_fd=folder)
+            _delete(*entry(path), root / os.fsdecode(path))
         for each in reversed(surplus.stored):
             folder, last = entry(each.path)
             if each.kind is not Kind.FOLDER:
-                os.unlink(last, dir_fd=folder)
+                _delete(folder, last, root / os.fsdecode(each.path))
             elif each.path:
                 with suppress(OSError):  # it still has excluded files
                     os.rmdir(last, dir_fd=folder)
 
 
 def _move(folder: int, name: bytes, root: Path, path: bytes, aside: Path) -> bool:
-    """Returns False if ``aside`` is on another file system: the file was copied then."""
+    """Returns False if ``aside`` is on another file system, or the file is mounted: it was copied then."""
     aside.mkdir(mode=0o700, parents=True, exist_ok=True)
     target = aside / os.fsdecode(path or name)
     target.parent.mkdir(parents=True, exist_ok=True)
     try:
         os.rename(name, target, src_dir_fd=folder)
     except OSError as error:
-        if error.errno != errno.EXDEV:
+        if error.errno != errno.EXDEV and not is_mount_point(root / os.fsdecode(path)):
             raise
-        shutil.copy2(root / os.fsdecode(path), target, follow_symlinks=False)
+        _copy(folder, name, root / os.fsdecode(path), target)
         return False
     return True
+
+
+def _copy(folder: int, name: bytes, source: Path, target: Path) -> None:
+    """Copy a file or a link with its holes and attributes."""
+    found = source.lstat()
+    if stat.S_ISREG(found.st_mode):
+        with opened_file(folder, name, os.O_RDONLY) as (descriptor, _), target.open("wb") as copy:
+            copy_content(descriptor, copy.fileno())
+    else:
+        shutil.copyfile(source, target, follow_symlinks=False)
+    with suppress(OSError):
+        os.chown(target, found.st_uid, found.st_gid, follow_symlinks=False)
+    shutil.copystat(source, target, follow_symlinks=False)
+
+
+def _delete(folder: int, name: bytes, path: Path) -> None:
+    """A mounted file cannot be deleted, and is emptied."""
+    try:
+        os.unlink(name, dir_fd=folder)
+    except OSError:
+        if not is_mount_point(path):
+            raise
+        with opened_file(folder, name, os.O_WRONLY) as (descriptor, _):
+            os.ftruncate(descriptor, 0)

@@ -21,7 +21,9 @@ from math import inf
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.engine.files.restore import Existing, Restored, restore_files, sync_files
+from threefold.engine.files.restore import Existing, Restored, lack_of_room, restore_files, sync_files
+from threefold.engine.files.restore_result import unstored_lines
+from threefold.engine.files.restore_room import free_bytes
 from threefold.engine.files.sweep import (
     ENTRIES_AT_ONCE,
     Entry,
@@ -32,7 +34,7 @@ from threefold.engine.files.sweep import (
     remove_surplus,
 )
 from threefold.engine.files.tree import with_parents
-from threefold.engine.recover.folder.destination import disk_errors, write_durably
+from threefold.engine.recover.folder.destination import disk_errors, existing_parent, write_durably
 from threefold.engine.recover.plan.log import LogExtent
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError, Unavailable
 from threefold.kernel.folders import sync_folder
@@ -49,6 +51,8 @@ _FOLLOW_INTERVAL_S: Final = 5.0
 _STALE_S: Final = 30.0  # as for the database: a shorter outage of the stores leaves the standby ready
 _SYNC_INTERVAL_S: Final = 60.0
 _RETRY_FAILED_S: Final = 300.0
+_NAMED: Final = 3  # of the files that the stores lack
+_MORE_ROOM: Final = 1.1  # files that did not fit are fetched again when the free space has grown by this factor
 _COMPLETE_ATTEMPTS: Final = 3  # a file also fails if its stores do not answer in time
 _CTIME_LAG_NS: Final = 2 * 10**9  # the times of a file system are coarser than the clock
 
@@ -105,6 +109,7 @@ class FilesCopy:
         self._unsynced = False
         self._failed: list[str] = []
         self._error: ThreefoldError | None = None
+        self._full: tuple[Unavailable, int] | None = None  # files did not fit; with the free space after that
         self.state = CopyState.COPYING
         self.problems: list[str] = []
         self.notes: list[str] = []
@@ -165,7 +170,7 @@ class FilesCopy:
         began, moment, self._moment = self._clock.monotonic(), self._moment, None  # None also after an interruption
         catalogue, changed = await self._read()
         if catalogue is not None:
-            if moment is None or changed is None or (self._failed and began - self._compared_at > _RETRY_FAILED_S):
+            if moment is None or changed is None or self._is_retry_due(began):
                 moment = await self._newest()
                 await self._compare(catalogue, moment, NoProgress())
             elif changed:
@@ -173,12 +178,30 @@ class FilesCopy:
             if self._unsynced and began - self._synced_at > _SYNC_INTERVAL_S:
                 await self._sync()
             self._moment = moment
+            if self._full:  # the files that fit are up to date, and the next update continues from here
+                self.problems = self._failed
+                raise self._full[0]
             self._is_current(catalogue, moment)
         self._updated_at, self._error = began, None
 
+    def _is_retry_due(self, now: float) -> bool:
+        if self._full and self._free_bytes() > _MORE_ROOM * self._full[1]:
+            return True
+        return bool(self._failed) and now - self._compared_at > _RETRY_FAILED_S
+
+    def _free_bytes(self) -> int:
+        with disk_errors(self._root):
+            return free_bytes(existing_parent(self._root)) or 0
+
+    def _note_lack_of_room(self, restored: Restored) -> None:
+        if error := lack_of_room(restored, self._root):
+            self._full = error, self._free_bytes()
+
     def _is_current(self, catalogue: Catalogue, moment: Moment) -> None:
         incomplete = catalogue.incomplete(moment)
-        self.state, self.problems = CopyState.CURRENT, [incomplete, *self._failed] if incomplete else self._failed
+        pending = unstored_lines(each for each in catalogue.unstored(moment) if each.pending)
+        self.state = CopyState.CURRENT
+        self.problems = [incomplete, *pending[:_NAMED], *self._failed] if incomplete else self._failed
 
     async def _read(self) -> tuple[Catalogue | None, Collection[bytes] | None]:
         """The catalogue, None if the set was never stored; and the paths that have changed, None for any."""
@@ -215,7 +238,9 @@ class FilesCopy:
             existing=Existing.REPLACE,
             trusted_before_ns=0,
             sync=False,
+            all_must_fit=False,
         )
+        self._note_lack_of_room(restored)
         if not restored.complete:
             self._failed = restored.problems()
 
@@ -237,7 +262,10 @@ class FilesCopy:
             existing=Existing.REPLACE,
             trusted_before_ns=trusted,
             sync=False,
+            all_must_fit=False,
         )
+        self._full = None
+        self._note_lack_of_room(restored)
         await self._sync()
         self._failed, self._compared_at = restored.problems(), self._clock.monotonic()
         self._report("files compared", count=restored.files, fetched=restored.fetched, failed=restored.failed.count)
@@ -336,6 +364,8 @@ class FilesCopy:
             if catalogue is None:
                 return
             restored = await self._compare(catalogue, moment, self._progress)
+            if self._full:  # a switch must not go on without files that the stores have
+                raise self._full[0]
             self.notes, self._updated_at = restored.notes(), self._clock.monotonic()
             self._is_current(catalogue, moment)
             if restored.complete:

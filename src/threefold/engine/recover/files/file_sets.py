@@ -5,7 +5,8 @@ folder's marker has that moment until all sets are complete, so the same command
 
 A set is written only to a path that was absent or empty when this recovery took it, and nothing there is overwritten or
 deleted: the application may have started to use it since an interruption. With `Reuse`, a path with files is taken too,
-and those that differ are set aside first, once.
+and those that differ are set aside first, once. The same holds for a path that cannot be moved away, such as a mount
+point, but there only files with the set's names are set aside.
 """
 
 from __future__ import annotations
@@ -18,9 +19,11 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
+from threefold.engine.files.mounts import is_mount_point
 from threefold.engine.files.restore import Existing, Restored, restore_files
 from threefold.engine.files.retired import began_us, retired_sets
 from threefold.engine.files.source import excluding
+from threefold.engine.files.volumes import is_volume_path
 from threefold.engine.recover.files.files_moment import parse_moment
 from threefold.engine.recover.folder.destination import (
     Destination,
@@ -40,6 +43,7 @@ from threefold.kernel.time_text import iso
 from threefold.kernel.words import plural
 from threefold.postgres.server.folders import links
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
+from threefold.storage.files.objects import Unstored
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import Kind, microseconds, time_of
 from threefold.storage.stores.store import ObjectStore
@@ -66,6 +70,7 @@ class FilesRequest:
     configured: Mapping[str, str] = field(default_factory=dict)
     reuse: Reuse | None = None
     owners: str | None = None  # "name" or "number"; None: chosen for each set
+    settings: Path | None = None  # their folder
 
     @property
     def folder(self) -> Path:
@@ -90,7 +95,8 @@ class RecoveredSet:
     """``original``: its path or URL on the old site. ``restored``: None after an ``error``, or if it was done.
 
     ``incomplete``: why the stores themselves may lack files of this moment. ``retired``: a sentence, if it is no longer
-    protected. ``added_later``: its protection began after this moment, for which it has no files.
+    protected. ``added_later``: its protection began after this moment, for which it has no files. ``unstored``: the
+    first paths that the agent had not stored.
     """
 
     name: str
@@ -103,6 +109,7 @@ class RecoveredSet:
     resumed: bool = False
     retired: str = ""
     added_later: bool = False
+    unstored: Sequence[Unstored] = ()
 
     @property
     def complete(self) -> bool:
@@ -176,7 +183,8 @@ def _keeping_error(found: RecoveredSet) -> Iterator[None]:
 class _FilesRecovery:
     """The marker has ``taken``, the set of each path that this recovery has taken, and the paths that are ``done``.
 
-    ``occupied``: the taken paths whose differing files are not set aside yet.
+    ``occupied``: the taken paths whose differing files are not set aside yet. ``merged``: those that keep their other
+    files.
     """
 
     def __init__(self, request: FilesRequest, progress: Progress, now: datetime) -> None:
@@ -184,13 +192,13 @@ class _FilesRecovery:
         self._aside = aside_folder(request.data_dir, now) / "files"
         self._compared: set[str] = set()
         self._marker = read_marker(request.data_dir) or {}
-        self._record: dict[str, Any] = {"taken": {}, "done": [], "occupied": [], **self._marker["files"]}
+        self._record: dict[str, Any] = {"taken": {}, "done": [], "occupied": [], "merged": [], **self._marker["files"]}
         self._moment = parse_moment(self._record["moment"])
 
     def has_files(self, found: RecoveredSet, catalogue: Catalogue) -> bool:
         """False for a set that was added later. Raises NotFound for any other without files at this moment."""
         found.original = self._request.configured.get(found.name, catalogue.source)
-        found.incomplete = catalogue.incomplete(self._moment)
+        found.incomplete, found.unstored = catalogue.incomplete(self._moment), catalogue.unstored(self._moment)
         if next(catalogue.select(self._moment), None):
             return True
         began, at = time_of(began_us(catalogue)), self._moment.at
@@ -213,6 +221,12 @@ class _FilesRecovery:
             if why in {_EXISTS, _NOT_EMPTY} and (reuse := self._request.reuse):
                 why = self._why_not_reused(found, path, reuse) if path.is_dir() == (kind is Kind.FOLDER) else why
                 self._record["occupied"] += [] if why else [str(path)]
+            elif why in {_EXISTS, _NOT_EMPTY} and path.is_dir() == (kind is Kind.FOLDER) and self._must_stay(path):
+                why = ""
+                self._record["merged"].append(str(path))
+                # Otherwise the different files stay and are named: they may be newer than those of the stores.
+                if not found.incomplete and os.access(existing_parent(self._aside), os.W_OK):
+                    self._record["occupied"].append(str(path))
             if found.resumed or not why:
                 found.into, found.notes = path, [f"{each}, so the files are in {path}" for each in obstacles]
                 taken[str(path)] = found.name
@@ -221,13 +235,23 @@ class _FilesRecovery:
             obstacles.append(f"{shown_path(str(path))} {why}")
         raise Refused(" and ".join(obstacles), hint="move it away, or name another folder with --files-into")
 
+    def _must_stay(self, path: Path) -> bool:
+        """Whether an original path cannot be exchanged for another one, so that the files have to go into it."""
+        if path.parent == self._request.folder:
+            return False
+        own = inside(path, self._own_folders())
+        return b"." not in own and (bool(own) or is_mount_point(path) or is_volume_path(os.path.realpath(path)))
+
+    def _own_folders(self) -> list[Path]:
+        data_dir, settings = self._request.data_dir, self._request.settings
+        return [data_dir, data_dir / "pg_wal", *links(data_dir).values(), self._aside, *filter(None, [settings])]
+
     def _why_not_reused(self, found: RecoveredSet, path: Path, reuse: Reuse) -> str:
         if found.incomplete:
             return "may have files of this moment that the stores lack"
         if found.name not in reuse.exclude and path.parent != self._request.folder:
             return "has files, and the settings have no [[files]] table for it"
-        data_dir, excluded = self._request.data_dir, excluding(reuse.exclude.get(found.name, ()))
-        own = (data_dir, data_dir / "pg_wal", *links(data_dir).values(), self._aside, reuse.settings)
+        excluded, own = excluding(reuse.exclude.get(found.name, ())), (*self._own_folders(), reuse.settings)
         if any(name == b"." or not excluded(name) for name in inside(path, own)):
             return "contains the database or the settings"
         return ""
@@ -235,23 +259,27 @@ class _FilesRecovery:
     async def set_aside(self, found: RecoveredSet, catalogue: Catalogue) -> None:
         if found.into is None or str(found.into) not in self._record["occupied"]:
             return
-        if self._request.reuse is None:
+        reuse, merged = self._request.reuse, str(found.into) in self._record["merged"]
+        if reuse is None and not merged:
             raise Refused(f"{shown_path(str(found.into))} {_NOT_EMPTY}", hint="run the same command with --reuse")
         root, aside = found.into.resolve(), self._aside / found.name
-        patterns = excluding(self._request.reuse.exclude.get(found.name, ()))
-        other_sets = inside(root, map(Path, (*self._record["taken"], *self._request.configured.values())))
+        patterns = excluding(reuse.exclude.get(found.name, ()) if reuse else ())
+        sets = map(Path, (*self._record["taken"], *self._request.configured.values()))
+        untouched = inside(root, (*sets, *self._own_folders()))
         with disk_errors(root):
             moved = await set_aside_differing(
                 root,
                 catalogue,
                 self._moment,
-                excluded=lambda name: name in other_sets or patterns(name),
+                excluded=lambda name: name in untouched or patterns(name),
+                keep_others=merged,
                 aside=aside,
                 recovered=datetime.fromisoformat(self._marker["finished_at"]),
                 progress=self._progress,
             )
         if moved:
-            found.notes.append(f"moved {plural(moved, 'later or different file')} to {shown_path(str(aside))}")
+            kind = "different file" if merged else "later or different file"
+            found.notes.append(f"moved {plural(moved, kind)} to {shown_path(str(aside))}")
         self._compared.add(found.name)
         self._record["occupied"].remove(str(found.into))
         self._save(self._record)
@@ -265,7 +293,8 @@ class _FilesRecovery:
         in_a_set = any(str(each) in self._record["taken"] for each in found.into.parents)
         new_parent = not in_a_set and not os.path.lexists(found.into.parent)  # noqa: ASYNC240 - one lookup
         chosen = catalogue.select(self._moment)
-        existing = Existing.ADOPT if found.name in self._compared else Existing.RESUME
+        is_first_merge = str(found.into) in self._record["merged"] and not found.resumed
+        existing = Existing.ADOPT if found.name in self._compared or is_first_merge else Existing.RESUME
         found.restored = await restore_files(
             stores,
             catalogue,
@@ -273,9 +302,11 @@ class _FilesRecovery:
             found.into,
             self._progress,
             existing=existing,
-            trusted_before_ns=microseconds(self._now) * 1000,
+            trusted_before_ns=microseconds(self._now) * 1000 if found.name in self._compared else 0,
+            owners=self._request.owners,
+            all_must_fit=False,
         )
-        found.notes += [*found.restored.notes(), *(_exposure(found.into) if new_parent else ())]
+        found.notes += [*found.restored.notes(has_option=True), *(_exposure(found.into) if new_parent else ())]
         if found.written:
             self._record["done"].append(str(found.into))
             self._save(self._record)

@@ -9,14 +9,15 @@ import asyncio
 import os
 from collections.abc import Iterable, Sequence
 from datetime import datetime
+from itertools import zip_longest
 from pathlib import Path
 
+from threefold.engine.files.holes import FileNamer, chunks_of
 from threefold.engine.files.sweep import Entry, Excluded, Surplus, entries_below, paired, remove_surplus
 from threefold.kernel.progress import Progress
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Moment
 from threefold.storage.files.version import Kind, Version
-from threefold.storage.vault.chunker import CHUNK_BYTES, ChunkNamer
 
 
 def inside(root: Path, paths: Iterable[Path]) -> list[bytes]:
@@ -34,16 +35,18 @@ async def set_aside_differing(
     aside: Path,
     recovered: datetime,
     progress: Progress,
+    keep_others: bool = False,
 ) -> int:
     """Returns the number of files that were moved to ``aside``. Raises OSError.
 
-    A file that has changed since the database was ``recovered`` stays: new rows may refer to it.
+    A file that has changed since the database was ``recovered`` stays: new rows may refer to it. With
+    ``keep_others``, so does a file whose name the set does not have.
     """
-    namer, surplus = ChunkNamer(catalogue.stores.keyring), Surplus()
+    namer, surplus = FileNamer(catalogue.stores.keyring), Surplus()
 
     def judge(batch: Sequence[tuple[Entry, Version | None]]) -> None:
         for entry, wanted in batch:
-            if wanted and _has_content(root, entry, wanted, namer):
+            if _has_content(root, entry, wanted, namer) if wanted else keep_others:
                 continue
             if entry.kind is Kind.FOLDER:
                 surplus.stored.append(entry)
@@ -59,13 +62,14 @@ async def set_aside_differing(
     return len(surplus.only_here)
 
 
-def _has_content(root: Path, entry: Entry, wanted: Version, namer: ChunkNamer) -> bool:
+def _has_content(root: Path, entry: Entry, wanted: Version, namer: FileNamer) -> bool:
     if not entry._replace(mtime_ns=wanted.mtime_ns).is_same_as(wanted):
         return False
     if entry.kind is not Kind.FILE:
         return True
     try:
         with (root / os.fsdecode(entry.path)).open("rb") as file:
-            return all(namer.is_named(file.read(CHUNK_BYTES), name) for name in wanted.chunks)
+            pairs = zip_longest(chunks_of(file.fileno(), wanted.size), wanted.chunks, fillvalue=b"")
+            return all(namer.is_named(data, name) for data, name in pairs)
     except PermissionError:
         return False

@@ -1,0 +1,71 @@
+"""Finds what a set of files must leave out, so that no store has a store's access key.
+
+A holder of the master key and of one store would otherwise gain the other two.
+"""
+
+from __future__ import annotations
+
+import glob
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from threefold.assembly.settings.files import FileSet
+from threefold.assembly.settings.sections import Settings
+from threefold.engine.files.source import excluding
+from threefold.kernel.errors import ThreefoldError
+
+_KEY_OF_INIT: Final = "file:keys/master.key"
+_SECRET_FOLDERS: Final = ("secrets", "keys")
+# Where the providers' default credential chains find a key.
+_KEY_VARIABLES: Final = ("AWS_SECRET_ACCESS_KEY", "AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_ACCESS_KEY")
+_FILE_VARIABLES: Final = ("GOOGLE_APPLICATION_CREDENTIALS", "GOOGLE_SERVICE_ACCOUNT")
+_MIN_KEY_BYTES: Final = 16  # a shorter key can be part of any text
+
+
+def withheld(settings: Settings, files: FileSet, root: Path) -> list[str]:
+    """The outermost paths below ``root``, relative to it, that have Threefold's secrets and are not excluded."""
+    real, excluded = Path(os.path.realpath(root)), excluding(files.exclude)
+    paths = {form for each in _own_paths(settings) for form in _forms(each) if real in form.parents}
+    outermost = (each.relative_to(real) for each in paths if paths.isdisjoint(each.parents))
+    return sorted(str(each) for each in outermost if not excluded(bytes(each)))
+
+
+def all_excluded(settings: Settings, files: FileSet, root: Path) -> tuple[str, ...]:
+    """The set's patterns, and one for each `withheld` path."""
+    return *files.exclude, *(f"/{glob.escape(each)}" for each in withheld(settings, files, root))
+
+
+def store_keys(settings: Settings) -> dict[bytes, str]:
+    """Text by which a file with a store's secret key is recognised, with the store's name."""
+    found: dict[bytes, str] = {}
+    for store in settings.store:
+        with suppress(ThreefoldError):
+            reference = store.secret_access_key
+            keys = [settings.secret(reference)] if reference else [os.environ.get(each, "") for each in _KEY_VARIABLES]
+            # Of a service account's JSON, the longest line has the private key.
+            lines = (max(os.fsencode(each).split(b"\n"), key=len).strip() for each in keys)
+            found |= {each: store.name for each in lines if len(each) >= _MIN_KEY_BYTES}
+    return found
+
+
+def _own_paths(settings: Settings) -> Iterator[Path]:
+    """Settings that a person wrote can share their folder with the application, so only `init`'s is left out whole."""
+    folder = settings.folder.absolute()
+    keys = (each for store in settings.store for each in (store.access_key_id, store.secret_access_key))
+    references = (each for each in (*keys, settings.keys.master) if each and each.startswith("file:"))
+    named = [settings.path(Path(each.removeprefix("file:"))).absolute() for each in references]
+    yield from named
+    yield from (folder / name for name in _SECRET_FOLDERS if any(folder / name in each.parents for each in named))
+    yield from (folder / "threefold.env", Path(f"/etc/threefold/{settings.system.name}.env"))
+    if settings.keys.master == _KEY_OF_INIT:
+        yield from (folder, *(folder / name for name in (*_SECRET_FOLDERS, "storage")))
+    if any(store.secret_access_key is None for store in settings.store):
+        yield from (Path(os.environ[each]).absolute() for each in _FILE_VARIABLES if os.environ.get(each))
+
+
+def _forms(path: Path) -> set[Path]:
+    """The path as a walk finds it, and the target of a link at it."""
+    return {Path(os.path.realpath(path.parent), path.name), Path(os.path.realpath(path))}

@@ -1,0 +1,135 @@
+"""Gives restored entries their owners, modes, times and extended attributes, and counts what the target refuses."""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+import threading
+from contextlib import suppress
+from typing import Final
+
+from threefold.engine.files import xattrs
+from threefold.engine.files.owners import Attributes
+from threefold.engine.files.restore_disk import NOT_ALLOWED
+from threefold.engine.files.restore_result import Restored
+from threefold.storage.files import attributes
+from threefold.storage.files.version import shown
+
+_SET_ID: Final = stat.S_ISUID | stat.S_ISGID
+
+
+class AttributeWriter:
+    """Thread-safe. Its methods raise OSError."""
+
+    def __init__(self, result: Restored) -> None:
+        self._result = result
+        self._lock = threading.Lock()
+
+    def count_lost_bits(self, wanted: int, given: int) -> None:
+        if wanted & ~given & _SET_ID:
+            with self._lock:
+                self._result.without_set_id += 1
+
+    def apply(self, descriptor: int, wanted: Attributes, path: bytes | None) -> None:
+        """``path``: names the entry in the result; None counts nothing.
+
+        An entry with another owner gets no set-id bits, which would grant that owner's rights, and no capabilities.
+        """
+        mode, owned = wanted.mode, True
+        try:
+            os.fchown(descriptor, wanted.uid, wanted.gid)
+        except OSError as error:
+            self._refuse(error, counted=path is not None)
+            mode, owned = mode & ~_SET_ID, False
+            with suppress(OSError):
+                os.fchown(descriptor, -1, wanted.gid)
+            if os.geteuid() not in {0, os.fstat(descriptor).st_uid}:
+                return  # an existing folder of another user
+        if wanted.extended is not None:
+            mode = self._apply_extended(descriptor, wanted.extended, mode, path, owned=owned)
+        try:
+            os.fchmod(descriptor, mode)
+        except PermissionError:  # as in a service with RestrictSUIDSGID
+            os.fchmod(descriptor, mode & ~_SET_ID)
+        if path is not None and wanted.mode & _SET_ID:
+            self.count_lost_bits(wanted.mode, os.fstat(descriptor).st_mode)
+        os.utime(descriptor, ns=(wanted.mtime_ns, wanted.mtime_ns))
+
+    def apply_to_link(self, folder: int, name: bytes, wanted: Attributes) -> None:
+        try:
+            os.chown(name, wanted.uid, wanted.gid, dir_fd=folder, follow_symlinks=False)
+        except OSError as error:
+            self._refuse(error, counted=True)
+        os.utime(name, ns=(wanted.mtime_ns, wanted.mtime_ns), dir_fd=folder, follow_symlinks=False)
+
+    def _apply_extended(self, descriptor: int, packed: bytes, mode: int, path: bytes | None, *, owned: bool) -> int:
+        """Returns the mode that the entry may have with the ACL that it got."""
+        items, present = attributes.unpack(packed), xattrs.names_of(descriptor)
+        if not items and not present:
+            return mode
+        left_out = items.pop(attributes.LEFT_OUT, b"")
+        refused = dict.fromkeys(filter(None, left_out.split(b"\0")), "")
+        if not owned and items.pop(attributes.CAPABILITY, None) is not None:
+            refused[attributes.CAPABILITY] = ""
+        for name in present:
+            if _is_surplus(name) and name not in items and name not in refused:
+                _remove(descriptor, name)
+        # The access ACL comes last, because it can take away the right to write, which the others need.
+        for name in sorted(items, key=lambda each: each == attributes.ACCESS_ACL):
+            if reason := _set(descriptor, name, items[name]):
+                refused[name] = reason
+                if name in attributes.ACLS and name in present:
+                    _remove(descriptor, name)
+        if refused and path is not None:
+            with self._lock:
+                self._result.without_attributes.add(path, ", ".join(map(_described, refused.items())))
+        lost_acl = items.get(attributes.ACCESS_ACL, b"") if attributes.ACCESS_ACL in refused else b""
+        return attributes.mode_without_acl(mode, lost_acl)
+
+    def _refuse(self, error: OSError, *, counted: bool) -> None:
+        if error.errno not in NOT_ALLOWED:
+            raise error
+        with self._lock:
+            self._result.wrong_owners += counted
+
+
+def has_extended(descriptor: int, wanted: Attributes) -> bool:
+    """Whether an entry's extended attributes need no change. Raises OSError."""
+    if wanted.extended is None:
+        return True
+    items = attributes.unpack(wanted.extended)
+    return {
+        name: value for name, value in xattrs.read(descriptor).items() if name in items or _is_surplus(name)
+    } == items
+
+
+def _is_surplus(name: bytes) -> bool:
+    """Whether an attribute is removed if the version lacks it. An agent that is not root cannot see ``trusted.*``."""
+    return not name.startswith(b"trusted.")
+
+
+def _set(descriptor: int, name: bytes, value: bytes) -> str:
+    """Returns why the attribute was refused; "" if it is set."""
+    if not xattrs.SUPPORTED:
+        return os.strerror(errno.EOPNOTSUPP)
+    try:
+        os.setxattr(descriptor, name, value)
+    except OSError as error:
+        if error.errno == errno.EIO:
+            raise
+        return error.strerror or "refused"
+    return ""
+
+
+def _remove(descriptor: int, name: bytes) -> None:
+    with suppress(OSError):
+        os.removexattr(descriptor, name)
+
+
+def _described(refusal: tuple[bytes, str]) -> str:
+    name, reason = refusal
+    text = {attributes.ACCESS_ACL: "the ACL", attributes.DEFAULT_ACL: "the default ACL"}.get(name) or shown(name)
+    if not reason:
+        reason = "its owner is not the stored one" if name == attributes.CAPABILITY else "not stored"
+    return f"{text} ({reason.lower()})"

@@ -1,0 +1,87 @@
+"""Decides which files give way when the disk of a restore is too small. The largest do, so that most files fit.
+
+The space that a file needs is known only within bounds: at least its compressed size, and at most its size without the
+chunks of zeros. Files that cannot fit are left out before they are fetched. If the others may not fit, each write first
+checks the free space, because the database may run on the same disk.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from threefold.engine.files.holes import data_ranges
+from threefold.engine.files.restore_list import WorkList
+from threefold.kernel.words import size
+
+_RESERVE_BYTES: Final = 64 * 2**20  # or a twentieth of the free space, if that is less
+
+
+def free_bytes(place: int | Path) -> int | None:
+    """The space that this user can use. None: the file system does not tell. Raises OSError."""
+    disk = os.statvfs(place)
+    return disk.f_frsize * (disk.f_bavail if os.geteuid() else disk.f_bfree) if disk.f_blocks else None
+
+
+class Room:
+    """``given_up``: the files that do not fit, with the reasons. Thread-safe after `plan`."""
+
+    def __init__(self) -> None:
+        self.given_up: dict[bytes, str] = {}
+        self._reserve: int | None = None  # None: everything fits
+        self._unfinished: dict[bytes, int] = {}  # the large files that are being written, with their sizes
+        self._freed = 0  # how many of them were given up
+        self._tried_after: dict[bytes, int] = {}  # the value of ``_freed`` at a file's last failed write
+        self._lock = threading.Lock()
+
+    def plan(self, work: WorkList, target: Path) -> None:
+        """Remove the files that cannot fit from the work list. Raises OSError."""
+        free, (least, most) = free_bytes(target), work.needed_bytes()
+        if free is None or most <= free:
+            return
+        self._reserve, left_out = min(_RESERVE_BYTES, free // 20), {}
+        for path, at_least in work.largest_files():  # read to its end, because the list is changed afterwards
+            if least <= free - self._reserve:
+                continue
+            least, left_out[path] = (
+                least - at_least,
+                f"it needs {size(at_least)} or more, and the disk has no room left",
+            )
+        work.drop(left_out)
+        self.given_up |= left_out
+
+    def is_short(self, descriptor: int, data: bytes) -> bool:
+        """Whether writing this chunk would use the reserve. Raises OSError."""
+        if self._reserve is None or (free := free_bytes(descriptor)) is None:
+            return False
+        return free < self._reserve + sum(end - start for start, end in data_ranges(data))
+
+    def begin(self, path: bytes, length: int) -> None:
+        with self._lock:
+            if path not in self.given_up:
+                self._unfinished[path] = length
+
+    def end(self, path: bytes) -> bool:
+        """A large file is complete. Returns False if it was given up."""
+        with self._lock:
+            self._unfinished.pop(path, None)
+            return path not in self.given_up
+
+    def make_way(self, path: bytes, length: int, reason: str, discard: Callable[[bytes], None]) -> None:
+        """After a write to ``path`` has failed, give up a larger unfinished file, or else this one.
+
+        Another thread may just have freed space, so each file gets one more attempt after such a change.
+        """
+        with self._lock:
+            if self._tried_after.get(path, 0) < self._freed:
+                self._tried_after[path] = self._freed
+                return
+            largest = max(self._unfinished, key=self._unfinished.__getitem__, default=path)
+            chosen = largest if path not in self.given_up and self._unfinished.get(largest, 0) > length else path
+            self.given_up.setdefault(chosen, reason)
+            self._tried_after.pop(chosen, None)
+            self._freed += self._unfinished.pop(chosen, None) is not None
+            discard(chosen)

@@ -1,0 +1,34 @@
+"""Lists the paths whose current state the stores lack, so that a recovery can name them. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from threefold.storage.files.objects import Unstored
+from threefold.storage.files.version import shown
+
+MAX_NAMED: Final = 20  # of those that count as pending, and of the others; each entry has the list
+SPECIAL: Final = "a socket, a pipe or a device"
+WITHHELD: Final = "it has Threefold's own secrets"
+HAS_KEY: Final = "it contains the secret key of store"
+_WAITING: Final = "commits did not wait for it, because it is large or one of many"
+_OPEN: Final = "its last writes, because it was still open"
+
+
+def unstored_paths(
+    location: str,
+    *,
+    unreadable: Mapping[bytes, str],
+    waiting: Iterable[bytes],
+    still_open: Iterable[bytes],
+    left_out: Mapping[bytes, str],
+) -> tuple[Unstored, ...]:
+    """``location``: names the root. ``waiting``: in the backlog. The mappings have the reasons."""
+    pending = [*sorted(unreadable.items()), *((path, _WAITING) for path in sorted(waiting))]
+    others = [*((path, _OPEN) for path in sorted(still_open)), *sorted(left_out.items())]
+    named: dict[bytes, Unstored] = {}
+    for paths in (pending, others):
+        for path, reason in paths[:MAX_NAMED]:
+            named.setdefault(path, Unstored(shown(path) or location, reason, paths is pending))
+    return tuple(named.values())

@@ -1,0 +1,47 @@
+"""Reads the extended attributes that are stored. An entry is an open descriptor, or a path that is not followed."""
+
+from __future__ import annotations
+
+import errno
+import os
+from typing import Final
+
+from threefold.storage.files import attributes
+
+_ABSENT: Final = {errno.ENODATA, errno.EOPNOTSUPP, errno.ENOSYS}
+SUPPORTED: Final = hasattr(os, "listxattr")  # only on Linux
+
+
+def names_of(entry: int | bytes) -> list[bytes]:
+    """Raises OSError."""
+    try:
+        names = os.listxattr(entry, follow_symlinks=isinstance(entry, int)) if SUPPORTED else None
+    except OSError as error:
+        if error.errno == errno.E2BIG:  # the kernel lists at most 64 kB of names
+            return list(attributes.ACLS)
+        if error.errno not in _ABSENT | {errno.EINVAL, errno.EPERM}:  # as some network and FUSE file systems answer
+            raise
+        return []
+    return sorted(filter(attributes.is_stored, map(os.fsencode, names))) if names else []
+
+
+def read(entry: int | bytes) -> dict[bytes, bytes]:
+    """The attributes by name. Those that are unreadable or too large are listed under `LEFT_OUT`. Raises OSError."""
+    items, left_out, room = {}, [], attributes.MAX_BYTES
+    for name in names_of(entry):
+        try:
+            value = os.getxattr(entry, name, follow_symlinks=isinstance(entry, int))
+        except OSError as error:
+            if error.errno in _ABSENT:
+                continue
+            if name in attributes.ACLS or error.errno not in {errno.EACCES, errno.EPERM, errno.E2BIG}:
+                raise
+            left_out.append(name)
+            continue
+        if name in attributes.ACLS:
+            items[name] = value
+        elif len(value) <= room:
+            items[name], room = value, room - len(value)
+        else:
+            left_out.append(name)
+    return items | {attributes.LEFT_OUT: b"\0".join(left_out)} if left_out else items
