@@ -14,7 +14,8 @@ from itertools import combinations
 from pathlib import Path
 
 from threefold.assembly.bootstrap.keys import load_keyring
-from threefold.assembly.settings.sections import Settings, Site
+from threefold.assembly.bootstrap.no_credentials import StoreWithoutCredentials, how_to_give, lacks_credentials
+from threefold.assembly.settings.sections import Settings, Site, Store
 from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.stale_switch import StaleSwitchMonitor
 from threefold.engine.failover.switching.steps import StepKind
@@ -147,13 +148,22 @@ async def open_stores(settings: Settings) -> AsyncIterator[tuple[Mapping[str, Ob
     clock = SystemClock()
     health = HealthBook(config.name for config in configs)
     stores = {
-        config.name: ObservedStore(_locking(settings, open_store(config), clock), clock, health) for config in configs
+        config.name: ObservedStore(_locking(settings, open_configured(settings, config), clock), clock, health)
+        for config in configs
     }
     try:
         yield stores, health, clock
     finally:
         for store in stores.values():
             await store.close()
+
+
+def open_configured(settings: Settings, config: StoreConfig) -> ObjectStore:
+    """Open a store of `store_configs` without connecting. Raises BadInput."""
+    store = next(each for each in settings.store if each.name == config.name)
+    if lacks_credentials(settings, store):
+        return StoreWithoutCredentials(store.name, f"give them: {how_to_give(settings, store)}")
+    return open_store(config)
 
 
 def _locking(settings: Settings, store: ObjectStore, clock: Clock) -> ObjectStore:
@@ -170,8 +180,8 @@ def store_configs(settings: Settings) -> list[StoreConfig]:
             # The system's name is part of the path, so that several CRMs can share three buckets.
             url=f"{store.url.rstrip('/')}/{settings.system.name}",
             endpoint=store.endpoint,
-            access_key_id=settings.secret(store.access_key_id) if store.access_key_id else None,
-            secret_access_key=settings.secret(store.secret_access_key) if store.secret_access_key else None,
+            access_key_id=_credential(settings, store, store.access_key_id),
+            secret_access_key=_credential(settings, store, store.secret_access_key),
             region=store.region,
             ca_file=settings.path(store.ca_file) if store.ca_file else None,
             provider=store.provider,
@@ -187,6 +197,12 @@ def store_configs(settings: Settings) -> list[StoreConfig]:
                 hint="give each store its own bucket, preferably at another provider",
             )
     return configs
+
+
+def _credential(settings: Settings, store: Store, reference: str | None) -> str | None:
+    if reference is None:
+        return None
+    return "" if lacks_credentials(settings, store) else settings.secret(reference)
 
 
 def conninfo_of(settings: Settings, dsn: str, **more: str) -> str:
@@ -256,7 +272,8 @@ def active_site_reader(parts: Components, overdue: StaleSwitchMonitor | None = N
         last_promoted = next((each for each in reversed(switches.all) if each.took_over), None)
         newest = switches.newest
         site = last_promoted.target if last_promoted else next(iter(sites))
-        dsn = (last_promoted.dsn if last_promoted else None) or sites.get(site)
+        is_current = last_promoted is not None and last_promoted.number > settings.system.after_switch
+        dsn = (last_promoted.dsn if last_promoted and is_current else None) or sites.get(site)
         # Between ``promoting`` and ``serving`` no PostgreSQL takes writes, so there is nothing to protect.
         promoting = last_promoted is not None and last_promoted.last.kind is StepKind.PROMOTING
         return ActiveSite(

@@ -42,6 +42,7 @@ from threefold.operations.offsite_plan.timeline import merged
 from threefold.postgres.conninfo import database_name
 
 _OUTAGES: Final = ("site-lost", "database-down")  # scenarios of an incident
+_SHEET_LIMIT: Final = "The operator gave the passphrase and the stores' keys. Where they are kept was not checked."
 
 
 def plan_named(settings: Settings, name: str) -> DrillPlan:
@@ -55,7 +56,8 @@ def plan_named(settings: Settings, name: str) -> DrillPlan:
     return plan
 
 
-def drill_setup(parts: Components, plan: DrillPlan, prices: Prices) -> DrillSetup:
+def drill_setup(parts: Components, plan: DrillPlan, prices: Prices, *, from_stores: str = "") -> DrillSetup:
+    """``from_stores``: for a drill from the recovery sheet, what its report says about its settings and its key."""
     settings, system, sandbox = parts.settings, system_id(parts), Sandbox.of_this_machine()
     configured = settings.drill.work_dir
     work_dir = settings.path(configured) if configured else Path(os.environ.get("TMPDIR") or "/var/tmp")  # noqa: S108
@@ -79,7 +81,7 @@ def drill_setup(parts: Components, plan: DrillPlan, prices: Prices) -> DrillSetu
         sandbox=sandbox,
         watch=disaster_watch(parts),
         tariff=Tariff(prices, providers),
-        scope=replace(scope, file_sets=tuple(each.name for each in sets)),
+        scope=replace(scope, file_sets=tuple(each.name for each in sets), from_stores=from_stores),
         terms=_terms(plan),
         application=ApplicationCheck(
             database=plan.database or database or "postgres",
@@ -95,12 +97,12 @@ def drill_setup(parts: Components, plan: DrillPlan, prices: Prices) -> DrillSetu
         ),
         crm=crm,
         promote_source=partial(_promote, source, parts.clock) if source else None,
-        not_checked=tuple(_kept_here(parts)),
+        not_checked=(_SHEET_LIMIT if from_stores else _kept_here(parts), *_local_stores(parts)),
         file_sets=sets,
     )
 
 
-def _kept_here(parts: Components) -> Iterator[str]:
+def _kept_here(parts: Components) -> str:
     """What the recovery took from this machine before PostgreSQL started."""
     settings = parts.settings
     try:
@@ -108,7 +110,11 @@ def _kept_here(parts: Components) -> Iterator[str]:
         key = f" and the master key ({settings.keys.master})"
     except ThreefoldError:
         key = ""  # a passphrase or shares have opened it
-    yield f"This machine has the settings, the stores' credentials{key}. No copy of them elsewhere was checked."
+    return f"This machine has the settings, the stores' credentials{key}. No copy of them elsewhere was checked."
+
+
+def _local_stores(parts: Components) -> Iterator[str]:
+    settings = parts.settings
     hosts = {each.name: urlsplit(each.endpoint or "").hostname or "" for each in settings.store}
     own = {"localhost", "::1", socket.gethostname().lower()}
     if local := [

@@ -17,15 +17,15 @@ from typing import Final
 
 from structlog.contextvars import bound_contextvars
 
-from threefold.assembly.bootstrap.components import conninfo_of, store_configs
+from threefold.assembly.bootstrap.components import conninfo_of, open_configured, store_configs
 from threefold.assembly.bootstrap.keys import keyring_from, opener_of_environment, wrapped_key_of
+from threefold.assembly.bootstrap.no_credentials import credential_warnings
 from threefold.assembly.settings.sections import Settings, load, load_crm, read_tables
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.report import log_event
 from threefold.kernel.start_order import starting_systems, until_loop_has_time
 from threefold.storage.stores.clients import shared_clients
-from threefold.storage.stores.opening import open_store
 
 # Runs one system, with its settings and their file, until the event is set.
 SystemWork = Callable[[Settings, Path, asyncio.Event], Awaitable[None]]
@@ -169,7 +169,7 @@ class Supervisor:
 
     async def _run_once(self, system: _System) -> None:
         settings, system.secrets = await _current_settings(system)
-        for warning in settings.warnings() if settings != system.settings else ():
+        for warning in [*settings.warnings(), *credential_warnings(settings)] if settings != system.settings else ():
             log_event(warning, level="warning")
         system.settings, system.running = settings, True
         try:
@@ -230,7 +230,7 @@ def _read_secrets(settings: Settings, before: _Secrets | None) -> _Secrets:
 async def _check_stores(settings: Settings) -> None:
     """Create the clients, which sends no request. The work reuses them (`shared_clients`). Raises BadInput, OSError."""
     for config in store_configs(settings):
-        await open_store(config).close()
+        await open_configured(settings, config).close()
 
 
 def _explained(error: Exception) -> dict[str, str]:

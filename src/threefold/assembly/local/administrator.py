@@ -52,6 +52,7 @@ SELECT rolsuper AS is_superuser,
        EXISTS (SELECT FROM pg_stat_activity WHERE usesysid = r.oid) AS connected
 FROM pg_roles r WHERE rolname = %s
 """
+_STREAMS: Final = "SELECT FROM pg_stat_replication WHERE usename = %s"
 # PostgreSQL 15 has no column file_name, because it cannot include files.
 _OWN_RULES: Final = """
 SELECT file, line_number FROM pg_hba_file_rules r, current_setting('hba_file') AS file
@@ -98,14 +99,30 @@ class Administrator:
             await _rows(connection, "BEGIN")  # a role without its password would not be repaired by the next start
             await self._apply(connection, role_statements(primary.role, primary.database, rights))
             if not found:
-                if password := primary.parameters.get("password"):
-                    verifier = connection.pgconn.encrypt_password(password.encode(), b"", b"scram-sha-256").decode()
-                    await _rows(
-                        connection, sql.SQL("ALTER ROLE {} PASSWORD {}").format(sql.Identifier(primary.role), verifier)
-                    )
+                await _set_password(connection, primary)
                 rights = Rights(True, **(await _rows(connection, RIGHTS, primary.role))[0])
                 await self._apply(connection, role_statements(primary.role, primary.database, rights))  # CONNECT
             await _rows(connection, "COMMIT")
+
+    async def renew_password(self, primary: ExistingPrimary) -> bool:
+        """Give an existing role the password of the settings, after its own was lost with the site.
+
+        Returns False, and changes nothing, for a role that others need: a superuser, an owner of objects, or one with
+        which a standby streams.
+        """
+        async with self._session(primary) as connection:
+            use = await _rows(connection, _ROLE_USE, primary.role)
+            if use and (use[0]["is_superuser"] or use[0]["owns"] or await _rows(connection, _STREAMS, primary.role)):
+                return False
+            if use:
+                self._note(f"ALTER ROLE {identifier(primary.role)} PASSWORD '...';")
+                await _set_password(connection, primary)
+            return True
+
+    async def streaming_standbys(self, primary: ExistingPrimary) -> frozenset[str]:
+        """The names of the standbys that confirm on this server."""
+        async with self._session(primary) as connection:
+            return (await _commits(connection)).confirming
 
     async def admit(self, primary: ExistingPrimary, lines: Sequence[str]) -> None:
         """Put the lines at the top of pg_hba.conf, because the first line that matches a login decides."""
@@ -339,6 +356,12 @@ async def _rows(connection: _Connection, query: str | sql.Composed, *values: obj
         return cursor.fetchall() if cursor.description else []
 
     return await asyncio.to_thread(run)
+
+
+async def _set_password(connection: _Connection, primary: ExistingPrimary) -> None:
+    if password := primary.parameters.get("password"):
+        verifier = connection.pgconn.encrypt_password(password.encode(), b"", b"scram-sha-256").decode()
+        await _rows(connection, sql.SQL("ALTER ROLE {} PASSWORD {}").format(sql.Identifier(primary.role), verifier))
 
 
 async def _commits(connection: _Connection) -> Commits:

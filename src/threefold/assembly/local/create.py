@@ -146,9 +146,10 @@ def refuse_unless_new(folder: Path) -> None:
 
 
 @contextmanager
-def building(folder: Path, passphrase: str) -> Iterator[Path]:
-    """A temporary folder with new keys, which becomes ``folder`` unless the block raises. Raises BadInput.
+def building(folder: Path, passphrase: str | None) -> Iterator[Path]:
+    """A temporary folder, which becomes ``folder`` unless the block raises. Raises BadInput.
 
+    With a passphrase, it has new keys.
     A folder that cannot be replaced, such as a container's volume, gets the content instead, with the settings last.
     """
     stays = folder.is_dir() and (folder.is_mount() or not os.access(folder.parent, os.W_OK))
@@ -164,7 +165,8 @@ def building(folder: Path, passphrase: str) -> Iterator[Path]:
     try:
         for name, mode in (("keys", 0o700), ("secrets", 0o700), ("storage", 0o700), ("run", 0o755), ("log", 0o755)):
             (draft / name).mkdir(mode=mode)
-        _write_keys(draft, passphrase)
+        if passphrase is not None:
+            _write_keys(draft, passphrase)
         yield draft
         if stays:
             for entry in sorted(draft.iterdir(), key=lambda each: each.name == "threefold.toml"):

@@ -156,8 +156,11 @@ class ExistingPrimary:
                 next_note = clock.monotonic() + _NOTE_INTERVAL_S
             await clock.sleep(_POLL_S)
 
-    async def access(self) -> Access:
-        """Try both kinds of connection, for which pg_hba.conf has separate lines. Raises Unavailable."""
+    async def access(self, *, password_is_right: bool = False) -> Access:
+        """Try both kinds of connection, for which pg_hba.conf has separate lines. Raises Unavailable.
+
+        ``password_is_right``: every refusal then calls for a line, also that of a rule that wants a certificate.
+        """
         rights, manager, errors = None, None, {}
         try:
             async with read_only_session(self.dsn, application_name=_NAME) as sql:
@@ -175,7 +178,9 @@ class ExistingPrimary:
         except ThreefoldError as error:
             if _is_refusal(error):  # `threefold check` reports the others, such as max_wal_senders
                 errors["replication"] = error
-        refused = {database: error.message for database, error in errors.items() if is_access_rule(error.message)}
+        refused = {
+            name: each.message for name, each in errors.items() if password_is_right or is_access_rule(each.message)
+        }
         seen = next(filter(None, map(client_address, refused.values())), None)
         address = seen or await asyncio.to_thread(self._own_address) if refused else ""
         if address and "THREEFOLD_IMAGE" in os.environ:  # set by the Containerfile

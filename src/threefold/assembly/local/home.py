@@ -3,6 +3,7 @@
 ::
 
     threefold.toml          the settings, which name all other files
+    recovery-sheet.html     the page to print, with which the system comes back on another machine
     keys/master.key         encrypts everything that leaves this machine (base64, 32 bytes)
     keys/master.wrapped     the same key, encrypted with the passphrase; a copy goes into every store
     secrets/                passwords, storage keys and the token of the records service, one in each file
@@ -31,6 +32,7 @@ from urllib.parse import urlsplit
 
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+from threefold.assembly.settings import IF_LOST
 from threefold.assembly.settings.sections import Settings, Store, load
 from threefold.kernel.errors import BadInput
 
@@ -55,7 +57,8 @@ class Home:
         """
         config = folder / "threefold.toml"
         if not config.exists():
-            raise BadInput(f"there is no threefold.toml in {folder}", hint=f"create one: threefold init {folder}")
+            hint = f"create one: threefold init {folder}; {IF_LOST}"
+            raise BadInput(f"there is no threefold.toml in {folder}", hint=hint)
         home = cls(folder.resolve(), load(config))
         names = [store.name for store in home.local_stores]
         if new_store is not None and new_store not in names:

@@ -61,6 +61,11 @@ class FileSet(Section):
         default=None,
         description="The set's path at the recovery site. Absent: `DATA_DIR.files/NAME` for a copy, else `path`.",
     )
+    owners: Literal["name", "number"] | None = Field(
+        default=None,
+        description="Whether restored files get their owners by name or by number, also in the standby's copy. Absent: "
+        "by number for a container's volume, otherwise by name.",
+    )
     endpoint: Address | None = Field(default=None, description="For a bucket, as in [[store]].")
     region: Label = Field(default="", description="For a bucket, as in [[store]].")
     access_key_id: Reference | None = Field(default=None, description="For a bucket, as in [[store]].")

@@ -24,6 +24,7 @@ from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, Validati
 from pydantic.fields import FieldInfo
 from pydantic_settings import BaseSettings, PydanticBaseSettingsSource, SettingsConfigDict
 
+from threefold.assembly.settings import IF_LOST
 from threefold.assembly.settings.alerts import Alerts
 from threefold.assembly.settings.calls import Calls
 from threefold.assembly.settings.catch_up import CatchUp
@@ -101,6 +102,9 @@ class System(Section):
     )
     guard_dir: Path = Field(
         default=Path("guard"), description="The folder in which `threefold guard` keeps what it must know at a restart."
+    )
+    after_switch: int = Field(
+        default=0, ge=0, description="`dsn` replaces the primary of each switch up to this number. Set by a recovery."
     )
 
 
@@ -436,7 +440,7 @@ def read_tables(path: Path) -> dict[str, Any]:
     except text_file.FileMissing:
         raise BadInput(
             f"{path} not found",
-            hint="create it with `threefold init`, or name another file with --config FILE or --system NAME",
+            hint=f"create it with `threefold init`, or name another with --config FILE or --system NAME; {IF_LOST}",
         ) from None
     return parse_toml(text, str(path), hint="text values need quotes")
 

@@ -9,12 +9,17 @@ from threefold.cli.shared.options import (
     KeyOptions,
 )
 
+_SHEET = "From the recovery sheet"
+
 
 class RunOptions(KeyOptions, work="run:run"):
     """Recover the newest state into an isolated copy, check it, clean up, and write a signed report.
 
     The drill checks the tables and foreign keys, and lets the application log in, read and write. It does not connect
     to production, and it stops when a real disaster begins.
+
+    With --from-stores, it rehearses the recovery sheet: it uses no settings and no key file of this machine, only the
+    stores' addresses and keys and the passphrase. Its report says so, and is also written to ./drills.
 
     Exit code 1 if it fails, 3 if it is refused or stopped.
 
@@ -23,6 +28,8 @@ class RunOptions(KeyOptions, work="run:run"):
     threefold drill run --dry-run
 
     threefold drill run --plan shop
+
+    threefold drill run --from-stores --store s3://acme-dr/crm --store gs://acme-dr/crm
     """
 
     plan: Annotated[
@@ -33,6 +40,32 @@ class RunOptions(KeyOptions, work="run:run"):
         bool, typer.Option("--dry-run", help="Only show what the drill would need in time, disk and money.")
     ] = False
     if_due: Annotated[bool, typer.Option("--if-due", help="Do nothing unless a drill is due. For a timer.")] = False
+    from_stores: Annotated[
+        bool,
+        typer.Option(
+            "--from-stores",
+            help="Get the settings and the key from the stores, as `threefold init --from-stores` does.",
+            rich_help_panel=_SHEET,
+            is_eager=True,  # the callback of --config reads it
+        ),
+    ] = False
+    store: Annotated[
+        list[str] | None,
+        typer.Option(help="Two or three times: a store, as on the sheet.", metavar="URL", rich_help_panel=_SHEET),
+    ] = None
+    name: Annotated[
+        str | None,
+        typer.Option("--name", help="The system, if the stores have several.", metavar="NAME", rich_help_panel=_SHEET),
+    ] = None
+    trust_settings: Annotated[
+        bool,
+        typer.Option(
+            "--trust-settings",
+            help="Show and use the stored plan's command, and similar settings. Default: a terminal asks; otherwise "
+            "they are switched off.",
+            rich_help_panel=_SHEET,
+        ),
+    ] = False
 
 
 class ScheduleOptions(KeyOptions, work="schedule:schedule"):

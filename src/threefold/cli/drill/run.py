@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections.abc import Iterator
-from contextlib import AsyncExitStack, ExitStack, contextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, contextmanager
 from dataclasses import asdict
 from functools import partial
 from typing import Final
@@ -13,18 +13,19 @@ from typing import Final
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.bootstrap.components import Components, open_parts
 from threefold.assembly.bootstrap.cost import prices_of
 from threefold.assembly.bootstrap.drill import drill_setup, plan_named
 from threefold.assembly.bootstrap.drill_identity import system_id
 from threefold.assembly.bootstrap.reports import archive_of
 from threefold.assembly.settings.drill import DEFAULT_PLAN
+from threefold.assembly.settings.sections import Settings
 from threefold.cli.drill.options import RunOptions
 from threefold.cli.shared import words
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.progress import BarProgress
 from threefold.engine.recover.folder.running_mark import present
-from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.malloc import keep_large_blocks
 from threefold.kernel.progress import NoProgress
 from threefold.kernel.words import duration
@@ -42,17 +43,31 @@ _COLOURS: Final = {"passed": "green", "failed": "red", "stopped": "yellow", "ski
 
 async def run(given: RunOptions) -> None:
     keep_large_blocks()
-    settings, output = given.settings, given.output
+    if given.from_stores:
+        from threefold.cli.drill.from_sheet import folder_from_stores  # noqa: PLC0415 - only with --from-stores
+
+        async with folder_from_stores(given) as (settings, origin):
+            await _run(given, settings, open_parts(settings, verb="drill"), origin)
+        return
+    if given.store or given.name or given.trust_settings:
+        raise BadInput("--store, --name and --trust-settings need --from-stores", hint="add it, or omit them")
+    await _run(given, given.settings, given.open("drill"))
+
+
+async def _run(
+    given: RunOptions, settings: Settings, opening: AbstractAsyncContextManager[Components], from_stores: str = ""
+) -> None:
+    output = given.output
     plan = plan_named(settings, given.plan or DEFAULT_PLAN)
     prices = prices_of(settings)
-    async with given.open("drill") as parts, AsyncExitStack() as turn:
+    async with opening as parts, AsyncExitStack() as turn:
         if given.if_due and not await _is_due(parts, output):
             return
         if given.if_due and not given.dry_run:
             waited = await turn.enter_async_context(machine.turn(parts.clock, output.note))
             if waited and not await _is_due(parts, output):
                 return
-        setup = drill_setup(parts, plan, prices)
+        setup = drill_setup(parts, plan, prices, from_stores=from_stores)
         if given.dry_run:
             await _estimate(setup, output)
             return

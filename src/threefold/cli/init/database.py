@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import shlex
 from collections.abc import Iterator, Sequence
@@ -11,6 +12,7 @@ from typing import Any, Final
 from psycopg.conninfo import conninfo_to_dict
 from rich.markup import escape
 
+from threefold.assembly.bootstrap.recovery_sheet import ServerFacts, facts_of_primary, write_sheet
 from threefold.assembly.local.create import checked_passphrase, refuse_unless_new, store_ports
 from threefold.assembly.local.home import REPLICATION_USER
 from threefold.assembly.local.init_database.files import FileChoice, name_from
@@ -18,6 +20,7 @@ from threefold.assembly.local.init_database.folder import Choices, create_folder
 from threefold.assembly.local.init_database.login import Login, login_of
 from threefold.assembly.local.init_database.stores import Bucket, Disk, limits_of, stores_of
 from threefold.assembly.local.unattended import Unattended, completed
+from threefold.assembly.settings.sections import load
 from threefold.cli.init.alerts import tried_choices
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.terminal import dialogue_of_process, wrapped
@@ -25,6 +28,7 @@ from threefold.engine.check.cluster_rules import one_address
 from threefold.engine.health.applications import Application, presets
 from threefold.engine.health.manager import Tool
 from threefold.engine.health.manager_advice import HOOK
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.postgres import hosts
 
@@ -46,9 +50,11 @@ def init_database(given: InitOptions, database: str, own_passphrase: str | None,
     choices = Choices(given.name or name_from(login.database, "database"), login, stores, ports, parts, unattended)
     create_folder(folder, choices, passphrase)
     tried, on_fault = tried_choices(folder / "threefold.toml", given.output)
+    server = asyncio.run(facts_of_primary(login.reader)) if login.reader else None
+    sheet = write_sheet(load(folder / "threefold.toml"), server or ServerFacts(), SystemClock().now())
 
     warnings = list(_warnings(choices, folder))
-    facts = _facts(choices, applications, folder) | {"warnings": warnings} | tried
+    facts = _facts(choices, applications, folder) | {"warnings": warnings, "sheet": sheet} | tried
     human = [f"[bold]{escape(str(folder))}[/] is ready. Nothing is protected until `threefold up` runs.", ""]
     human += [escape(wrapped(text, label)) for label, text in _summary(choices, applications, folder)]
     human += [*on_fault, "", *(f"[yellow]{escape(wrapped(each, '! ', 2))}[/]\n" for each in warnings)]
@@ -56,8 +62,9 @@ def init_database(given: InitOptions, database: str, own_passphrase: str | None,
         facts["passphrase"] = passphrase
         human += [f"Recovery passphrase:  [bold]{passphrase}[/]", "", "It is shown only once."]
     human += [
-        "Keep the passphrase [bold]away from this machine[/], and also a copy of threefold.toml",
-        "and of the folder secrets/. A recovery on a new machine needs them.",
+        "Keep the passphrase and the stores' keys [bold]away from this machine[/], and print the",
+        "recovery sheet. A recovery on a new machine needs nothing else.",
+        f"  {escape(str(sheet))}",
         "",
         f"Next:  threefold up {escape(shlex.quote(str(given.folder)))} --admin postgres",
         "       Without --admin, it only shows what PostgreSQL needs.",

@@ -11,6 +11,7 @@ from threefold.cli.shared.options import (
 )
 
 _EXISTING: Final = "For an existing database"
+_LOST: Final = "After the loss of the site"
 _FAULTS: Final = "When the protection fails"
 
 
@@ -22,9 +23,13 @@ class InitOptions(Options, work="run:init"):
 
     A recovery passphrase is generated and shown once. To use your own, set --passphrase-file or THREEFOLD_PASSPHRASE.
 
+    With --from-stores, it makes the folder of a lost site again, from two of its stores and its passphrase.
+
     [bold]Example:[/] threefold init dr --database postgresql://odoo@localhost/odoo
 
     [bold]Example:[/] threefold init crm && threefold up crm
+
+    [bold]Example:[/] threefold init dr --from-stores --store s3://acme-dr/crm --store gs://acme-dr/crm
     """
 
     folder: Annotated[Path, typer.Argument(help="A new or empty folder.", metavar="DIR")] = CURRENT_FOLDER
@@ -81,6 +86,30 @@ class InitOptions(Options, work="run:init"):
             rich_help_panel=_EXISTING,
         ),
     ] = None
+    from_stores: Annotated[
+        bool,
+        typer.Option(
+            "--from-stores",
+            help="Get the settings and the key from the stores in --store, in any order. Two are enough. With several "
+            "systems, --name chooses one. For an existing folder, it adds a store's credentials.",
+            rich_help_panel=_LOST,
+        ),
+    ] = False
+    share_file: Annotated[
+        list[Path] | None,
+        typer.Option(
+            help="Twice, instead of the passphrase: a file with a share.", metavar="FILE", rich_help_panel=_LOST
+        ),
+    ] = None
+    trust_settings: Annotated[
+        bool,
+        typer.Option(
+            "--trust-settings",
+            help="Show and use stored settings that run a program or contact another host. Default: a terminal asks; "
+            "otherwise they are switched off.",
+            rich_help_panel=_LOST,
+        ),
+    ] = False
     max_wait: Annotated[
         str | None,
         typer.Option(

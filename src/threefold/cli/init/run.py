@@ -8,15 +8,25 @@ import shlex
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.keys import new_passphrase_from, passphrase_of_environment
+from threefold.assembly.bootstrap.recovery_sheet import ServerFacts, write_sheet
 from threefold.assembly.local.create import checked_passphrase, create_home, ports_with, refuse_unless_new
 from threefold.assembly.local.unattended import Unattended, completed, from_options
+from threefold.assembly.settings.sections import load
 from threefold.cli.init.alerts import tried_choices
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.terminal import dialogue_of_process
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 
 
 def init(given: InitOptions) -> None:
+    if given.from_stores:
+        from threefold.cli.init.from_stores import init_from_stores  # noqa: PLC0415 - only with --from-stores
+
+        init_from_stores(given)
+        return
+    if given.share_file or given.trust_settings:
+        raise BadInput("--share-file and --trust-settings need --from-stores", hint="add it, or omit them")
     output, file = given.output, given.passphrase_file
     own = new_passphrase_from(file, output.warn) if file else passphrase_of_environment()
     passphrase = own.text if own else os.environ.get("THREEFOLD_PASSPHRASE")  # an empty one is refused
@@ -29,14 +39,20 @@ def init(given: InitOptions) -> None:
         return
     for option in ("store", "files", "application", "role", "name"):
         if getattr(given, option):
-            raise BadInput(f"--{option} needs --database", hint="add --database postgresql://USER@HOST/DATABASE")
+            raise BadInput(
+                f"--{option} needs --database",
+                hint="add --database postgresql://USER@HOST/DATABASE; to bring back a system that the stores hold, add "
+                "--from-stores instead",
+            )
     checked_passphrase(passphrase)  # before the questions
     refuse_unless_new(given.folder)
     ports = None if given.port is None else ports_with(given.port)
     unattended = completed(unattended, dialogue_of_process())
     home = create_home(given.folder, passphrase=passphrase, ports=ports, unattended=unattended)
     tried, on_fault = tried_choices(home.folder / "threefold.toml", output)
+    sheet = write_sheet(load(home.folder / "threefold.toml"), ServerFacts(), SystemClock().now())
     facts = tried | {
+        "sheet": sheet,
         "folder": home.folder,
         "config": home.folder / "threefold.toml",
         "primary_port": home.ports.primary,
@@ -49,7 +65,7 @@ def init(given: InitOptions) -> None:
     name = escape(str(home.folder))
     human = [
         f"[bold]{name}[/] is ready:",
-        "threefold.toml, keys, and the folders of three storage servers.",
+        "threefold.toml, keys, the recovery sheet and three storage servers' folders.",
         f"The CRM will be at http://localhost:{home.ports.crm}, PostgreSQL on port {home.ports.primary}.",
         "",
         *on_fault,

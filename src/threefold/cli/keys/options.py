@@ -27,6 +27,23 @@ class ExportOptions(KeyOptions, work="run:export"):
     to: Annotated[Path, typer.Option("--to", help="The new file to write.", metavar="FILE")]
 
 
+class SheetOptions(KeyOptions, work="sheet:sheet"):
+    """Write the recovery sheet: one page to print, with which the system comes back on a machine that has nothing.
+
+    It has the stores' addresses, what the machine needs, the commands, and empty lines for where the passphrase and the
+    stores' keys are kept. It has no secret. `threefold init` and `threefold up` write it too.
+
+    [bold]Example:[/] threefold keys sheet --to /tmp/sheet.html
+    """
+
+    to: Annotated[
+        Path | None,
+        typer.Option(
+            "--to", help="The file to write. Default: recovery-sheet.html beside the settings.", metavar="FILE"
+        ),
+    ] = None
+
+
 class SplitOptions(KeyOptions, work="run:split"):
     """Create three shares, any two of which open the master key in the stores. Earlier shares become invalid.
 

@@ -24,6 +24,7 @@ from threefold.assembly.bootstrap.guard_upkeep import GuardUpkeep
 from threefold.assembly.bootstrap.keys import wrapped_key_if_needed
 from threefold.assembly.bootstrap.last_alert import LastAlert
 from threefold.assembly.bootstrap.monitoring import Monitors
+from threefold.assembly.bootstrap.settings_keeper import SettingsKeeper
 from threefold.assembly.bootstrap.upkeep import renewal_of
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.protect.options import ProtectOptions
@@ -125,6 +126,7 @@ async def _protect(
                         parts, feed, last.following(active_site_reader(parts, overdue_of(parts, log_event)))
                     )
                     tasks["the guard's records"] = guard.run
+                    tasks["the stored settings"] = SettingsKeeper(parts, feed, config).run
                     if renewal:
                         tasks["the locks"] = partial(keep_locked, renewal, parts.clock, report, found.locks.period)
                     deployment = _deployment(found, parts, feed, lag, snapshot)

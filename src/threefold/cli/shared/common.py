@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from threefold.assembly import telemetry
+from threefold.assembly.bootstrap.no_credentials import credential_warnings
 from threefold.assembly.settings.sections import Settings, load_without_invalid
 from threefold.assembly.settings.values import duration
 from threefold.cli.shared.find_settings import refuse_if_system_not_named
@@ -35,10 +36,16 @@ _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 def settings(config: Path, output: Output, unused: tuple[str, ...] = ()) -> Settings:
     """Read the settings, and print a warning for each valid but risky one, and for errors in ``unused`` sections."""
     refuse_if_system_not_named(config)
-    found, errors = load_without_invalid(config, unused)
+    try:
+        found, errors = load_without_invalid(config, unused)
+    except BadInput as error:
+        from threefold.cli.shared.lost_settings import with_stored_systems  # noqa: PLC0415 - a slow import
+
+        raise with_stored_systems(config, error) from None
     for warning in [
         *(f"{each.message}; this command works without that section" for each in errors),
         *found.warnings(),
+        *credential_warnings(found),
     ]:
         output.warn(warning)
     STARTER.set(partial(_starter, found))

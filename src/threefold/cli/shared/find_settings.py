@@ -10,6 +10,7 @@ from typing import Final
 
 import typer
 
+from threefold.assembly.settings import IF_LOST
 from threefold.kernel.errors import BadInput
 
 NAME: Final = "threefold.toml"
@@ -46,7 +47,8 @@ def all_systems(*, with_crm_only: bool = False) -> dict[str, Path]:
     if not files:
         raise BadInput(
             f"{systems_folder()} has no system",
-            hint="put each system's settings there as NAME.toml, or set THREEFOLD_SYSTEMS_DIR to another folder",
+            hint="put each system's settings there as NAME.toml, or set THREEFOLD_SYSTEMS_DIR to another folder; "
+            + IF_LOST,
         )
     for variable in os.environ:
         if variable.upper() in {"THREEFOLD_SYSTEM__NAME", "THREEFOLD_SYSTEM__DSN"}:
@@ -64,7 +66,7 @@ def system_file(name: str) -> Path:
     hint = f"did you mean {near[0]}?" if near else f"its systems: {_some_of(list(files))}"
     raise BadInput(
         f"{systems_folder()} has no system {name!r}",
-        hint=hint if files else "put the system's settings there as NAME.toml, or set THREEFOLD_SYSTEMS_DIR",
+        hint=hint if files else f"put its settings there as NAME.toml, or set THREEFOLD_SYSTEMS_DIR; {IF_LOST}",
     )
 
 
@@ -107,6 +109,12 @@ def find_settings(folder: Path) -> Path:
 def settings_file(context: typer.Context, option: typer.CallbackParam, value: Path) -> Path:
     """Callback of ``--config``. ``--system`` and ``--all`` override THREEFOLD_CONFIG."""
     if context.resilient_parsing:
+        return value
+    if context.params.get("from_stores"):  # it reads no settings of this machine
+        if _source(context, option) == "COMMANDLINE" or context.params.get("system") is not None:
+            raise BadInput(
+                "--from-stores excludes --config and --system", hint="omit them: the stores have the settings"
+            )
         return value
     system, every = context.params.get("system"), context.params.get("all_systems")
     given = {"--config": _source(context, option) == "COMMANDLINE", "--system": system is not None, "--all": every}

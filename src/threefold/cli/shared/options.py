@@ -161,7 +161,11 @@ class KeyOptions(SystemOptions):
         """Open the stores; prompts for the passphrase if necessary. ``verb``: see `open_parts`."""
         from threefold.assembly.bootstrap.components import open_parts
         from threefold.cli.shared.common import ask_opener, naming_stopped_stores
+        from threefold.cli.shared.lost_settings import naming_other_systems
 
         with naming_stopped_stores(self.settings):
-            async with open_parts(self.settings, opener=self.opener, ask=ask_opener, verb=verb) as parts:
+            async with (
+                naming_other_systems(self.settings),
+                open_parts(self.settings, opener=self.opener, ask=ask_opener, verb=verb) as parts,
+            ):
                 yield parts

@@ -24,6 +24,8 @@ from threefold.assembly.bootstrap.status import open_for_status, read_status
 from threefold.assembly.local import hand_over, slot_limit
 from threefold.assembly.local.administrator import Administrator
 from threefold.assembly.local.existing_primary import Access
+from threefold.assembly.local.from_stores import successor
+from threefold.assembly.local.from_stores.first_login import first_login
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.primary_steps import setting_statements, wait_settings
 from threefold.assembly.local.restarts import RestartCallbacks, with_hint
@@ -34,7 +36,7 @@ from threefold.cli.shared.common import execute
 from threefold.cli.status import view
 from threefold.cli.up import existing_text as text
 from threefold.cli.up.console import UpConsole
-from threefold.cli.up.foreground import begin_store, run, run_job, start_agents
+from threefold.cli.up.foreground import begin_store, renew_sheet, run, run_job, start_agents
 from threefold.cli.up.options import UpOptions
 from threefold.cli.up.services import Installer, missing_lines
 from threefold.engine.check.cluster_rules import SLOT
@@ -113,6 +115,7 @@ class _Protection:
             self._output.result(facts, *text.stores_only(self._home, self.primary, list(stack.children)))
             await asyncio.Event().wait()
         await self._prepare(await self._reach_primary(stack))
+        stack.home = self._home
         if self._given.new_store is not None:  # only now: a recovery must not read an empty store
             await begin_store(stack, self._given.new_store, self._reports)
         slot = primary_of(self._home.settings).slot
@@ -164,6 +167,9 @@ class _Protection:
         """
         settings, reported = self._home.settings, False
         while True:
+            if successor.is_new(settings):  # `recover` may have changed the dsn
+                stack.home = self._home = Home.at(self._home.folder)
+                self.primary = database.configured_primary(self._home)
             system = await self._follow_active_site()
             try:
                 access = await self.primary.access()
@@ -194,6 +200,9 @@ class _Protection:
 
     async def _prepare(self, access: Access) -> None:
         """Apply or show what the role needs. Raises Refused if it cannot work."""
+        if successor.is_new(self._home.settings):
+            self._home, self.primary = await first_login(self._home, self.primary, access, self._administrator)
+            access = await self.primary.access()
         if self._administrator is not None and not access.complete:
             self._output.note(f"preparing the primary as {self._administrator.name}")
             try:
@@ -204,14 +213,15 @@ class _Protection:
                 self._output.warn(with_hint(error))
         if not access.sufficient:
             raise text.not_prepared(self._home, self.primary, access, applied=self._administrator is not None)
+        successor.remove_mark(self._home.settings)
 
     async def _apply(self, administrator: Administrator) -> Access:
         await administrator.prepare_role(self.primary)
-        access = await self.primary.access()
+        access = await self.primary.access(password_is_right=successor.is_new(self._home.settings))
         if access.lines:
             await administrator.admit(self.primary, access.lines)
             deadline = self._clock.monotonic() + _RELOAD_S
-            while (access := await self.primary.access()).lines and self._clock.monotonic() < deadline:
+            while (access := await self.primary.access()).error and self._clock.monotonic() < deadline:
                 await self._clock.sleep(_POLL_S)
         return access
 
@@ -328,7 +338,7 @@ class _Protection:
         self, stack: Stack, due: dict[str, datetime], last: text.LastStep, services: Sequence[str] = ()
     ) -> list[SetupItem]:
         """Print the report, and return its last part: what the system needs before it is left alone."""
-        facts: dict[str, Any] = {"status": None}
+        facts: dict[str, Any] = {"status": None, "sheet": await renew_sheet(self._home, self.primary.dsn, self._output)}
         status = None
         try:
             waits = bool((await self.primary.commits()).awaited)

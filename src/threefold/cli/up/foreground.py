@@ -15,6 +15,7 @@ from typing import Any, Final
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.guard import stop_guard
+from threefold.assembly.bootstrap.recovery_sheet import facts_of_primary, write_sheet
 from threefold.assembly.bootstrap.setup_list import setup_list
 from threefold.assembly.bootstrap.status import open_for_status, read_status
 from threefold.assembly.local.existing_primary import ExistingPrimary
@@ -157,6 +158,7 @@ async def run_with_own_primary(
         "crm": {"url": home.settings.crm.public_url, **people} if home.settings.crm else None,
         "plan": {"url": home.settings.plan.url()} if home.serves_plan else None,
         "console": links,
+        "sheet": await renew_sheet(home, stack.primary.conninfo(), output),
         "setup": [item.record() for item in setup],
     }
     notify_ready()
@@ -187,6 +189,16 @@ async def run_with_own_primary(
         raise Unavailable(await stack.wait_for_failure(), hint=_STOPPED_HINT)
     finally:
         await cancel_and_wait(*background)
+
+
+async def renew_sheet(home: Home, dsn: str, output: Output) -> Path | None:
+    """Write the recovery sheet again, with what the server needs today. A failure is a warning."""
+    try:
+        facts = await facts_of_primary(dsn)
+        return write_sheet(home.settings, facts, SystemClock().now()) if facts else None
+    except ThreefoldError as error:
+        output.warn(escape(error.message))
+        return None
 
 
 async def run_job(stack: Stack, job: Job) -> str:

@@ -9,6 +9,7 @@ from typing import Final
 import psutil
 
 from threefold.assembly.bootstrap.guard import guard_files, guard_is_frozen, guard_pid, start_guard
+from threefold.assembly.local.from_stores.successor import is_new
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.restarts import RestartCallbacks, report, with_hint
 from threefold.assembly.local.up_lock import OWN_GUARD
@@ -23,9 +24,12 @@ _MAX_START_S: Final = 60.0  # the pause between the starts of a guard that keeps
 
 
 def runs_guard(home: Home) -> bool:
-    """Whether `up` is responsible for the guard: the settings limit the wait, and no service runs it."""
+    """Whether `up` is responsible for the guard: the settings limit the wait, and no service runs it.
+
+    A folder of `init --from-stores` has none until `up` has accepted its primary, which may belong to a living site.
+    """
     is_wanted = home.settings.system.max_wait is not None and os.environ.get(OWN_GUARD) != "0"
-    return is_wanted and not has_guard_service(home.folder)
+    return is_wanted and not is_new(home.settings) and not has_guard_service(home.folder)
 
 
 def ensure_guard(home: Home, reports: RestartCallbacks) -> None:
@@ -40,6 +44,10 @@ def ensure_guard(home: Home, reports: RestartCallbacks) -> None:
 async def keep_guard(home: Home, reports: RestartCallbacks, clock: Clock) -> None:
     """Start the guard again when it has ended or is frozen. Ends when a service has become responsible for it."""
     start_s = _MIN_START_S
+    if is_new(home.settings):
+        while is_new(home.settings):
+            await clock.sleep(_POLL_S)
+        ensure_guard(home, reports)
     while runs_guard(home):
         has_run = await _until_started(home, start_s, clock)
         start_s = _MIN_START_S if has_run else min(2 * start_s, _MAX_START_S)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from rich.markup import escape
 
+from threefold.assembly.bootstrap.no_credentials import credential_warnings
 from threefold.assembly.local import hand_over
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.preflight import refusal
@@ -29,6 +30,8 @@ if TYPE_CHECKING:
 def up(given: UpOptions) -> None:
     home = Home.at(given.folder, new_store=given.new_store)
     _check_options(given, home)
+    for warning in credential_warnings(home.settings):
+        given.output.warn(escape(warning))
     if services := _services_that_run(home, given):
         _beside_services(home, given, services)
         return

@@ -8,6 +8,8 @@ from urllib.parse import urlsplit
 from starlette.responses import Response
 
 from threefold.assembly.bootstrap.cost import measure_cost, prices_of
+from threefold.assembly.bootstrap.recovery_sheet import facts_of_system, sheet_of
+from threefold.assembly.bootstrap.sheet_page import to_html
 from threefold.assembly.settings.sections import Settings
 from threefold.console.store_facts import answering, contents_of, newest_locks
 from threefold.console.visit import SYSTEM, Visit, route
@@ -85,7 +87,16 @@ async def _locks(visit: Visit) -> Response:
         return visit.page("stores_locks.html", settings=parts.settings, ends=await newest_locks(parts))
 
 
+async def _sheet(visit: Visit) -> Response:
+    """The recovery sheet as a file, to be printed or kept elsewhere."""
+    async with visit.system.parts() as parts:
+        page = to_html(sheet_of(parts.settings, await facts_of_system(parts), parts.clock.now()))
+    headers = {"content-disposition": f'attachment; filename="recovery-sheet-{parts.settings.system.name}.html"'}
+    return Response(page.encode(), media_type="application/octet-stream", headers=headers)
+
+
 ROUTES = [
+    route(f"{SYSTEM}/stores/sheet", _sheet),
     route(f"{SYSTEM}/stores", _page),
     route(f"{SYSTEM}/stores/state", _state),
     route(f"{SYSTEM}/stores/scrub", _scrub),

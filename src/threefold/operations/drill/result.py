@@ -37,6 +37,7 @@ class Scope:
     approved_at: str = ""
     file_sets: tuple[str, ...] = ()
     next_due: str = ""  # if this drill passed; a failed or stopped drill does not move the date
+    from_stores: str = ""  # how a drill from the recovery sheet got its settings and its key; "": from this machine
 
 
 @dataclass(frozen=True, slots=True)

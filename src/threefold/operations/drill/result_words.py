@@ -29,6 +29,7 @@ def step_verdict(result: DrillResult, step: Step) -> str:
 def summary(result: DrillResult) -> list[tuple[str, str]]:
     """Titles and texts. A text without a title continues the one before it."""
     rows = [(each.name, f"{each.result} (objective: {each.target})") for each in result.objectives]
+    rows += [("Started from", result.scope.from_stores)] if result.scope.from_stores else []
     rows += [("Files", f"{files.name}: {files.summary}") for files in result.files.sets]
     rows += [row for row in (("Command", result.criteria.command), ("Test instance", result.criteria.url)) if row[1]]
     if (cost := result.cost) is not None:

@@ -21,6 +21,10 @@ from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.object_keys import WRAPPED
 from threefold.storage.stores.store import Gone, ObjectStore, Page, Unknown
 
+_NO_WRAPPED_HINT: Final = (
+    "check the system's name and the stores' prefixes; a system whose settings had no [keys] wrapped opens only with "
+    "its key file: [keys] master in threefold.toml"
+)
 _TIMEOUT_S: Final = 60.0
 _SECOND_COPY_TIMEOUT_S: Final = 5.0  # after a copy was tried, for a store without an answer that may have a better one
 _PAUSE_S: Final = 0.2
@@ -50,7 +54,7 @@ async def unwrap_from_stores(stores: Mapping[str, ObjectStore], clock: Clock, op
             hint="try again when all stores answer, or use the key file: [keys] master in threefold.toml",
         )
     if not keys:
-        raise NotFound("no store has a wrapped master key", hint="use the key file: [keys] master in threefold.toml")
+        raise NotFound("no store has a wrapped master key", hint=_NO_WRAPPED_HINT)
     # A store whose listing failed is queried again only after the copies of the others were tried.
     unlisted = {name: page for name, page in zip(stores, pages, strict=True) if isinstance(page, Unknown)}
     trial = _Trial(stores, opener, {key: dict(unlisted) for key in sorted(keys)})

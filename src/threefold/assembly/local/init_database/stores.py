@@ -74,7 +74,7 @@ def _asked(name: str, earlier: Sequence[Bucket | Disk], home: Path, dialogue: Di
 
 
 def _store(name: str, text: str, earlier: Sequence[Bucket | Disk], home: Path, dialogue: Dialogue) -> Bucket | Disk:
-    store = _bucket(name, text.strip(), dialogue) if "://" in text else _disk(name, text, home)
+    store = bucket_of(name, text.strip(), dialogue) if "://" in text else _disk(name, text, home)
     for other in earlier:
         _refuse_shared(other, store)
     return store
@@ -107,8 +107,8 @@ def overlap(one: Path, other: Path) -> bool:
     return one.is_relative_to(other) or other.is_relative_to(one)
 
 
-def _bucket(name: str, text: str, dialogue: Dialogue) -> Bucket:
-    """No error quotes the URL, which can contain a secret."""
+def bucket_of(name: str, text: str, dialogue: Dialogue) -> Bucket:
+    """Read a bucket's URL and its credentials. No error quotes the URL, which can contain a secret."""
     url, _, query = text.partition("?")
     scheme = url.partition(":")[0]
     keep_secret = f"set {name}_KEY and {name}_SECRET, or add secret_access_key=file:PATH or env:NAME to its query"
@@ -146,7 +146,7 @@ def _credentials(name: str, scheme: str, values: dict[str, str], dialogue: Dialo
         if _is_reference(value):
             values[key] = f"file:{Path(value[5:]).expanduser().absolute()}" if value.startswith("file:") else value
             continue
-        value = value or os.environ.get(f"{name}_{ending.upper()}", "")
+        value = value or os.environ.get(f"{name}_{ending}".upper().replace("-", "_"), "")
         if not value and scheme == "gs":
             file = dialogue.ask(f"{name}: {question} [this machine's identity]")
             value = file and text_file.read_text(Path(file).expanduser())

@@ -65,6 +65,7 @@ def _result(result: DrillResult) -> Iterator[Block]:
     titles = {step.name: step.title for step in result.steps}
     yield _facts(
         ("Outcome", result.outcome),
+        ("Started from", result.scope.from_stores),
         ("At step", titles.get(failure.step, failure.step) if failure else ""),
         ("Reason", failure.reason if failure else ""),
         ("What to do", failure.hint if failure else ""),

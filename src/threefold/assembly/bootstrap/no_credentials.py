@@ -1,0 +1,108 @@
+"""A store whose access key was not given: `init --from-stores` leaves the files of its key empty.
+
+Such a store gets no request, also none with the machine's own identity. Every answer is "unknown" (invariant 7).
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote
+
+from threefold.assembly.settings.sections import Settings, Store
+from threefold.kernel.errors import ThreefoldError
+from threefold.storage.stores.store import Unknown
+
+UNKNOWN_BUCKET: Final = "s3://address-unknown"  # the url of a store that the log of an earlier release does not name
+
+
+def lacks_credentials(settings: Settings, store: Store) -> bool:
+    with suppress(ThreefoldError):  # a missing file is an error of its own
+        reference = store.secret_access_key or ""
+        return reference.startswith("file:") and not settings.secret_bytes(reference).strip()
+    return False
+
+
+def variables_of(name: str) -> tuple[str, str]:
+    """The environment variables from which `threefold init` reads the key of the store with this name."""
+    prefix = name.upper().replace("-", "_")
+    return f"{prefix}_KEY", f"{prefix}_SECRET"
+
+
+def store_argument(store: Store, *, ca_file: str = "") -> str:
+    """The value of ``--store`` for this store. It has no secret."""
+    values = {"name": store.name, "endpoint": store.endpoint, "region": store.region, "ca_file": ca_file}
+    values |= {"allow_http": "true" if store.allow_http else ""}
+    query = "&".join(f"{key}={quote(value, safe=':/[]')}" for key, value in values.items() if value)
+    return f"{store.url}?{query}"
+
+
+def how_to_give(settings: Settings, store: Store) -> str:
+    """The command that adds the credentials to the folder."""
+    address = f"URL?name={store.name}" if store.url.startswith(UNKNOWN_BUCKET) else store_argument(store)
+    folder = Path(settings.folder).absolute()
+    return shlex.join(["threefold", "init", str(folder), "--from-stores", "--store", address])
+
+
+def credential_warnings(settings: Settings) -> list[str]:
+    return [
+        f"{store.name} has no credentials, and is not used. To give them: {how_to_give(settings, store)}"
+        for store in settings.store
+        if lacks_credentials(settings, store)
+    ]
+
+
+@dataclass(frozen=True, slots=True)
+class StoreWithoutCredentials:
+    """An ObjectStore that sends nothing."""
+
+    name: str
+    hint: str
+
+    @property
+    def _answer(self) -> Unknown:
+        return Unknown(f"{self.name} has no credentials", self.hint)
+
+    async def create(self, key: str, body: bytes) -> Unknown:
+        del key, body
+        return self._answer
+
+    async def create_locked(self, key: str, body: bytes, until: datetime) -> Unknown:
+        del key, body, until
+        return self._answer
+
+    async def lock(self, key: str, until: datetime) -> Unknown:
+        del key, until
+        return self._answer
+
+    async def locked_until(self, key: str) -> Unknown:
+        del key
+        return self._answer
+
+    async def write(self, key: str, body: bytes) -> Unknown:
+        del key, body
+        return self._answer
+
+    async def read(self, key: str, *, start: int = 0, length: int | None = None) -> Unknown:
+        del key, start, length
+        return self._answer
+
+    async def list(self, prefix: str, *, after: str = "", limit: int = 1000) -> Unknown:
+        del prefix, after, limit
+        return self._answer
+
+    async def delete(self, keys: Sequence[str]) -> Unknown:
+        del keys
+        return self._answer
+
+    async def erase(self, key: str) -> Unknown:
+        del key
+        return self._answer
+
+    async def close(self) -> None:
+        return

@@ -1,0 +1,133 @@
+"""Lays out the recovery sheet as one printable page of HTML, without scripts. Pure.
+
+Each command is a ``<pre class="command">``, and each installation a ``<code class="install">``, so that a test can
+follow the sheet as it is printed.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from html import escape
+from typing import Final
+
+from threefold.engine.recover.machine.needs import Need
+
+STYLE: Final = """
+* { box-sizing: border-box; }
+body { margin: 0 auto; max-width: 52rem; padding: 1.25rem 1rem; color: #1b2430; background: #fff;
+  font: 1rem/1.35 system-ui, sans-serif; overflow-wrap: anywhere; }
+h1 { margin: 0; font-size: 1.6rem; }
+h2 { margin: 1.1rem 0 .35rem; border-bottom: 2px solid #17497d; color: #17497d; font-size: 1.1rem; }
+p, ul, ol { margin: .3rem 0; }
+ul, ol { padding-left: 1.3rem; }
+ol > li { margin-bottom: .45rem; }
+small, header p { color: #46515f; }
+pre, code { font: .85rem/1.4 "DejaVu Sans Mono", ui-monospace, monospace; font-variant-ligatures: none; }
+pre { margin: .2rem 0; padding: .35rem .5rem; border: 1px solid #aab3be; white-space: pre-wrap; word-break: break-all; }
+table { width: 100%; border-collapse: collapse; table-layout: fixed; }
+th, td { padding: .3rem .5rem .3rem 0; text-align: left; vertical-align: bottom; }
+th { font-size: .85rem; }
+td.blank { height: 2.6rem; border-bottom: 1px solid #1b2430; }
+@page { margin: 14mm; }
+@media print { html { font-size: 9.5pt; } body { max-width: none; padding: 0; } }
+"""
+_STEPS: Final = {
+    "init": "Get the settings from the stores. It asks for each store's key, and for the passphrase. Two stores are "
+    "enough: leave out one that is lost.",
+    "recover": "Bring back the database and the files. This replaces the old server, which must stay off.",
+    "up": "Protect it again. Then start the application.",
+}
+_AFTER_ATTACK: Final = (
+    " After an attack on the stores, first type <code>threefold store unhide</code> with the same <code>--store</code> "
+    "options."
+)
+_OWN_DATABASE: Final = "Bring back the database, protect it again, and start the CRM."
+
+
+@dataclass(frozen=True, slots=True)
+class SheetStore:
+    """``access``: what opens the store. ``has_key``: the sheet has a line for where that is kept."""
+
+    name: str
+    address: str
+    access: str
+    has_key: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Sheet:
+    """``files``: the name and the path of each set."""
+
+    system: str
+    date: str
+    stores: tuple[SheetStore, ...]
+    files: tuple[tuple[str, str], ...]
+    needs: tuple[Need, ...]
+    commands: tuple[str, ...]
+    has_locks: bool = False
+
+
+def to_html(sheet: Sheet) -> str:
+    title = f"Recovery sheet: {escape(sheet.system)}"
+    return f"""<!doctype html>
+<html lang="en">
+<head>
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<link rel="icon" href="data:,">
+<title>{title}</title>
+<style>{STYLE}</style>
+</head>
+<body>
+<header><h1>{title}</h1>
+<p>Threefold protects {_contents(sheet)} Print this page, and keep it away from the site. It has no secret.
+Written on {sheet.date}.</p></header>
+<h2>1. Fetch the passphrase and the keys of two stores</h2>
+<table>
+<tr><th>What</th><th>Where it is kept, and who has it</th></tr>
+<tr><td><b>The recovery passphrase</b><br><small>or two of its three shares</small></td><td class="blank"></td></tr>
+{"".join(map(_store, sheet.stores))}</table>
+{_disks_warning(sheet)}<h2>2. Prepare a machine, as root</h2>
+<ul>
+{"".join(map(_need, sheet.needs))}</ul>
+<h2>3. Type these commands, as root</h2>
+<ol>
+{"".join(map(_step, sheet.commands))}</ol>
+<p>A command that fails says what to do, and can be repeated.{_AFTER_ATTACK if sheet.has_locks else ""}</p>
+<h2>To rehearse</h2>
+<p>Type the first command with <code>drill run</code> instead of <code>init</code> and its folder. It recovers an
+isolated copy from this sheet alone, and leaves production as it is.</p>
+</body>
+</html>
+"""
+
+
+def _contents(sheet: Sheet) -> str:
+    files = ", ".join(f"{escape(name)} (<code>{escape(path)}</code>)" for name, path in sheet.files)
+    return f"this PostgreSQL server and the files of {files}." if files else "this PostgreSQL server."
+
+
+def _store(store: SheetStore) -> str:
+    what = f"<b>Store {escape(store.name)}</b>: {escape(store.address)}<br><small>{escape(store.access)}</small>"
+    return f'<tr><td>{what}</td><td class="blank"></td></tr>\n'
+
+
+def _disks_warning(sheet: Sheet) -> str:
+    disks = [escape(store.name) for store in sheet.stores if not store.has_key]
+    if not disks:
+        return ""
+    return f"<p><b>Can be lost with the machine: {', '.join(disks)}.</b> If a disk is left, give its new path.</p>\n"
+
+
+def _need(need: Need) -> str:
+    command = f': <code class="install">{escape(need.command)}</code>' if need.command else ""
+    return f"<li>{escape(need.what)}{command}</li>\n"
+
+
+def _step(command: str) -> str:
+    text = (
+        _OWN_DATABASE
+        if command.endswith("--recover")
+        else next(_STEPS[word] for word in command.split() if word in _STEPS)
+    )
+    return f'<li>{text}\n<pre class="command">{escape(command, quote=False)}</pre></li>\n'

@@ -1,0 +1,89 @@
+"""Connects a folder of `init --from-stores` to its database, so that the user edits no file.
+
+Until `up` has logged in for the first time, the folder has a mark. While it does, `recover` points [system] dsn at the
+server that it has started, and `up --admin` gives the role the folder's new password. A folder that was made only for a
+look must not disturb a living site, so `up` refuses a primary that a DRaaS server still protects.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from threefold.assembly.settings.sections import Settings
+from threefold.assembly.settings.toml_tables import with_value
+from threefold.kernel.errors import BadInput
+from threefold.kernel.folders import sync_folder
+
+MARK: Final = "from-stores"
+MARK_TEXT: Final = "`threefold init --from-stores` made this folder. The first `threefold up` deletes this file.\n"
+_RECOVERED: Final = "`threefold recover` has pointed [system] dsn at the recovered server.\n"
+_ANY_ADDRESS: Final = {"*": "127.0.0.1", "0.0.0.0": "127.0.0.1", "localhost": "127.0.0.1", "::": "::1"}  # noqa: S104
+
+
+def is_new(settings: Settings) -> bool:
+    """Whether `init --from-stores` made the folder, and `up` has not logged in to its database yet."""
+    return (settings.folder / MARK).exists()
+
+
+def is_recovered(settings: Settings) -> bool:
+    """Whether the dsn of such a folder names a server that was recovered with it."""
+    with suppress(OSError):
+        return _RECOVERED in (settings.folder / MARK).read_text()
+    return False
+
+
+def remove_mark(settings: Settings) -> None:
+    with suppress(OSError):
+        (settings.folder / MARK).unlink()
+
+
+def point_at_recovered(settings: Settings, config: Path, data_dir: Path) -> str:
+    """Make the settings name the server that runs in ``data_dir``, and return its dsn. "": nothing was changed."""
+    if not is_new(settings):
+        return ""
+    try:
+        # The lines of postmaster.pid from the fourth on: the port, the first socket folder, the first listen address.
+        port, socket_folder, address = (data_dir / "postmaster.pid").read_text().split("\n")[3:6]
+        host = _ANY_ADDRESS.get(address, address) or socket_folder
+        dsn = change_dsn(config, "system", _at(settings.system.dsn, host, port))
+        if settings.crm is not None:
+            change_dsn(config, "crm", _at(settings.crm.dsn, host, port))
+        (settings.folder / MARK).write_text(MARK_TEXT + _RECOVERED)
+    except (OSError, ValueError, BadInput):
+        return ""  # the recovery has succeeded all the same, and its output says to change the dsn
+    return dsn
+
+
+def _at(dsn: str, host: str, port: str) -> str:
+    login = {name: value for name, value in conninfo_to_dict(dsn).items() if name in {"user", "dbname"}}
+    return make_conninfo("", host=host, port=port, **login)
+
+
+def change_dsn(config: Path, section: str, dsn: str) -> str:
+    """Write a dsn into the settings file, and return it. Raises BadInput."""
+    replace_settings(config, with_value(config.read_text(encoding="utf-8"), section, "dsn", dsn))
+    return dsn
+
+
+def replace_settings(config: Path, text: str) -> None:
+    """Replace the settings file atomically, with its owner and mode. Raises BadInput."""
+    file = config.resolve()
+    draft = file.with_name(f".{file.name}.new")
+    try:
+        before = file.stat()
+        with draft.open("w", encoding="utf-8") as opened:
+            opened.write(text)
+            opened.flush()
+            os.fchmod(opened.fileno(), before.st_mode)
+            with suppress(PermissionError):
+                os.fchown(opened.fileno(), before.st_uid, before.st_gid)
+            os.fsync(opened.fileno())
+        draft.replace(file)
+        sync_folder(file.parent)
+    except OSError as error:
+        raise BadInput(f"cannot write {file}: {error.strerror}", hint="run the command as its owner") from None

@@ -1,0 +1,92 @@
+"""Writes tables as the text of threefold.toml, with keys that are switched off, and changes single values. Pure.
+
+A key that is switched off is a comment that begins with ``#off``. Without these marks, the text has all its keys again.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import tomllib
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+Tables = dict[str, Any]
+KeyPath = tuple[str | int, ...]  # such as ("drill", "plan", 0, "command")
+
+OFF: Final = "#off "
+_BARE_KEY: Final = re.compile(r"[A-Za-z0-9_-]+")
+_HEADER: Final = re.compile(r"^(?=[ \t]*(?:#off )?\[)", re.MULTILINE)
+
+
+def to_text(tables: Mapping[str, Any], off: Collection[KeyPath] = ()) -> str:
+    """Write the tables as TOML. The keys and tables at the paths in ``off`` are switched off."""
+    return "\n".join(_lines(tables, (), off, is_off=False)).lstrip("\n") + "\n"
+
+
+def _lines(table: Mapping[str, Any], path: KeyPath, off: Collection[KeyPath], *, is_off: bool) -> Iterator[str]:
+    for key, value in table.items():
+        if not _is_tables(value):
+            yield f"{OFF * (is_off or (*path, key) in off)}{_key(key)} = {value_text(value)}"
+    for key, value in table.items():
+        if not _is_tables(value):
+            continue
+        name = ".".join(_key(each) for each in (*path, key) if isinstance(each, str))
+        entries = [((*path, key), value)] if isinstance(value, dict) else _numbered((*path, key), value)
+        for place, entry in entries:
+            entry_is_off = is_off or place in off or (*path, key) in off
+            yield ""
+            yield OFF * entry_is_off + (f"[{name}]" if isinstance(value, dict) else f"[[{name}]]")
+            yield from _lines(entry, place, off, is_off=entry_is_off)
+
+
+def _numbered(path: KeyPath, entries: list[Tables]) -> list[tuple[KeyPath, Tables]]:
+    return [((*path, number), entry) for number, entry in enumerate(entries)]
+
+
+def _is_tables(value: object) -> bool:
+    is_list = isinstance(value, list) and bool(value) and all(isinstance(each, dict) for each in value)
+    return is_list or isinstance(value, dict)
+
+
+def _key(key: str) -> str:
+    return key if _BARE_KEY.fullmatch(key) else value_text(key)
+
+
+def value_text(value: object) -> str:
+    """Write a value on one line. Characters that a terminal would hide or execute become escapes."""
+    text = json.dumps(value, ensure_ascii=False, default=str)
+    return "".join(each if each.isprintable() else f"\\U{ord(each):08x}" for each in text)
+
+
+def with_keys_switched_on(text: str) -> Tables:
+    """Parse valid TOML, with the keys that are switched off. They are left out if they collide with other keys."""
+    with suppress(tomllib.TOMLDecodeError):
+        return tomllib.loads(re.sub(f"^{OFF}", "", text, flags=re.MULTILINE))
+    return tomllib.loads(text)
+
+
+def with_value(text: str, section: str, key: str, value: object) -> str:
+    """Replace the one-line value of a key in ``[section]``. The text is unchanged if it has no such key."""
+    line = re.compile(rf"^{key}[ \t]*=.*$", re.MULTILINE)
+    return "".join(
+        line.sub(lambda _: f"{key} = {value_text(value)}", block, count=1)
+        if block.startswith(f"[{section}]")
+        else block
+        for block in _HEADER.split(text)
+    )
+
+
+def with_store(text: str, name: str, table: Tables) -> str:
+    """Replace the table [[store]] that has this name."""
+
+    def is_meant(block: str) -> bool:
+        return block.startswith("[[store]]") and tomllib.loads(block)["store"][0].get("name") == name
+
+    return "".join(to_text({"store": [table]}) + "\n" if is_meant(each) else each for each in _HEADER.split(text))
+
+
+def dotted(path: KeyPath) -> str:
+    """Name a key as the errors of the settings do, such as drill.plan.1.command."""
+    return ".".join(str(each + 1) if isinstance(each, int) else each for each in path)

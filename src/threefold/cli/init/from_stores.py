@@ -1,0 +1,228 @@
+"""`threefold init --from-stores`: makes the folder of a system from its stores, and says how to go on."""
+
+from __future__ import annotations
+
+import shlex
+import textwrap
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict, dataclass
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+
+from rich.markup import escape
+
+from threefold.assembly.bootstrap.find_systems import NAME
+from threefold.assembly.bootstrap.keys import PASSPHRASE, opener_of_environment
+from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET, how_to_give, lacks_credentials
+from threefold.assembly.bootstrap.recovery_sheet import later_commands, write_sheet
+from threefold.assembly.local.create import refuse_unless_new
+from threefold.assembly.local.from_stores.credentials import add_credentials, waits_for_credentials
+from threefold.assembly.local.from_stores.folder import draft_of, write_folder
+from threefold.assembly.local.from_stores.given import GivenStore, given_stores, serving_disks
+from threefold.assembly.local.from_stores.members import Member, members_of
+from threefold.assembly.local.from_stores.reading import Reading, read_system
+from threefold.assembly.local.from_stores.review import Held
+from threefold.assembly.local.from_stores.system_choice import choose_system
+from threefold.assembly.local.init_database.dialogue import Dialogue
+from threefold.assembly.settings.sections import Settings
+from threefold.assembly.settings.toml_tables import OFF, dotted
+from threefold.cli.init.options import InitOptions
+from threefold.cli.init.terminal import dialogue_of_process, wrapped
+from threefold.cli.shared.common import ask_opener, execute, opener_from
+from threefold.cli.shared.output import Output
+from threefold.cli.shared.words import moment
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import BadInput
+from threefold.kernel.majority import QUORUM
+from threefold.kernel.wrapped_keys import Opener
+
+_FOR_NEW_SYSTEMS = ("database", "files", "application", "role", "max_wait")
+_FOR_ALERTS = ("alert_webhook", "alert_email", "smtp_server", "smtp_user", "heartbeat")
+_NOT_STORED = (
+    "not in the stores, as with an earlier release: retention, locks, alerts and max_wait have their defaults, so "
+    "check them before `up`"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """What the user has said. ``for_drill``: the caller keeps serving the disks, and needs few settings."""
+
+    name: str | None
+    opener: Opener | None
+    trust: bool
+    port: int | None = None
+    for_drill: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Made:
+    """The new folder. ``held``: what stays switched off. ``accepted``: what was shown, and is used."""
+
+    settings: Settings
+    reading: Reading
+    members: Sequence[Member]
+    held: Sequence[Held]
+    accepted: Sequence[Held]
+    owns_primary: bool
+
+
+def init_from_stores(given: InitOptions) -> None:
+    if option := next((each for each in (*_FOR_NEW_SYSTEMS, *_FOR_ALERTS) if getattr(given, each)), None):
+        raise BadInput(
+            f"--{option.replace('_', '-')} is for a new system", hint="omit it: the stores have the settings"
+        )
+    dialogue, output = dialogue_of_process(), given.output
+    if settings := waits_for_credentials(given.folder):
+        names = execute(add_credentials(settings, given.store or [], dialogue, output.warn), output)
+        restart = "If `threefold up` or its services run, restart them."
+        output.result({"credentials": names}, f"{' and '.join(names)} can now be used. {restart}")
+        return
+    refuse_unless_new(given.folder)
+    request = Request(
+        given.name, opener_from(given.passphrase_file, given.share_file), given.trust_settings, given.port
+    )
+    stores = given_stores(given.store or [], dialogue)
+
+    async def work() -> Made:
+        async with serving_disks(stores, SystemClock()):
+            return await make_folder(given.folder.resolve(), stores, request, dialogue, output)
+
+    made = execute(work(), output)
+    sheet = write_sheet(made.settings, made.reading.facts, SystemClock().now())
+    commands = _next_commands(made, str(given.folder))
+    output.result(_facts(made) | {"sheet": sheet, "next_steps": commands}, *_lines(made, commands))
+
+
+async def make_folder(
+    folder: Path, stores: Sequence[GivenStore], request: Request, dialogue: Dialogue, output: Output
+) -> Made:
+    """Find the system, read it, and write its folder. Raises ThreefoldError."""
+    if request.name is not None and not NAME.fullmatch(request.name):
+        raise BadInput(f"invalid --name: {request.name!r}", hint="omit it, and the systems in the stores are listed")
+    name, stores = await choose_system(stores, request.name, dialogue)
+    reading = await read_system(stores, name, lambda: _opener(request, name), SystemClock())
+    members = members_of(stores, reading)
+    for warning in reading.warnings:
+        output.warn(escape(warning))
+    draft = draft_of(folder, reading, members, port=request.port, served=request.for_drill)
+    offered = [each for each in draft.held if each.may_use and (each.concerns_drill or not request.for_drill)]
+    accepted = _accepted(offered, request, dialogue, output)
+    held = [each for each in draft.held if each not in accepted]
+    return Made(write_folder(folder, draft, held), reading, members, held, accepted, draft.owns_primary)
+
+
+def _opener(request: Request, system: str) -> Opener:
+    opener = request.opener or opener_of_environment() or ask_opener()
+    if opener is None:
+        raise BadInput(
+            f"the stores have the system {system}, and its passphrase is required",
+            hint=f"add --passphrase-file FILE, set {PASSPHRASE}, or add --share-file FILE twice",
+        )
+    return opener
+
+
+def _accepted(offered: Sequence[Held], request: Request, dialogue: Dialogue, output: Output) -> list[Held]:
+    """Show each group of keys, and use it if the user agrees. Without a terminal, that takes --trust-settings."""
+    accepted = []
+    for each in offered if request.trust or dialogue.interactive else ():
+        shown = "\n".join([f"This stored setting {each.why}:", *(f"  {line}" for line in each.lines)])
+        if request.trust:
+            output.warn(escape(f"{shown}\nIt is used, because of --trust-settings."))
+        if request.trust or dialogue.ask(f"{shown}\nUse it? [y/N]").lower() in {"y", "yes"}:
+            accepted.append(each)
+    return accepted
+
+
+def _next_commands(made: Made, folder: str) -> list[str]:
+    answering = [each.name for each in made.members if each.answers]
+    only = ["--from", *answering] if len(answering) < QUORUM else []
+    commands = later_commands(made.settings, folder, made.reading.facts.superuser, *only)
+    if made.owns_primary:
+        lost = [each.name for each in made.members if not each.is_usable]
+        if not only:
+            return [commands[0] + "".join(f" --new-store {name}" for name in lost)]
+        return ["threefold storage serve --help   # one disk is too few for `up`: docs/reference/stored-settings.md"]
+    if any(store.folder for store in made.settings.store):
+        serve = (
+            f"threefold up {shlex.quote(folder)} --stores-only   # in another terminal, until the recovery has ended"
+        )
+        commands.insert(0, serve)
+    return commands[:-1] if only else commands
+
+
+def _facts(made: Made) -> dict[str, Any]:
+    settings, stored = made.settings, made.reading.settings
+    stores = [
+        {"name": store.name, "url": store.url, "endpoint": store.endpoint, "answers": member.answers}
+        | {"credentials": not lacks_credentials(settings, store)}
+        for store, member in zip(settings.store, made.members, strict=True)
+    ]
+    return {
+        "folder": settings.folder,
+        "config": settings.folder / "threefold.toml",
+        "name": settings.system.name,
+        "dsn": settings.system.dsn,
+        "stored_settings": {"version": stored.number, "at": stored.at, "host": stored.host} if stored.number else None,
+        "members": stores,
+        "files": [{"name": each.name, "path": each.path} for each in settings.files],
+        "needs": [asdict(each) for each in made.reading.facts.needs],
+        "switched_off": [_held_facts(each) for each in made.held],
+        "accepted": [_held_facts(each) for each in made.accepted],
+        "warnings": list(made.reading.warnings),
+    }
+
+
+def _held_facts(held: Held) -> dict[str, Any]:
+    return {"keys": list(map(dotted, held.paths)), "lines": held.lines, "why": held.why, "give_again": held.lacks}
+
+
+def _lines(made: Made, commands: Sequence[str]) -> Iterator[str]:
+    settings = made.settings
+    yield f"[bold]{escape(str(settings.folder))}[/] has the settings and the key of [bold]{settings.system.name}[/]."
+    yield ""
+    yield from (escape(wrapped(_printable(text), label)) for label, text in _summary(made))
+    for store in settings.store:
+        if lacks_credentials(settings, store):
+            yield f"\nTo use {store.name} too (if it is lost: docs/howto/replace-a-store.md):"
+            yield f"  {escape(_printable(how_to_give(settings, store)))}"
+    yield from map(
+        escape, held_lines(made.held, f"\nSwitched off in threefold.toml; to use a line, remove its {OFF}mark:")
+    )
+    if sum(each.answers for each in made.members) < QUORUM:
+        yield "\n[yellow]One store is enough to recover what it has. Protecting it again needs two.[/]"
+    yield ""
+    yield from (f"{'Next:' if number == 0 else '':7}{escape(each)}" for number, each in enumerate(commands))
+
+
+def _summary(made: Made) -> Iterator[tuple[str, str]]:
+    settings, stored = made.settings, made.reading.settings
+    if stored.number:
+        yield "settings", f"as stored on {moment(datetime.fromisoformat(stored.at))} by {stored.host}"
+    else:
+        yield "settings", _NOT_STORED
+    yield "database", settings.system.dsn
+    yield from (("files", f"{each.name}: {each.path}") for each in settings.files)
+    for store, member in zip(settings.store, made.members, strict=True):
+        address = str(store.folder or " at ".join(filter(None, (store.url, store.endpoint))))
+        address = "address unknown" if store.url.startswith(UNKNOWN_BUCKET) else address
+        state = "" if member.answers else ": not read" if member.is_usable else ": no credentials"
+        yield f"store {store.name}", "no disk" if made.owns_primary and not member.is_usable else address + state
+    yield "needs", "; ".join(need.what for need in made.reading.facts.needs)
+    if settings.crm is not None:
+        yield "erasures", f"no store has the CRM's ledger: copy it to {settings.path(settings.crm.erasures)}"
+
+
+def held_lines(held: Sequence[Held], heading: str) -> Iterator[str]:
+    if held:
+        yield heading
+    for each in held:
+        yield from (f"  {line}" for line in each.lines)
+        again = f"; give again: {', '.join(each.lacks)}" if each.lacks else ""
+        yield textwrap.fill(_printable(each.why + again), 79, initial_indent=" " * 6, subsequent_indent=" " * 6)
+
+
+def _printable(text: str) -> str:
+    """Stored text must not move the cursor over what was shown."""
+    return "".join(each if each.isprintable() else "?" for each in text)
