@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Collection, Sequence
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -103,8 +103,11 @@ async def holds_system(store: ObjectStore, path: str = "") -> bool | Unknown:
 
 async def has_system(config: StoreConfig, name: str) -> bool | Unknown:
     """Ask for one system by its name. This needs no right to list the prefix above it."""
-    async with aclosing(open_store(replace(config, url=f"{config.url.rstrip('/')}/{name}"))) as store:  # type: ignore[type-var]
+    store = open_store(replace(config, url=f"{config.url.rstrip('/')}/{name}"))
+    try:
         return await holds_system(store)
+    finally:
+        await store.close()
 
 
 async def systems_elsewhere(configs: Sequence[StoreConfig]) -> list[str]:

@@ -1,0 +1,199 @@
+"""A site comes back from its stores and its passphrase alone, with the commands of the recovery sheet."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import signal
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from tests.support.command_line import place
+from tests.support.ports import free_port
+from tests.support.postgres.cluster import PASSWORD, SUPERUSER, cluster
+from tests.support.processes import VERB, Process
+from tests.support.sites.lost_site import PASSPHRASE, keys_by_position, machine, sheet_commands, store_options
+from tests.support.sites.upgrading import earlier_build
+from tests.support.waiting import Polls
+from threefold.assembly.settings.sections import load
+from threefold.postgres.server.process import Server
+
+__all__ = ["place"]  # a fixture
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("quick_passphrases")]
+ADMIN = ("--admin", SUPERUSER)
+EDIT = '\n[retention]\ndaily = 11\n[[drill.plan]]\nname = "default"\ncommand = "touch ran"\n'
+
+
+@pytest.mark.extra
+async def test_the_sheet_brings_back_a_lost_site_on_another_port(place: Path) -> None:
+    async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary, machine(place) as here:
+        first, second, third = here.stores
+        (uploads := place / "srv/uploads").mkdir(parents=True)
+        old = await here.init(primary, "--files", uploads)
+        async with here.up("old", *ADMIN, THREEFOLD_RETENTION__WEEKLY="9") as up:
+            (old / "threefold.toml").write_text((old / "threefold.toml").read_text() + EDIT)
+            await up.wait_for_output("version=2")
+            (uploads / "offer.pdf").write_text("offer")
+            await primary.sql("CREATE TABLE attachments AS SELECT 'offer.pdf' AS path")
+
+            await here.from_stores("look", first, second)
+            refusal = await here.run("up", "look", *ADMIN, code=3, PGPASSWORD=PASSWORD)
+            assert "its site is alive" in refusal["error"]
+            await here.run("status", "--check", "--config", old / "threefold.toml")  # its password still works
+            primary.server.kill()
+        init, recover, protect = sheet_commands((old / "recovery-sheet.html").read_text())
+        second.kill()
+        for lost in (old, place / "look", uploads.parent):
+            shutil.rmtree(lost)
+
+        keys = {name: value for name, value in keys_by_position(*here.stores).items() if not name.startswith("S2")}
+        made = await here.run(*init[1:], THREEFOLD_PASSPHRASE=PASSPHRASE, **keys)
+        assert [each["credentials"] for each in made["members"]] == [True, False, True]
+        assert [each["keys"] for each in made["switched_off"]] == [["drill.plan.1.command"]]
+        retention = load(place / "dr/threefold.toml").retention
+        assert (retention.daily, retention.weekly) == (11, 9)
+
+        recovered = replace(primary, server=Server(primary.server.binaries, place / "data", free_port()))
+        recover[recover.index("--into") + 1], recover[recover.index("--port") + 1] = "data", str(recovered.server.port)
+        try:
+            await here.run(*recover[1:])
+            assert protect[-1] == "--service"
+            async with here.up(*protect[2:-1]) as up:
+                assert "S2 has no credentials" in up.output
+                assert await recovered.sql("SHOW synchronous_standby_names") == [
+                    ("FIRST 2 (threefold, threefold_files)",)
+                ]
+                await recovered.sql("INSERT INTO attachments VALUES ('later')")
+                assert (uploads / "offer.pdf").read_text() == "offer"
+                await up.wait_for_output("version=3")
+        finally:
+            recovered.server.kill()
+
+        again = await here.from_stores("again", third, first, more="--trust-settings")
+        assert again["accepted"][0]["lines"] == ['drill.plan.1.command = "touch ran"']  # no poorer copy was stored
+        second.start()
+        await second.ready()
+        assert (await here.from_stores("dr", second))["credentials"] == ["S2"]
+        assert "no credentials" not in (await here.run("list", "--config", "dr/threefold.toml"))["output"]
+
+
+async def test_the_errors_name_what_the_stores_hold(place: Path) -> None:
+    async with cluster(18) as primary, machine(place) as here:
+        first, second, third = here.stores
+        config = await here.init(primary) / "threefold.toml"
+        config.write_text(config.read_text().replace("user=threefold", f"user={SUPERUSER}"))
+        (config.parent / "secrets/threefold.password").write_text(PASSWORD)
+        protect = here.start("protect", "--config", config)
+        await protect.wait_for_output("threefold.toml stored")
+        protect.kill()
+        secrets = {"THREEFOLD_PASSPHRASE": PASSPHRASE} | keys_by_position(first, second)
+
+        assert "the system shop" in (await here.from_stores("dr", first, second, code=2, more="--name crm"))["error"]
+        options = ["init", "dr", "--from-stores"]
+        wrong = await here.run(*options, *store_options(first, second, prefix="x"), code=2, **secrets)
+        assert "shop under s3://crm-dr/t" in wrong["error"]
+        wrong = await here.run(
+            *options, *store_options(first, second), code=2, **secrets | {"THREEFOLD_PASSPHRASE": "x"}
+        )
+        assert "the passphrase does not open" in wrong["error"]
+        assert "the same store" in (await here.from_stores("dr", first, first, code=2))["error"]
+        assert not (place / "dr").exists()
+
+        text = config.read_text()
+        for by_hand in (text.replace('"shop"', '"crm"').replace("master.key", "lost"), text[text.index("[[store]]") :]):
+            config.write_text(by_hand)
+            wrong = await here.run("list", "--config", config, code=2, **secrets)
+            assert "the stores have the system shop" in wrong["error"]
+            assert "--from-stores --name shop" in wrong["hint"]
+
+        alone = await here.run(*options, *store_options(third, prefix="t/shop"), **secrets | keys_by_position(third))
+        assert alone["next_steps"][-1].endswith("--from S3")
+        third.kill()
+        assert "what they hold is unknown" in (await here.from_stores("other", third, code=1))["error"]
+
+
+@pytest.mark.extra
+async def test_a_drill_from_the_sheet_uses_nothing_of_this_machine(place: Path) -> None:
+    async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary, machine(place) as here:
+        old = await here.init(primary)
+        (old / "threefold.toml").write_text((old / "threefold.toml").read_text() + EDIT.replace("ran", f"{place}/ran"))
+        async with here.up("old", *ADMIN):
+            init = sheet_commands((old / "recovery-sheet.html").read_text())[0]
+            keys = keys_by_position(*here.stores) | {"THREEFOLD_SYSTEM__NAME": "other"}
+            assert "passphrase is required" in (await here.run("drill", "run", *init[3:], code=2, **keys))["error"]
+            done = await here.run("drill", "run", *init[3:], THREEFOLD_PASSPHRASE=PASSPHRASE, **keys)
+            await here.run("drill", "verify", "--config", old / "threefold.toml")
+        report = Path(done["report"]["folder"])
+        assert report.is_relative_to(place / "drills")
+        assert (
+            "No settings or key file"
+            in json.loads((report / "report.json").read_text())["drill"]["scope"]["from_stores"]
+        )
+        assert "No settings or key file" in (report / "report.html").read_text()
+        assert not (place / "ran").exists()
+
+
+@pytest.mark.extra
+@pytest.mark.parametrize("release", ["3e737fb", "900c2b04", "72964a72"])
+async def test_the_log_of_a_released_build_gives_a_folder(place: Path, release: str) -> None:
+    variables = {"PYTHONPATH": str(earlier_build(release, place)), "THREEFOLD_METRICS_LISTEN": "off"}
+    async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary, machine(place) as here:
+        has_files = (place / release / "src/threefold/cli/files").exists()
+        (uploads := place / "uploads").mkdir()
+        (uploads / "offer.pdf").write_text("offer")
+        config = await here.init(primary, *(["--files", uploads] if has_files else [])) / "threefold.toml"
+        config.write_text(config.read_text().replace("user=threefold", f"user={SUPERUSER}"))  # its password must stay
+        (config.parent / "secrets/threefold.password").write_text(PASSWORD)
+
+        def released(*verb: str) -> Process:
+            arguments = ["-c", VERB, *verb, "--config", str(config)]
+            here.processes.append(Process(arguments, place / f"{verb[0]}.log", variables, forked=False))
+            return here.processes[-1]
+
+        servers = [released("protect"), *([released("files", "run")] if has_files else [])]
+        confirming = "SELECT FROM pg_stat_replication WHERE flush_lsn IS NOT NULL"
+        async for _ in Polls("the released servers"):
+            assert all(each.code is None for each in servers), [each.output for each in servers]
+            if len(await primary.sql(confirming)) == len(servers):
+                break
+        await primary.sql("CREATE TABLE notes AS SELECT 1 AS id")
+        assert await (snapshot := released("snapshot")).ended() == 0, snapshot.output
+        for each in servers:
+            each.signal(signal.SIGTERM)
+            await each.ended()
+        primary.server.kill()
+        for lost in (config.parent, uploads):
+            shutil.rmtree(lost)
+
+        made = await here.from_stores("dr", here.stores[2], here.stores[1])
+        assert (made["name"], made["stored_settings"]) == ("shop", None)
+        assert [each["path"] for each in made["files"]] == [str(uploads)] * has_files
+        recovered = replace(primary, server=Server(primary.server.binaries, place / "data", free_port()))
+        try:
+            await here.run("recover", "--into", "data", "--start", "--port", str(recovered.server.port), "--production")
+            async with here.up("dr", *ADMIN):
+                assert await recovered.sql("INSERT INTO notes VALUES (2) RETURNING id") == [(2,)]
+                assert "user=threefold" in load(place / "dr/threefold.toml").system.dsn
+        finally:
+            recovered.server.kill()
+        assert (await here.from_stores("dr", here.stores[0]))["credentials"] == ["S3"]
+
+
+@pytest.mark.extra
+async def test_the_included_crm_comes_back_from_two_disks(place: Path) -> None:
+    async with machine(place, stores=0) as here:
+        await here.run("init", "crm", "--port", str(free_port(9)), THREEFOLD_PASSPHRASE=PASSPHRASE)
+        async with here.up("crm", until="Everything is running"):
+            init, _ = sheet_commands((place / "crm/recovery-sheet.html").read_text())
+        assert init[-1] == str(place / "crm/storage/S3")
+        for name, disk in (("S3", "a"), ("S1", "b")):
+            (place / "crm/storage" / name).rename(place / disk)
+        shutil.rmtree(place / "crm")
+
+        disks = ["--store", "a", "--store", "b", "--port", str(free_port(3))]
+        made = await here.run("init", "dr", "--from-stores", *disks, THREEFOLD_PASSPHRASE=PASSPHRASE)
+        assert (made["next_steps"], made["switched_off"]) == (["threefold up dr --recover --new-store S2"], [])
+        async with here.up(*made["next_steps"][0].split()[2:], until="Everything is running") as up:
+            assert "first start" not in up.output
