@@ -14,6 +14,7 @@ import pytest
 from tests.support.storage.files import keeping, memory_set, write_files
 from tests.support.storage.written_versions import BEGAN, FOLDER, MTIME_NS, Link, WrittenSet, found_in
 from tests.support.waiting import until
+from threefold.engine.files import restore_room
 from threefold.engine.files.restore import restore_files
 from threefold.engine.files.restore_writer import Writer
 from threefold.engine.files.source import excluding
@@ -256,3 +257,21 @@ async def _copy_into(folder: Path, name: str, uid: int, gid: int) -> list[str]:
     await copy.update()
     await copy.close()
     return events
+
+
+async def test_a_full_disk_blocks_a_switch_and_the_files_that_fit_still_follow(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    free = [50_000]
+    for module in (restore_room, files_copy):
+        monkeypatch.setattr(module, "free_bytes", lambda _: free[0])
+    await site.written.store({b"": FOLDER, b"large": os.urandom(100_000)})
+    copy = site.start()
+    for step in (copy.update, copy.update, lambda: copy.complete(site.moment)):
+        await site.written.store({b"small": (content := os.urandom(5))})
+        with pytest.raises(Unavailable, match="is full: it has no room for 1 file"):
+            await step()
+        assert found_in(site.root) == {b"": FOLDER, b"small": content}
+    free[0] = 500_000
+    await copy.update()
+    assert (copy.fault, copy.problems, (site.root / "large").exists()) == (None, [], True)

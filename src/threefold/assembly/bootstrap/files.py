@@ -83,5 +83,5 @@ def _protected(parts: Components, each: FileSet, root: Path, *, store_all: bool)
     if present := [path for path in secret if os.path.lexists(root / path)]:
         log_event("left out, because no store may have a store's key", set=each.name, paths=", ".join(present))
     exclude = all_excluded(settings, each, root)
-    folder = Folder(root, exclude, withheld=secret, store_keys=store_keys(settings))
+    folder = Folder(root, exclude, withheld=secret, store_keys=store_keys(settings), owners=each.owners)
     return ProtectedSet(stores, folder, str(root), each.wait, scan_s, store_all, parts.registry.gate)

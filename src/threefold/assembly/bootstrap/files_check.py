@@ -43,7 +43,7 @@ async def _check_set(
     else:
         waits = files.wait and settings.source is None
         exclude, secret = all_excluded(settings, files, root), tuple(withheld(settings, files, root))
-        local = LocalSet(files.name, root, exclude, waits, _server_folders(settings), secret)
+        local = LocalSet(files.name, root, exclude, waits, _server_folders(settings), secret, files.owners)
         findings, survey = await check_path(local, parts.clock)
     if agent and status:
         findings += [

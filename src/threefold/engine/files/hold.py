@@ -20,7 +20,7 @@ from itertools import count, islice
 from pathlib import Path
 from typing import Final
 
-from threefold.engine.files.mounts import is_mount_point
+from threefold.engine.files.mounts import has_mount
 from threefold.kernel.errors import Refused
 from threefold.kernel.folders import sync_folder
 
@@ -76,7 +76,7 @@ class Hold:
             parent = "" if os.path.lexists(real.parent) else f"mkdir -p {shlex.quote(str(real.parent))} && "
             return f"{parent}mv -T {aside} {path}"
         holds_recovery = any(Path(os.path.realpath(each)).is_relative_to(real) for each in (self.aside, self.data_dir))
-        if not (holds_recovery or is_mount_point(real)):
+        if not (holds_recovery or has_mount(real)):
             return f"mv -T {path} {_free_name(real)} && mv -T {aside} {path}"
         if os.path.isdir(real):  # noqa: PTH112 - never raises
             return f"cp -aT --backup=numbered {aside} {path}"

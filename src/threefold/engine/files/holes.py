@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from functools import cached_property
 from typing import Final
 
+from threefold.storage.files.version import Version
 from threefold.storage.vault.chunker import CHUNK_BYTES, ChunkNamer
 
 BLOCK_BYTES: Final = 4096
@@ -27,6 +28,13 @@ class FileNamer(ChunkNamer):
 
     def names(self, plain: bytes | memoryview) -> list[bytes]:
         return self.zero_names if plain is ZEROS else super().names(plain)
+
+
+def space_of(version: Version, namer: FileNamer) -> int:
+    """The most space that a restored version takes: its size without the chunks of zeros."""
+    if version.size < CHUNK_BYTES:
+        return version.size
+    return version.size - CHUNK_BYTES * sum(map(version.chunks.count, namer.zero_names))
 
 
 def chunks_of(descriptor: int, size: int) -> Iterator[bytes]:

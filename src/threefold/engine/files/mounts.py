@@ -55,6 +55,12 @@ def is_mount_point(path: Path) -> bool:
     return any(each.place == real for each in own_mounts())
 
 
+def has_mount(path: Path) -> bool:
+    """Whether something is mounted at or below this path. Links are followed."""
+    real = Path(os.path.realpath(path))
+    return any(each.place.is_relative_to(real) for each in own_mounts())
+
+
 def mounts_of(path: Path, table: bytes | None = None) -> dict[Path, tuple[bytes, str]]:
     """The mount that has the path, and those below it, each with its id and its type."""
     real, mounts = Path(os.path.realpath(path)), own_mounts() if table is None else parse_mounts(table)

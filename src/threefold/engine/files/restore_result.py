@@ -133,9 +133,11 @@ class Restored:
 
     @property
     def hint(self) -> str:
-        """What to do about the files that have failed."""
+        """What to do about the files that were not restored."""
         if self.no_room:
             return FULL_HINT
+        if not self.failed.count:
+            return "move the files that were kept away; empty a mounted one"
         if self.unwritable >= self.failed.count:
             return "remove the reasons that are listed above"
         return "`threefold verify --deep` shows the damage"

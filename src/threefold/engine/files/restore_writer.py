@@ -301,8 +301,10 @@ class Writer:
             self.room.begin(piece.path, piece.length)
             with disk.opened_file(folder, written, os.O_WRONLY) as (descriptor, _):
                 self._write_data(descriptor, piece, data)
-                if not self._is_last(piece) or not self.room.end(piece.path):
-                    return
+            # The piece counts after the close, at which a network file system reports a failed write.
+            if not self._is_last(piece) or not self.room.end(piece.path):
+                return
+            with disk.opened_file(folder, written, os.O_WRONLY) as (descriptor, _):
                 os.ftruncate(descriptor, piece.length)
                 self._attributes.apply(descriptor, piece.attributes, self.set_path(piece.path))
         if not in_place:

@@ -22,6 +22,7 @@ _VOLUME_PATH: Final = re.compile(
 _CONTAINER_MARKS: Final = (Path("/.dockerenv"), Path("/run/.containerenv"), Path("/run/secrets/kubernetes.io"))
 _SYSTEMD_MARK: Final = Path("/run/systemd/system")
 _SANDBOX_ROOTS: Final = {"squashfs", "tmpfs"}  # snaps and similar sandboxes use the host's accounts
+_IMAGE_VARIABLE: Final = "THREEFOLD_IMAGE"  # set by the Containerfile
 _PROCESSES: Final = Path("/proc")
 
 
@@ -34,11 +35,19 @@ def is_volume(path: Path) -> bool:
     """Judges by the path, and by what this process and the running containers have mounted. Blocks."""
     real, own = Path(os.path.realpath(path)), own_mounts()
     mount = mount_with(real, own)
-    if is_volume_path(str(real)) or os.environ.get("THREEFOLD_IMAGE"):  # our image has no account of the application
+    if is_volume_path(str(real)) or _IMAGE_VARIABLE in os.environ:  # our image has no account of the application
         return True
     if mount and mount.place != Path("/") and mount.source != Path("/") and _runs_in_container():
         return True
     return any(is_shared(real, own, other) for other in _other_namespaces())
+
+
+def ends_with_container(path: Path) -> bool:
+    """Whether this process runs in a container, and the path is in none of its volumes."""
+    mount = mount_with(Path(os.path.realpath(path)), own_mounts())
+    if mount is None or mount.place != Path("/"):
+        return False
+    return _IMAGE_VARIABLE in os.environ or ("overlay" in mount.kind and _runs_in_container())
 
 
 def is_shared(path: Path, own: Sequence[Mount], other: Sequence[Mount]) -> bool:

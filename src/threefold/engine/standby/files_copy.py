@@ -180,7 +180,7 @@ class FilesCopy:
             self._moment = moment
             if self._full:  # the files that fit are up to date, and the next update continues from here
                 self.problems = self._failed
-                raise self._full[0]
+                raise self._full[0].with_traceback(None)
             self._is_current(catalogue, moment)
         self._updated_at, self._error = began, None
 

@@ -19,11 +19,11 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.engine.files.mounts import is_mount_point
+from threefold.engine.files.mounts import has_mount
 from threefold.engine.files.restore import Existing, Restored, restore_files
 from threefold.engine.files.retired import began_us, retired_sets
 from threefold.engine.files.source import excluding
-from threefold.engine.files.volumes import is_volume_path
+from threefold.engine.files.volumes import ends_with_container, is_volume
 from threefold.engine.recover.files.files_moment import parse_moment
 from threefold.engine.recover.folder.destination import (
     Destination,
@@ -48,6 +48,7 @@ from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import Kind, microseconds, time_of
 from threefold.storage.stores.store import ObjectStore
 
+_ASIDE_IN_SET: Final = ".threefold-replaced"
 _EXISTS: Final = "exists"
 _NOT_EMPTY: Final = "is not empty"
 
@@ -225,7 +226,7 @@ class _FilesRecovery:
                 why = ""
                 self._record["merged"].append(str(path))
                 # Otherwise the different files stay and are named: they may be newer than those of the stores.
-                if not found.incomplete and os.access(existing_parent(self._aside), os.W_OK):
+                if not found.incomplete and (kind is Kind.FOLDER or self._can_keep_aside()):
                     self._record["occupied"].append(str(path))
             if found.resumed or not why:
                 found.into, found.notes = path, [f"{each}, so the files are in {path}" for each in obstacles]
@@ -237,10 +238,15 @@ class _FilesRecovery:
 
     def _must_stay(self, path: Path) -> bool:
         """Whether an original path cannot be exchanged for another one, so that the files have to go into it."""
-        if path.parent == self._request.folder:
+        if path.parent == self._request.folder or not os.access(path, os.W_OK):
             return False
         own = inside(path, self._own_folders())
-        return b"." not in own and (bool(own) or is_mount_point(path) or is_volume_path(os.path.realpath(path)))
+        return b"." not in own and (bool(own) or has_mount(path) or is_volume(path))
+
+    def _can_keep_aside(self) -> bool:
+        """In a container, the data folder can be a volume whose parent is read-only, or is deleted at the exit."""
+        parent = existing_parent(self._aside)
+        return os.access(parent, os.W_OK) and not ends_with_container(parent)
 
     def _own_folders(self) -> list[Path]:
         data_dir, settings = self._request.data_dir, self._request.settings
@@ -263,9 +269,11 @@ class _FilesRecovery:
         if reuse is None and not merged:
             raise Refused(f"{shown_path(str(found.into))} {_NOT_EMPTY}", hint="run the same command with --reuse")
         root, aside = found.into.resolve(), self._aside / found.name
+        if root.is_dir() and not self._can_keep_aside():
+            aside = root / _ASIDE_IN_SET / self._aside.parent.name
         patterns = excluding(reuse.exclude.get(found.name, ()) if reuse else ())
         sets = map(Path, (*self._record["taken"], *self._request.configured.values()))
-        untouched = inside(root, (*sets, *self._own_folders()))
+        untouched = inside(root, (*sets, *self._own_folders(), root / _ASIDE_IN_SET))
         with disk_errors(root):
             moved = await set_aside_differing(
                 root,

@@ -1,0 +1,75 @@
+"""What the agent does not store, and how a recovery learns the names."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from tests.support.storage.files import keeping, memory_set, store_folder, stored_contents, write_files
+from threefold.assembly.bootstrap.files_secrets import all_excluded, store_keys, withheld
+from threefold.engine.files import intake, keeper, observer
+from threefold.engine.files.folder import Folder
+from threefold.storage.files.catalogue import open_catalogue
+from threefold.storage.files.compaction import compact
+from threefold.storage.files.set_stores import SetStores
+
+KEY = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
+
+
+async def _unstored(stores: SetStores) -> dict[str, str]:
+    async with open_catalogue(stores.another()) as catalogue:
+        return {each.path: each.reason for each in catalogue.unstored(catalogue.moment_at(None))}
+
+
+async def test_large_special_and_open_files_are_named_until_they_are_stored(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stores = memory_set()
+    monkeypatch.setattr(intake, "WAIT_FILE_BYTES", 10)
+    monkeypatch.setattr(observer, "_NAMED_OPEN_S", 0)
+    write_files(tmp_path, {"first": b"1", "log": b""})
+    os.mkfifo(tmp_path / "pipe")
+    async with keeping(stores, tmp_path) as running:
+        with (tmp_path / "log").open("ab", buffering=0) as log, monkeypatch.context() as stalled:
+            stalled.setattr(keeper.Backlog, "take", lambda *_: [])
+            log.write(b"line")
+            for name in ("video", "video 2"):
+                write_files(tmp_path, {name: bytes(100)})
+                await running.commit()
+            await compact(stores.another())
+            named = await _unstored(stores)
+            assert list(named) == ["video", "video 2", "log", "pipe"]
+            assert ("large" in named["video"], "still open" in named["log"]) == (True, True)
+        (tmp_path / "pipe").unlink()
+        await running.idle()
+    assert await _unstored(stores) == {}
+
+
+def _settings(folder: Path, master: str) -> Any:
+    store = SimpleNamespace(name="S1", access_key_id="env:ID", secret_access_key="file:secrets/S1[1].key")
+    return SimpleNamespace(
+        folder=folder, store=[store], keys=SimpleNamespace(master=master), system=SimpleNamespace(name="shop"),
+        path=folder.joinpath, secret=lambda _: KEY,
+    )  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("master", "left_out"),
+    [("file:keys/master.key", ["d[r]"]), ("env:KEY", ["d[r]/secrets", "d[r]/threefold.env", "linked.key"])],
+)
+async def test_no_key_of_a_store_is_stored(tmp_path: Path, master: str, left_out: list[str]) -> None:
+    stores, settings, files = memory_set(), _settings(tmp_path / "d[r]", master), SimpleNamespace(exclude=())
+    own = {"d[r]/threefold.env": b"ID=1", "d[r]/secrets/other": b"2", "d[r]/uploads/a": b"3", "linked.key": b"4"}
+    write_files(tmp_path, own | {".env": f"APP=1\nS3={KEY}\n".encode(), "offer": b"5"})
+    (tmp_path / "d[r]/secrets/S1[1].key").symlink_to(tmp_path / "linked.key")
+    secret, exclude = withheld(settings, files, tmp_path), all_excluded(settings, files, tmp_path)
+    source = Folder(tmp_path, exclude, withheld=secret, store_keys=store_keys(settings))
+    await store_folder(stores, tmp_path, source=source)
+    assert set(await stored_contents(stores)) == {"offer", *(["d[r]/uploads/a"] if master == "env:KEY" else [])}
+    named = await _unstored(stores)
+    assert named.pop(".env") == "it contains the secret key of store S1"
+    assert set(named) == {*left_out, "linked.key"}
