@@ -82,11 +82,11 @@ def _ours(rig: Rig, number: int, more: dict[str, Figures] | None, *, full_only: 
     with rig.ours():
         _cache_database(rig)
         figures = time_snapshot(rig, "first")
-        figures |= time_recovery(rig, "healthy", figures["first_mb"], "--production")
+        figures |= time_recovery(rig, "healthy", figures["first_mb"], "--production", "--no-service")
         figures |= time_recovery(rig, "copy", figures["first_mb"])
         if full_only:
             return figures
-        figures |= time_recovery(rig, "stopped", figures["first_mb"], "--production", victim=_VICTIM)
+        figures |= time_recovery(rig, "stopped", figures["first_mb"], "--production", "--no-service", victim=_VICTIM)
         backrest_data.update_adjacent_rows(rig, number)
         figures |= time_snapshot(rig, "second")
         if more is not None:

@@ -86,7 +86,18 @@ def _ours(rig: Rig, moment: str, *, reuse: bool) -> dict[str, float]:
     if reuse:
         _old_folder(rig, folder)
     os.sync()
-    options = ["--into", str(folder), "--to", moment, "--production", "--start", "--port", str(port), "--json"]
+    options = [
+        "--into",
+        str(folder),
+        "--to",
+        moment,
+        "--production",
+        "--no-service",
+        "--start",
+        "--port",
+        str(port),
+        "--json",
+    ]
     command = [sys.executable, "-P", _COUNTING, "recover", "--config", str(rig.config)]
     try:
         ran = run([*command, *options, *["--reuse"] * reuse])

@@ -81,7 +81,7 @@ def _measure(folder: Path, size: float) -> Figures:
         _say(f"snapshot: {figures['snapshot_s']:.1f} s, {figures['snapshot_peak_mb']:.0f} MB")
         asyncio.run(rig.server.stop("immediate"))
         shutil.rmtree(rig.home.primary)
-        figures |= time_recovery(rig, "recovery", figures["snapshot_mb"], "--production")
+        figures |= time_recovery(rig, "recovery", figures["snapshot_mb"], "--production", "--no-service")
         _say(f"recovery: {figures['recovery_s']:.1f} s, {figures['recovery_peak_mb']:.0f} MB")
         return figures
 

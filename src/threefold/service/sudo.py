@@ -24,6 +24,19 @@ def as_root(arguments: Sequence[str]) -> list[str]:
     raise BadInput("only root can change the services", hint=f"run as root: {shlex.join(command)}")
 
 
+def become_root() -> None:
+    """Continue as the same command under sudo. Raises BadInput."""
+    if os.geteuid() != 0:
+        command = as_root(sys.argv[1:])
+        os.execv(command[0], command)  # noqa: S606 - our own command
+
+
+def command_as_root(arguments: Sequence[str]) -> str:
+    """The command that a person types to run `threefold ARGUMENTS` as root. A service's user has no sudo of its own."""
+    words = ["threefold"] if os.geteuid() == 0 else ["sudo", sys.executable, "-P", "-m", "threefold"]
+    return shlex.join([*words, *arguments])
+
+
 def is_in_foreground() -> bool:
     """Whether a question can be asked. In the background, it would suspend this process and its servers."""
     with suppress(OSError):

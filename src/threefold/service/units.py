@@ -137,7 +137,7 @@ def unit_files(service: Service, runtime: Runtime) -> dict[str, str]:
 def values_of(text: str, key: str) -> list[str]:
     """The words of all lines with this key, in a file of `unit_files`."""
     lines = (line.removeprefix(f"{key}=") for line in text.split("\n") if line.startswith(f"{key}="))
-    return [word.replace("%%", "%") for line in lines for word in shlex.split(line)]
+    return [each.replace("%%", "%") for line in lines for each in shlex.split(line)]
 
 
 def variables_of(text: str) -> dict[str, str]:
@@ -170,11 +170,11 @@ def _bridge(service: Service, runtime: Runtime) -> Iterator[str]:
 
 
 def _head(service: Service, runtime: Runtime) -> Iterator[str]:
-    yield from ("[Unit]", f"Description={_literal(service.description)}")
+    yield from ("[Unit]", f"Description={literal(service.description)}")
     if not service.is_urgent:
         yield "Wants=network-online.target"
         yield "After=network-online.target nss-lookup.target remote-fs.target"
-    yield from (f"RequiresMountsFor={_word(str(path))}" for path in sorted({*service.folders, *service.data_dirs}))
+    yield from (f"RequiresMountsFor={word(str(path))}" for path in sorted({*service.folders, *service.data_dirs}))
     yield from ("StartLimitIntervalSec=0", "", "[Service]")
     yield f"ExecStart={_command(runtime, service.module, *service.arguments)}"
 
@@ -189,10 +189,10 @@ def _surroundings(service: Service, runtime: Runtime) -> Iterator[str]:
     environment = {"THREEFOLD_LOG": runtime.log_format, "TMPDIR": runtime.temporary_dir, **service.environment}
     environment |= {name: runtime.state_dir / folder for name, folder in service.in_state_dir.items()}
     environment[_TARGETS] = runtime.targets_dir
-    yield from (f"Environment={_word(f'{name}={value}')}" for name, value in environment.items())
+    yield from (f"Environment={word(f'{name}={value}')}" for name, value in environment.items())
     for path in service.environment_files:  # a pattern, without quotes
-        yield "EnvironmentFile=-" + _literal(glob.escape(str(path)).replace("\\", "\\\\"))
-    yield from (f"ReadWritePaths={_word(f'-{path}')}" for path in (*writable, *service.disks, *service.socket_dirs))
+        yield "EnvironmentFile=-" + literal(glob.escape(str(path)).replace("\\", "\\\\"))
+    yield from (f"ReadWritePaths={word(f'-{path}')}" for path in (*writable, *service.disks, *service.socket_dirs))
     for line in _SANDBOX:
         yield "RestrictNamespaces=user mnt" if service.mounts and line.startswith("RestrictNamespaces=") else line
     if service.reads_all:
@@ -247,7 +247,7 @@ def _job(schedule: Schedule) -> Iterator[str]:
 
 
 def _timer(service: Service, schedule: Schedule) -> Iterator[str]:
-    yield from ("[Unit]", f"Description={_literal(service.description)}", "", "[Timer]")
+    yield from ("[Unit]", f"Description={literal(service.description)}", "", "[Timer]")
     yield from (f"OnCalendar={schedule.calendar}", f"RandomizedDelaySec={schedule.spread}")
     yield from ("FixedRandomDelay=yes", "Persistent=yes", "", "[Install]", "WantedBy=timers.target")
 
@@ -259,16 +259,18 @@ def _command(runtime: Runtime, module: str, *arguments: str) -> str:
             f"systemd cannot start {runtime.python}: its path contains a quote or a backslash",
             hint="install Threefold in another folder, such as /opt/threefold",
         )
-    return ":" + " ".join(map(_word, (str(runtime.python), "-P", "-m", module, *arguments)))
+    return ":" + " ".join(map(word, (str(runtime.python), "-P", "-m", module, *arguments)))
 
 
-def _word(text: str) -> str:
+def word(text: str) -> str:
+    """Quote one word of a command or a list. Raises BadInput."""
     if _PLAIN_WORD.fullmatch(text):
         return text
-    return '"' + _literal(text).replace("\\", "\\\\").replace('"', '\\"') + '"'
+    return '"' + literal(text).replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
-def _literal(text: str) -> str:
+def literal(text: str) -> str:
+    """Escape systemd's specifiers. Raises BadInput."""
     if _INVALID_CHARACTER.search(text):
         raise BadInput(
             f"invalid value {text!r} for a unit file: it has a control character, or is not UTF-8",

@@ -63,7 +63,7 @@ async def recover_latest(world: World, destroyed_at: float, port: int) -> None:
         "last acknowledged change. The ledger is then compared with the database, row by row and column by column.",
     )
     arguments = ["--into", str(world.home.folder / RECOVERED[0]), "--start", "--port", str(port), "--production"]
-    outcome.recovery = await world.run_step("recovering", world.stack.run("recover", *arguments))
+    outcome.recovery = await world.run_step("recovering", world.stack.run("recover", *arguments, "--no-service"))
     await asyncio.to_thread(_write, world, port)
     outcome.writable_seconds = world.clock.monotonic() - destroyed_at
     narrator.say(f"the CRM accepts changes again, {outcome.writable_seconds:.1f} s after the disaster", port=port)

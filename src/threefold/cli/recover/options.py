@@ -90,8 +90,11 @@ class RecoverOptions(KeyOptions, work="run:recover"):
         typer.Option(
             "--production",
             help="Replace the old server, even if it still answers: keep its subscriptions, scheduled jobs and "
-            "archiving enabled.",
+            "archiving enabled. With --start, root also lets systemd run it, now and after each reboot.",
         ),
+    ] = False
+    no_service: Annotated[
+        bool, typer.Option("--no-service", help="With --production: do not hand the server over to systemd.")
     ] = False
     only_if_lost: Annotated[
         bool,

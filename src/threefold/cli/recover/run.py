@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
@@ -17,6 +17,7 @@ from threefold.assembly.bootstrap.drill_identity import system_id
 from threefold.assembly.bootstrap.recovery import protected_server
 from threefold.assembly.bootstrap.takeover_checks import refuse_during_switch, refuse_unless_lost
 from threefold.cli.recover import managed
+from threefold.cli.recover.boot import check_place, start_at_boot
 from threefold.cli.recover.bootstrap import private_server
 from threefold.cli.recover.files import FilesOutcome, files_recovery, hold_sets
 from threefold.cli.recover.options import RecoverOptions
@@ -24,6 +25,7 @@ from threefold.cli.recover.protection_steps import protection_steps
 from threefold.cli.shared import words
 from threefold.cli.shared.output import Terminal
 from threefold.engine.recover.files.file_sets import FilesRequest, Reuse, only_files_remain
+from threefold.engine.recover.folder.destination import read_marker
 from threefold.engine.recover.folder.running_mark import present
 from threefold.engine.recover.machine.first_checks import sole_recovery
 from threefold.engine.recover.plan.targets import Latest, parse_target
@@ -99,7 +101,8 @@ async def recover(given: RecoverOptions) -> None:
     if not no_files and only_files_remain(folder, target, reuse=given.reuse):
         await _continue_files(given, wanted)
         return
-    port = given.port if given.start else None
+    port, reused = given.port if given.start else None, given.reuse and _has_database(folder)
+    check_place(given, folder)
     async with given.open("recover") as parts, files_recovery(parts, wanted, given.from_store) as recover_files:
         if given.only_if_lost:
             await refuse_during_switch(parts, folder)
@@ -136,6 +139,7 @@ async def recover(given: RecoverOptions) -> None:
             )
             if recovery.promoted and not given.only:
                 parts.recorder.recovered(sum(recovery.seconds.values()), recovery.bytes_fetched)
+            boot = await start_at_boot(given, recovery, parts.clock, progress, reused=reused)
             files = FilesOutcome() if no_files else await recover_files(progress)
     if files.sets:
         recovery = replace(recovery, seconds={**recovery.seconds, "files": files.seconds})
@@ -144,19 +148,29 @@ async def recover(given: RecoverOptions) -> None:
         recovery = replace(recovery, notes=(*recovery.notes, _UNCONFIRMED))
     promote = f"The managed database's copy is read-only until: threefold source promote --port {port or 'PORT'}"
     steps = [
+        *(boot.steps() if boot else []),
         *([] if recovery.connections.isolated else _successor_steps(given, recovery, files)),
         *managed.next_steps(recovery, settings, as_method=as_method),
         *([promote] if settings.source else []),
     ]
     output.result(
-        {**facts(recovery), "files": files.facts(), "next_steps": _plain(steps)},
+        {**facts(recovery), "files": files.facts(), "boot": boot and boot.facts(), "next_steps": _plain(steps)},
         table(recovery),
         sentence(recovery, port),
+        *(boot.statements() if boot else []),
         *(f"[yellow]Warning:[/] {escape(each)}" for each in recovery.notes if "may be missing" in each),
         *(files.lines() or ["Files outside the database, such as attachments and keys, are not recovered."]),
         *steps,
     )
     files.raise_failure()
+
+
+def _has_database(folder: Path) -> bool:
+    """Whether the folder has a database that --reuse replaces, or has begun to replace."""
+    with suppress(OSError):  # the recovery reports it
+        marker = read_marker(folder) or {}
+        return "reused" in marker if marker.get("finished") is False else (folder / "PG_VERSION").exists()
+    return False
 
 
 def _successor_steps(given: RecoverOptions, recovery: RecoveryResult, files: FilesOutcome) -> list[str]:

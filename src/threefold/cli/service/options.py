@@ -9,6 +9,7 @@ import typer
 from threefold.cli.shared.options import (
     DryRun,
     Options,
+    SystemOptions,
 )
 
 
@@ -117,6 +118,28 @@ class InstallStorageOptions(UnitOptions, work="run:install_storage"):
     min_free: Annotated[
         int | None, typer.Option(help="Refuse writes while fewer bytes are free on the disk.", metavar="BYTES")
     ] = None
+
+
+class InstallDatabaseOptions(SystemOptions, work="database:install_database"):
+    """Let systemd run a recovered PostgreSQL, now and after each reboot.
+
+    As root, `recover --start --production` does this by itself. A running server is restarted once, and runs as before
+    if that fails. A unit or a Debian cluster that has this folder is used; otherwise the server gets the unit
+    postgresql-SYSTEM.service. The command uses sudo unless root runs it.
+
+    [bold]Example:[/] threefold service install-database /srv/crm
+    """
+
+    data_dir: Annotated[Path, typer.Argument(help="The folder of `recover --into`.", metavar="DATA_DIR")]
+    keep_config: Annotated[
+        bool,
+        typer.Option(
+            "--keep-config",
+            help="If a Debian cluster has this folder: keep its files in /etc/postgresql in force, instead of the "
+            "recovered settings and access rules.",
+        ),
+    ] = False
+    dry_run: DryRun = False
 
 
 class RestartOptions(Options, work="run:restart"):

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import shlex
-import sys
 from pathlib import Path
 
 from rich.table import Table
@@ -26,7 +24,7 @@ from threefold.kernel.words import plural
 from threefold.service.install import remove_units, restart_in_turn
 from threefold.service.roles import Role, is_bridge, parse_roles
 from threefold.service.storage_service import storage_service
-from threefold.service.sudo import as_root
+from threefold.service.sudo import become_root
 from threefold.service.system_services import shared_services, system_services
 from threefold.service.system_settings import read_system
 from threefold.service.systemctl import unit_states
@@ -43,7 +41,7 @@ def install(given: InstallOptions) -> None:
     named = given.name and folder_named(given.name)
     if isinstance(named, Path):
         if not (given.dry_run or given.unit_dir):
-            _become_root()
+            become_root()
         install_folder(named, roles, given)
         return
     if named is None:
@@ -83,7 +81,7 @@ def restart(given: RestartOptions) -> None:
     running = [unit.name for unit in units if states[unit.name].runs]
     if not running:
         raise BadInput(f"no service of {given.name or 'Threefold'} runs", hint="see: threefold service list")
-    _become_root()
+    become_root()
     names = execute(restart_in_turn(running, SystemClock(), output.note), output)
     for shared in (unit for unit in installed_units(SYSTEM_UNITS) if name and unit.system is None):
         output.warn(f"{shared.name} serves all systems, and is restarted only with --all")
@@ -98,7 +96,7 @@ def uninstall(given: UninstallOptions) -> None:
     units = [unit for unit in installed if given.every or unit.system == name]
     names, removed_roles = [unit.name for unit in units], {unit.role for unit in units}
     if units and not given.dry_run:
-        _become_root()
+        become_root()
         remove_units(names)
     if Role.PROTECT in removed_roles:
         output.warn("commits wait until a DRaaS server runs, or synchronous_standby_names is reset on the primary")
@@ -140,13 +138,6 @@ def _system_named(name: str | None) -> str | None:
     if name is None or any(unit.system == name for unit in installed_units(SYSTEM_UNITS)):
         return name
     return next((unit.system for unit in units_of(Path(name))), name)
-
-
-def _become_root() -> None:
-    """Continue as the same command under sudo. Raises BadInput."""
-    if os.geteuid() != 0:
-        command = as_root(sys.argv[1:])
-        os.execv(command[0], command)  # noqa: S606 - our own command
 
 
 def _require_one(name: str | None, every: bool, verb: str) -> None:

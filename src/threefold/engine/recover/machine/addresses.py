@@ -8,13 +8,13 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+from threefold.engine.recover.machine.clusters import cluster_on
 from threefold.kernel.errors import BadInput
 from threefold.kernel.sql_text import setting_list
 from threefold.postgres.binaries import Account
 
 _WILDCARDS: Final = {"*": ("0.0.0.0", "::")}  # noqa: S104 - as in PostgreSQL's setting
 _UNPRIVILEGED_PORT_FILE: Final = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
-_PORT_HINT: Final = "choose another one with --port, or stop the program that uses it"
 
 
 def check_addresses(settings: Mapping[str, str], account: Account) -> None:
@@ -36,6 +36,15 @@ def check_addresses(settings: Mapping[str, str], account: Account) -> None:
         )
     for folder in setting_list(settings.get("unix_socket_directories", "")):
         _check_socket(Path(folder), port)
+
+
+def _port_hint(port: str) -> str:
+    if cluster := cluster_on(port):
+        return (
+            f"{cluster} has this port. Choose another one with --port, or stop that cluster and keep it from starting "
+            f"at boot, which deletes nothing:  {cluster.retire_command}"
+        )
+    return "choose another one with --port, or stop the program that uses it"
 
 
 def _first_unprivileged() -> int:
@@ -67,7 +76,7 @@ def _bind(family: int, kind: int, protocol: int, place: tuple[str | int, ...] | 
             probe.bind(place)
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
-            raise BadInput(f"port {port} is in use on {place[0]!s}", hint=_PORT_HINT) from None
+            raise BadInput(f"port {port} is in use on {place[0]!s}", hint=_port_hint(str(port))) from None
         return False
     return True
 
@@ -83,4 +92,4 @@ def _check_socket(folder: Path, port: str) -> None:
             pass  # a server with a full queue
         except OSError:
             return
-    raise BadInput(f"port {port} is in use: a PostgreSQL server listens on {path}", hint=_PORT_HINT)
+    raise BadInput(f"port {port} is in use: a PostgreSQL server listens on {path}", hint=_port_hint(port))

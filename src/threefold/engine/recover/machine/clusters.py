@@ -1,0 +1,138 @@
+"""Reads the clusters of Debian's postgresql-common, which can hold the port or the folder that a recovery needs.
+
+`apt install postgresql-N` creates the cluster N/main on port 5432, and starts it at once and at each boot. The files
+are read as PgCommon.pm reads them. The commands that this module proposes delete nothing.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from threefold.engine.recover.conf_files.settings_files import of_file
+from threefold.engine.recover.folder.destination import MARKER, refuse_running
+from threefold.kernel.errors import Refused
+
+_DATABASES_OF_INITDB: Final = {"1", "4", "5", "pgsql_tmp"}  # template1, template0 and postgres, since version 15
+_FIRST_USER_OID: Final = 16384  # FirstNormalObjectId, access/transam.h
+_ENABLED: Final = Path("/etc/systemd/system/multi-user.target.wants")
+
+
+@dataclass(frozen=True, slots=True)
+class Cluster:
+    """``config``: its folder in /etc/postgresql. ``start``: auto, manual or disabled, as in start.conf."""
+
+    config: Path
+    data_dir: Path
+    port: str
+    start: str
+
+    def __str__(self) -> str:
+        return f"Debian's {'empty ' * self.is_empty}cluster {self.version}/{self.config.name}"
+
+    @property
+    def version(self) -> str:
+        return self.config.parent.name
+
+    @property
+    def unit(self) -> str:
+        return f"postgresql@{self.version}-{self.config.name}.service"
+
+    @property
+    def is_enabled(self) -> bool:
+        """Whether `systemctl enable` was used for it, which starts it at boot whatever start.conf says."""
+        return (_ENABLED / self.unit).is_symlink()
+
+    @property
+    def starts_at_boot(self) -> bool:
+        return self.start == "auto" or (self.start == "manual" and self.is_enabled)
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether it has only what initdb creates. False if this user cannot see its files."""
+        with suppress(OSError):
+            base = self.data_dir / "base"
+            has_more = any((self.data_dir / "pg_tblspc").iterdir()) or (self.data_dir / MARKER).exists()
+            if has_more or {each.name for each in base.iterdir()} - _DATABASES_OF_INITDB:
+                return False
+            return all(int(each.name) < _FIRST_USER_OID for each in base.glob("*/*") if each.name.isdecimal())
+        return False
+
+    @property
+    def runs(self) -> bool:
+        """Whether its server runs. All users can see the process id file that pg_ctlcluster asks for."""
+        if not os.access(self.data_dir, os.X_OK):
+            return os.path.lexists(f"/run/postgresql/{self.version}-{self.config.name}.pid")
+        try:
+            refuse_running(self.data_dir)
+        except Refused:
+            return True
+        return False
+
+    @property
+    def stop_command(self) -> str:
+        return f"{_sudo()}pg_ctlcluster {self.version} {shlex.quote(self.config.name)} stop"
+
+    @property
+    def retire_command(self) -> str:
+        """The command that stops the cluster, and keeps it from starting at boot."""
+        steps = [self.stop_command] * self.runs
+        if self.start == "auto":
+            steps.append(f"echo manual | {_sudo()}tee {shlex.quote(str(self.config / 'start.conf'))}")
+        if self.is_enabled:
+            steps.append(f"{_sudo()}systemctl disable {shlex.quote(self.unit)}")
+        return "; ".join(steps)
+
+    def has_folder(self, folder: Path) -> bool:
+        return os.path.realpath(self.data_dir) == os.path.realpath(folder)
+
+
+def debian_clusters() -> list[Cluster]:
+    """All clusters whose settings this user can read."""
+    found = []
+    for file in sorted(Path(os.environ.get("PG_CLUSTER_CONF_ROOT") or "/etc/postgresql").glob("*/*/postgresql.conf")):
+        settings = readable_settings(file)
+        if data_dir := settings.get("data_directory"):
+            settings |= readable_settings(Path(data_dir, "postgresql.auto.conf"))
+            found.append(Cluster(file.parent, Path(data_dir), settings.get("port", "5432"), _start_mode(file.parent)))
+    return found
+
+
+def cluster_on(port: str) -> Cluster | None:
+    """The running cluster that has this port."""
+    return next((each for each in debian_clusters() if each.port == port and each.runs), None)
+
+
+def readable_settings(file: Path) -> dict[str, str]:
+    """The settings of another server's file; none if this user cannot read it."""
+    try:
+        return of_file(file)
+    except OSError:
+        return {}
+
+
+def refuse_folder_of_empty_cluster(folder: Path) -> None:
+    """Name the cluster that the package has created in ``folder``, and how to make room. Raises Refused."""
+    for cluster in debian_clusters():
+        if cluster.has_folder(folder) and cluster.is_empty:
+            move = shlex.join(["mv", "-T", str(cluster.data_dir), f"{cluster.data_dir}.unused"])
+            command = " && ".join([*[cluster.stop_command] * cluster.runs, f"{_sudo()}{move}"])
+            raise Refused(
+                f"{folder} contains {cluster}", hint=f"set it aside, then run the same command again:  {command}"
+            )
+
+
+def _start_mode(config: Path) -> str:
+    with suppress(OSError):
+        for line in (config / "start.conf").read_text(errors="replace").splitlines():
+            if mode := line.partition("#")[0].strip():
+                return mode
+    return "auto"
+
+
+def _sudo() -> str:
+    return "sudo " * (os.geteuid() != 0)
