@@ -12,6 +12,7 @@ import asyncio
 import math
 import os
 import re
+import signal
 import stat
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
@@ -27,6 +28,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.sql_text import setting_list
 from threefold.postgres.server.folders import links
+from threefold.postgres.server.postmaster import Postmaster, postmaster_of
 from threefold.postgres.server.process import Server
 from threefold.service.database_starters import Starter, find_starters, rivals
 from threefold.service.database_unit import DatabaseUnit, SocketFolder
@@ -38,6 +40,7 @@ _CLUSTER_HEADER: Final = "# Written by Threefold: the recovered settings and acc
 _CLUSTER_FILES: Final = ("postgresql.conf", "pg_hba.conf", "pg_ident.conf")
 _KEPT_VARIABLES: Final = ("TZ", "LD_LIBRARY_PATH", "LOCPATH")
 _POLL_S: Final = 0.05
+_APPEAR_TIMEOUT_S: Final = 60  # until the unit's process has written postmaster.pid
 
 
 def starter_of(starters: Sequence[Starter], folder: Path, major: int) -> Starter | None:
@@ -84,7 +87,7 @@ async def hand_over(
     """
     starters = await asyncio.to_thread(find_starters)
     existing = starter_of(starters, server.data_dir, server.binaries.major)
-    was_running = server.pid is not None
+    was_running = postmaster_of(server.data_dir) is not None
     try:
         with ExitStack() as undo:
             name, text = unit_for(server, settings, starters)
@@ -93,13 +96,13 @@ async def hand_over(
                 _install(SYSTEM_UNITS / name, text, undo)
             changed = bool(cluster and not keep_config and _use_recovered_config(cluster, server.data_dir, undo))
             _enable(name, cluster, undo)
-            if changed or not _controls(name, server):
-                await _restart(name, server, clock)
+            if changed or not _controls(name, server.data_dir):
+                await _restart(name, server.data_dir, clock)
             undo.pop_all()
     except OSError as error:
         raise ThreefoldError(f"cannot use {error.filename}: {error.strerror}", hint="check its permissions") from None
     finally:
-        if was_running and server.pid is None:
+        if was_running and not postmaster_of(server.data_dir):
             await server.start(timeout=math.inf)
     if cluster and changed:
         note(
@@ -108,28 +111,48 @@ async def hand_over(
     return name
 
 
-async def _restart(name: str, server: Server, clock: Clock) -> None:
+async def _restart(name: str, folder: Path, clock: Clock) -> None:
     """Stop the server, and let the unit start it. After a failure, no server runs."""
-    port = port_of(server.data_dir)
+    port = port_of(folder)
     try:
-        await server.stop("fast", timeout=math.inf)  # its checkpoint writes what the replay has changed
+        await _stop(folder, clock)
         await asyncio.to_thread(systemctl, "restart", name)
-        while server.status() == "starting" or (server.pid is None and _main_pid(name)):
-            await clock.sleep(_POLL_S)
-        if not _controls(name, server):
-            raise ThreefoldError(f"{name} did not start PostgreSQL")
-        if (used := (server.data_dir / "postmaster.pid").read_text(errors="replace").split("\n")[3]) != port:
-            raise ThreefoldError(f"{name} starts PostgreSQL on port {used}, not {port}")
+        started = await _started(name, folder, clock)
+        if started.port != port:
+            raise ThreefoldError(f"{name} starts PostgreSQL on port {started.port}, not {port}")
     except BaseException as error:
         _try("stop", name)
-        await server.stop("fast", timeout=math.inf)
+        await _stop(folder, clock)
         if isinstance(error, ThreefoldError):
             raise ThreefoldError(error.message, hint=f"see journalctl -u {name}") from None
         raise
 
 
-def _controls(name: str, server: Server) -> bool:
-    return server.pid is not None and server.pid == _main_pid(name)
+async def _stop(folder: Path, clock: Clock) -> None:
+    """A fast shutdown, without a time limit: its checkpoint writes all that the replay has changed."""
+    if running := postmaster_of(folder):
+        with suppress(ProcessLookupError):
+            os.kill(running.pid, signal.SIGINT)
+    while postmaster_of(folder):
+        await clock.sleep(_POLL_S)
+
+
+async def _started(name: str, folder: Path, clock: Clock) -> Postmaster:
+    """Wait for the end of the start, which not every unit does itself. Raises ThreefoldError."""
+    deadline = clock.monotonic() + _APPEAR_TIMEOUT_S
+    while main := _main_pid(name):
+        found = postmaster_of(folder)
+        if found and found.pid == main and found.status != "starting":
+            return found
+        if not (found and found.pid == main) and clock.monotonic() > deadline:
+            break
+        await clock.sleep(_POLL_S)
+    raise ThreefoldError(f"{name} did not start PostgreSQL")
+
+
+def _controls(name: str, folder: Path) -> bool:
+    running = postmaster_of(folder)
+    return running is not None and running.pid == _main_pid(name)
 
 
 def _main_pid(name: str) -> int:

@@ -19,6 +19,7 @@ from threefold.engine.recover.run import RecoveryResult
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.progress import Progress
+from threefold.postgres.server.postmaster import postmaster_of
 from threefold.service.database_owner import run_by
 from threefold.service.database_service import hand_over, port_of, starter_of
 from threefold.service.database_starters import Starter, find_starters, rivals
@@ -79,7 +80,7 @@ def check_place(given: RecoverOptions, folder: Path) -> None:
 
 
 def _rival_step(rival: Starter) -> str:
-    return f"At boot, {rival} also starts on port {rival.port}. To prevent that:  {rival.retire_command}"
+    return f"{rival} also starts on port {rival.port} at boot. To prevent that:  {rival.retire_command}"
 
 
 async def start_at_boot(
@@ -99,7 +100,7 @@ async def start_at_boot(
         try:
             unit = await hand_over(done.server, given.settings, clock, progress.note, keep_config=reused)
         except ThreefoldError as error:
-            if done.server.pid is None:
+            if postmaster_of(done.into) is None:
                 raise
             reason = "; ".join(filter(None, (error.message, error.hint)))
     starters = find_starters()

@@ -35,6 +35,7 @@ from threefold.engine.recover.settings.connections import Connections
 from threefold.kernel.errors import BadInput
 from threefold.kernel.malloc import keep_large_blocks
 from threefold.kernel.words import duration, size
+from threefold.postgres.server.postmaster import postmaster_of
 
 _PHASES = {
     "plan": "find the recovery point",
@@ -220,6 +221,7 @@ async def _continue_files(given: RecoverOptions, wanted: FilesRequest) -> None:
 
 
 def facts(done: RecoveryResult) -> dict[str, Any]:
+    running = postmaster_of(done.into) if done.server else None
     return {
         "into": done.into,
         "target": done.target,
@@ -232,7 +234,7 @@ def facts(done: RecoveryResult) -> dict[str, Any]:
         "bytes_fetched": done.bytes_fetched,
         "bytes_from": dict(done.bytes_from),
         "seconds": dict(done.seconds),
-        "pid": done.server.pid if done.server else None,
+        "pid": running.pid if running else None,
         "port": done.server.port if done.server else None,
         "slots": [{**asdict(slot), "statement": slot.statement()} for slot in done.slots],
         "damaged_pages": list(map(asdict, done.plan.snapshot.damaged_pages)) if done.plan else [],

@@ -37,7 +37,7 @@ def install_database(given: InstallDatabaseOptions) -> None:
     if parent := temporary_parent(folder):
         output.warn(f"{folder} is in {parent}, which the system can empty: production needs a lasting folder")
     for each in rivals(starters, folder, port_of(folder)):
-        output.warn(f"at boot, {each} also starts on port {each.port}. To prevent that:  {each.retire_command}")
+        output.warn(f"{each} also starts on port {each.port} at boot. To prevent that:  {each.retire_command}")
     if server.account.uid >= _FIRST_LOGIN_UID and (user := server.account.name) != "nobody":
         output.warn(f"a logout of {user} can remove PostgreSQL's shared memory; run:  loginctl enable-linger {user}")
     name, text = unit_for(server, settings, starters)
@@ -45,10 +45,10 @@ def install_database(given: InstallDatabaseOptions) -> None:
         shown = f"[bold]# {SYSTEM_UNITS / name}[/]\n{escape(text)}" if text else f"{name} already has this folder."
         lines = [shown, "Nothing was changed."]
     else:
-        output.note(f"{'restarting' if server.pid else 'starting'} PostgreSQL, unless {name} already runs it")
+        output.note(f"handing PostgreSQL over to {name}")
         execute(hand_over(server, settings, SystemClock(), output.note, keep_config=given.keep_config), output)
         lines = [f"systemd runs the PostgreSQL of {escape(str(folder))} as {name}, also after a reboot."]
-    output.result({"unit": name, "text": text, "pid": server.pid, "dry_run": given.dry_run}, *lines)
+    output.result({"unit": name, "text": text, "dry_run": given.dry_run}, *lines)
 
 
 def _server(given: InstallDatabaseOptions, folder: Path) -> Server:

@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.recover.conf_files.settings_files import of_file
-from threefold.engine.recover.folder.destination import MARKER, refuse_running
+from threefold.engine.recover.folder.destination import MARKER
 from threefold.kernel.errors import Refused
+from threefold.postgres.server.postmaster import postmaster_of
 
 _DATABASES_OF_INITDB: Final = {"1", "4", "5", "pgsql_tmp"}  # template1, template0 and postgres, since version 15
 _FIRST_USER_OID: Final = 16384  # FirstNormalObjectId, access/transam.h
@@ -67,11 +68,7 @@ class Cluster:
         """Whether its server runs. All users can see the process id file that pg_ctlcluster asks for."""
         if not os.access(self.data_dir, os.X_OK):
             return os.path.lexists(f"/run/postgresql/{self.version}-{self.config.name}.pid")
-        try:
-            refuse_running(self.data_dir)
-        except Refused:
-            return True
-        return False
+        return postmaster_of(self.data_dir) is not None
 
     @property
     def stop_command(self) -> str:
