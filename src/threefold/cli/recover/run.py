@@ -16,6 +16,7 @@ from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.bootstrap.drill_identity import system_id
 from threefold.assembly.bootstrap.recovery import protected_server
 from threefold.assembly.bootstrap.takeover_checks import refuse_during_switch, refuse_unless_lost
+from threefold.assembly.local.from_stores.successor import point_at_recovered
 from threefold.cli.recover import managed
 from threefold.cli.recover.boot import check_place, start_at_boot
 from threefold.cli.recover.bootstrap import private_server
@@ -34,6 +35,7 @@ from threefold.engine.recover.run import recover as recover_now
 from threefold.engine.recover.settings.connections import Connections
 from threefold.kernel.errors import BadInput
 from threefold.kernel.malloc import keep_large_blocks
+from threefold.kernel.progress import Progress
 from threefold.kernel.words import duration, size
 from threefold.postgres.server.postmaster import postmaster_of
 
@@ -140,6 +142,8 @@ async def recover(given: RecoverOptions) -> None:
             )
             if recovery.promoted and not given.only:
                 parts.recorder.recovered(sum(recovery.seconds.values()), recovery.bytes_fetched)
+            if recovery.server and not recovery.connections.isolated:
+                _point_settings_at(given, folder, progress)
             boot = await start_at_boot(given, recovery, parts.clock, progress, reused=reused)
             files = FilesOutcome() if no_files else await recover_files(progress)
     if files.sets:
@@ -164,6 +168,11 @@ async def recover(given: RecoverOptions) -> None:
         *steps,
     )
     files.raise_failure()
+
+
+def _point_settings_at(given: RecoverOptions, folder: Path, progress: Progress) -> None:
+    if dsn := point_at_recovered(given.settings, given.config, folder):
+        progress.note(f"[system] dsn now names the recovered server: {dsn}")
 
 
 def _has_database(folder: Path) -> bool:
