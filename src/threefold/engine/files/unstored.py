@@ -13,7 +13,7 @@ SPECIAL: Final = "a socket, a pipe or a device"
 WITHHELD: Final = "it has Threefold's own secrets"
 HAS_KEY: Final = "it contains the secret key of store"
 _WAITING: Final = "commits did not wait for it, because it is large or one of many"
-_OPEN: Final = "its last writes, because it was still open"
+_OPEN: Final = "it was still open; an earlier state may be stored"
 
 
 def unstored_paths(

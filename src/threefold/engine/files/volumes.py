@@ -23,7 +23,6 @@ _CONTAINER_MARKS: Final = (Path("/.dockerenv"), Path("/run/.containerenv"), Path
 _SYSTEMD_MARK: Final = Path("/run/systemd/system")
 _SANDBOX_ROOTS: Final = {"squashfs", "tmpfs"}  # snaps and similar sandboxes use the host's accounts
 _IMAGE_VARIABLE: Final = "THREEFOLD_IMAGE"  # set by the Containerfile
-_PROCESSES: Final = Path("/proc")
 
 
 def is_volume_path(path: str) -> bool:
@@ -37,9 +36,11 @@ def is_volume(path: Path) -> bool:
     mount = mount_with(real, own)
     if is_volume_path(str(real)) or _IMAGE_VARIABLE in os.environ:  # our image has no account of the application
         return True
-    if mount and mount.place != Path("/") and mount.source != Path("/") and _runs_in_container():
+    if mount is None:
+        return False
+    if mount.place != Path("/") and mount.source != Path("/") and _runs_in_container():
         return True
-    return any(is_shared(real, own, other) for other in _other_namespaces())
+    return any(is_shared(real, own, other) for other in _other_namespaces(mount.device))
 
 
 def ends_with_container(path: Path) -> bool:
@@ -73,11 +74,13 @@ def _runs_in_container() -> bool:
     return any(map(os.path.exists, _CONTAINER_MARKS)) and not os.path.exists(_SYSTEMD_MARK)  # noqa: PTH110 - never raises
 
 
-def _other_namespaces() -> Iterator[list[Mount]]:
-    """The mounts of each namespace with a visible process. The first line of a table identifies its namespace."""
+def _other_namespaces(device: bytes) -> Iterator[list[Mount]]:
+    """Of each namespace with a visible process, the root and the mounts of ``device``."""
     seen = set()
-    for table in _PROCESSES.glob("[0-9]*"):
-        with suppress(OSError), (table / "mountinfo").open("rb", buffering=256) as file:
-            if (first := file.readline()) not in seen:
-                seen.add(first)
-                yield parse_mounts(first + file.read())
+    relevant = re.compile(rb"^\d+ \d+ (?:%b |\S+ \S+ / ).*" % device, re.MULTILINE)
+    with suppress(OSError):
+        for process in filter(str.isdigit, os.listdir("/proc")):  # noqa: PTH208 - pathlib takes longer than the reads
+            with suppress(OSError), open(f"/proc/{process}/mountinfo", "rb", buffering=256) as file:  # noqa: PTH123
+                if (first := file.readline()) not in seen:  # the id of a mount identifies its namespace
+                    seen.add(first)
+                    yield parse_mounts(b"\n".join(relevant.findall(first + file.read())))
