@@ -28,6 +28,7 @@ from threefold.storage.stores.address import (
     region_of,
 )
 from threefold.storage.stores.environment import IDENTITY, provider_variables
+from threefold.storage.stores.google_credentials import unusable_google_credentials
 from threefold.storage.stores.http_pool import MAX_IDLE_S, ConnectionPool
 from threefold.storage.stores.remote import Clients
 from threefold.storage.stores.s3_bulk import S3BulkCreates
@@ -77,6 +78,12 @@ def open_clients(config: StoreConfig, place: StoreLocation) -> Clients:
     return Clients(client, direct, locks, S3BulkCreates(endpoint, tls, direct.signed_head))
 
 
+def signed_requests(config: StoreConfig, place: StoreLocation) -> S3Locks | None:
+    """Only the client that signs its own requests. None unless the store is S3 with fixed credentials and no proxy."""
+    arguments = _direct_arguments(config, place)
+    return None if arguments is None else S3Locks(**arguments, clock=SystemClock(), mode=config.lock_mode)
+
+
 def connection_pool(endpoint: str, tls: ssl.SSLContext | None) -> ConnectionPool:
     url = urlsplit(endpoint)
     return ConnectionPool(url.hostname or "", url.port or PORTS[url.scheme], tls)
@@ -89,7 +96,7 @@ def provider_client(config: StoreConfig, place: StoreLocation) -> S3Store | GCSS
         with provider_variables(identity, proxies=asks_through_proxy(config)):
             return _CLIENTS[place.scheme](config, place)
     except (BaseError, ValueError):  # the error text may contain a key, so it is not passed on
-        raise BadInput(
+        raise (place.scheme == "gs" and unusable_google_credentials(config)) or BadInput(
             f"invalid settings for store {config.name}",
             hint="check access_key_id, secret_access_key and endpoint, and that ca_file contains PEM certificates",
         ) from None
