@@ -15,8 +15,9 @@ import re
 import sys
 import traceback
 from collections.abc import Callable, Coroutine
+from functools import partial
 from importlib import import_module
-from inspect import Signature
+from inspect import Signature, iscoroutinefunction
 from pkgutil import resolve_name
 from typing import Annotated, Any, Final
 
@@ -37,6 +38,8 @@ _HEADINGS: Final = {
     "Disaster": "plan calls records list failover failback catch-up standby recover verify eject",
 }
 _VERBS: Final = {verb: heading for heading, verbs in _HEADINGS.items() for verb in verbs.split()}
+# The verbs that must not take hidden objects for missing ones.
+_READERS_OF_COPIES: Final = frozenset({"recover", "list", "verify", "eject"})
 # The verbs that have subcommands, with their help.
 _GROUPS: Final = {
     "files": "Protect, list and restore the application's files.",
@@ -46,7 +49,7 @@ _GROUPS: Final = {
     "source": "Keep a protected copy of a managed PostgreSQL.",
     "keys": "Export, split, rotate and verify the master key.",
     "storage": "Run the included storage server: S3 for a plain disk.",
-    "store": "Scrub, repair, lock and replace the three stores.",
+    "store": "Scrub, repair, lock and replace the three stores; unhide objects after an attack.",
     "records": "Take back a wrong change or restore single records, and keep all newer work.",
     "drill": "Prove the recovery on an isolated copy, and keep signed reports.",
     "plan": "Read the disaster plan and the incidents without the database, or serve them at the second site.",
@@ -94,7 +97,10 @@ def _callback(options: type[Options]) -> Callable[..., None]:
 
     def command(**values: Any) -> None:
         given = options(**values)
-        if isinstance(work := _import_work(options.work)(given), Coroutine):
+        function = _import_work(options.work)
+        if options.work.split(".")[2] in _READERS_OF_COPIES and iscoroutinefunction(function):
+            function = partial(_import_work("threefold.cli.store.hidden_objects:watching_for_hidden_objects"), function)
+        if isinstance(work := function(given), Coroutine):
             from threefold.cli.shared.common import execute  # noqa: PLC0415 - the help does not need it
 
             execute(work, given.output)

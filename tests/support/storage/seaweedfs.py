@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import json
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any
 
 import boto3
 from botocore.config import Config
@@ -40,8 +41,8 @@ dbFile = "{folder}/filer.db"
 class SeaweedFS:
     """A server with its folder and ports. It can be killed and started again on the same ones."""
 
-    def __init__(self, folder: Path) -> None:
-        """``folder`` is empty, or from a previous run."""
+    def __init__(self, folder: Path, policies: Mapping[str, object] | None = None) -> None:
+        """``folder`` is empty, or from a previous run. ``policies``: IAM policies of further keys, by access key id."""
         self._weed = str(products.seaweedfs())
         self._folder = folder
         self._ports = [_free_port_with_grpc() for _ in range(4)]
@@ -50,7 +51,9 @@ class SeaweedFS:
         (folder / "filer.toml").write_text(_FILER.format(folder=folder))
         rights = [f"{action}:{BUCKET}" for action in ("Read", "Write", "List")]
         identities = [_identity("tests", KEY, SECRET, rights), _identity("owner", _OWNER, _OWNERS_SECRET, ["Admin"])]
-        (folder / "s3.json").write_text(json.dumps({"identities": identities}))
+        identities += [_identity(key, key, SECRET, []) | {"policyNames": [key]} for key in policies or {}]
+        documents = [{"name": key, "content": json.dumps(policy)} for key, policy in (policies or {}).items()]
+        (folder / "s3.json").write_text(json.dumps({"identities": identities, "policies": documents}))
         self._up = ExitStack()
         self.process: subprocess.Popen[bytes] | None = None
 
@@ -71,16 +74,20 @@ class SeaweedFS:
         """With SIGKILL, because a clean shutdown takes 15 s."""
         self._up.close()
 
-    def _wait_until_ready(self) -> None:
-        """Wait until the bucket stores objects with fsync. An open port does not mean that a volume is writable."""
-        s3 = boto3.client(
+    def client(self, key: str = _OWNER) -> Any:
+        """A boto3 client, by default that of the buckets' owner."""
+        return boto3.client(
             "s3",
             endpoint_url=f"http://127.0.0.1:{self.port}",
-            aws_access_key_id=_OWNER,
-            aws_secret_access_key=_OWNERS_SECRET,
+            aws_access_key_id=key,
+            aws_secret_access_key=_OWNERS_SECRET if key == _OWNER else SECRET,
             region_name="us-east-1",
             config=Config(retries={"total_max_attempts": 1}, s3={"addressing_style": "path"}, proxies={}),
         )
+
+    def _wait_until_ready(self) -> None:
+        """Wait until the bucket stores objects with fsync. An open port does not mean that a volume is writable."""
+        s3 = self.client()
         configured = (self._folder / "configured").exists()
         errors: list[Exception] = []
         for _ in Polls("object stored by SeaweedFS", output=lambda: str(errors[-1]), raises=TimedOut, every=0.1):

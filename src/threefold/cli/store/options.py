@@ -5,6 +5,7 @@ from typing import Annotated
 import typer
 
 from threefold.cli.shared.options import (
+    DryRun,
     KeyOptions,
 )
 
@@ -67,6 +68,39 @@ class LockOptions(KeyOptions, work="run:lock"):
 
     [bold]Example:[/] threefold store lock
     """
+
+
+class UnhideOptions(KeyOptions, work="unhide:unhide"):
+    """After an attack, restore the objects that delete markers or newer versions hide in S3 buckets with locks.
+
+    It verifies each version with the master key, and copies the right one to the top. Objects that the attacker has
+    added get a delete marker. It removes no version, and can be interrupted and repeated. Exit code 1 if objects may
+    still be hidden.
+
+    Without settings, give --store: then it needs only the access keys and the passphrase.
+
+    [bold]Example:[/] threefold store unhide --dry-run
+    """
+
+    dry_run: DryRun = False
+    since: Annotated[
+        str | None,
+        typer.Option(
+            help="A time shortly before the attack. What was deleted or replaced before it stays so.", metavar="TIME"
+        ),
+    ] = None
+    store: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="A store, as for `threefold init --from-stores`; repeat it for each. The credentials are read from "
+            "S1_KEY, S1_SECRET, S2_KEY and so on. Default: the stores of the settings.",
+            metavar="URL",
+        ),
+    ] = None
+    name: Annotated[
+        str | None,
+        typer.Option("--name", help="With --store: the system's name. Default: the only one.", metavar="NAME"),
+    ] = None
 
 
 class StatusOptions(KeyOptions, work="run:status"):

@@ -6,8 +6,8 @@ must refuse each request, or at least keep the locked content.
 
 Two kinds of store pass. A store without versioning (such as `threefold storage serve`) refuses the requests, and the
 object stays readable. A store with versioning (AWS) refuses to delete the locked version, but accepts a normal delete
-and adds a delete marker. Then no data is lost, but objects can be *hidden* until the markers are removed. The result
-reports this.
+and adds a delete marker. Then no data is lost, but objects can be *hidden* until `threefold store unhide` has run. The
+result reports this.
 
 The object remains after the test, because it is locked. The next test deletes it.
 """
@@ -91,7 +91,7 @@ async def probe_lock(store: ObjectStore, clock: Clock) -> LockProof:  # noqa: C9
             locked=True,
             hides=True,
             detail="locked: deletion refused; but the bucket is versioned, so a normal delete hides an object",
-            hint="docs/howto/lock-the-copies.md explains how to restore hidden objects",
+            hint="`threefold store unhide` restores hidden objects (docs/howto/lock-the-copies.md)",
         )
     return LockProof(store.name, locked=True, detail="locked: deletion refused")
 

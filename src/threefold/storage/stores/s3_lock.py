@@ -60,11 +60,11 @@ class S3Locks:
             "x-amz-object-lock-mode": self._mode,
             "x-amz-object-lock-retain-until-date": _date(until),
         }
-        return _failure(await self._send("PUT", key, "", headers, body, seconds))
+        return _failure(await self.send("PUT", key, "", headers, body, seconds))
 
     async def version(self, key: str, seconds: float) -> str | Failure:
         """The id of the object's newest version; "" if the bucket is not versioned."""
-        response = await self._send("GET", key, "", {"range": "bytes=0-0"}, b"", seconds)
+        response = await self.send("GET", key, "", {"range": "bytes=0-0"}, b"", seconds)
         found = _failure(response)
         if isinstance(response, Failure) or (found is not None and not found.past_the_end):
             return found or Failure("sent an empty response")
@@ -73,18 +73,19 @@ class S3Locks:
     async def delete_version(self, key: str, version: str, seconds: float) -> Failure | None:
         """Delete an object version permanently. Without ``version``, this is a normal delete."""
         query = f"versionId={quote(version, safe='-._~')}" if version else ""
-        return _failure(await self._send("DELETE", key, query, {}, b"", seconds))
+        return _failure(await self.send("DELETE", key, query, {}, b"", seconds))
 
     async def lock(self, key: str, until: datetime, seconds: float) -> Failure | None:
         document = (
             f'<Retention xmlns="http://s3.amazonaws.com/doc/2006-03-01/"><Mode>{self._mode}</Mode>'
             f"<RetainUntilDate>{_date(until)}</RetainUntilDate></Retention>"
         )
-        return _failure(await self._send("PUT", key, "retention=", {}, document.encode(), seconds))
+        return _failure(await self.send("PUT", key, "retention=", {}, document.encode(), seconds))
 
-    async def locked_until(self, key: str, seconds: float) -> datetime | Failure | None:
-        """The time when the lock ends. None: the object has no lock, or does not exist."""
-        response = await self._send("GET", key, "retention=", {}, b"", seconds)
+    async def locked_until(self, key: str, seconds: float, version: str = "") -> datetime | Failure | None:
+        """The time when the lock ends, by default of the current version. None: it has no lock, or does not exist."""
+        query = f"retention=&versionId={quote(version, safe='-._~')}" if version else "retention="
+        response = await self.send("GET", key, query, {}, b"", seconds)
         failure = _failure(response)
         if isinstance(response, Failure) or failure is not None:
             none = failure is not None and (failure.absent or failure.code in _NO_LOCK_CODES)
@@ -98,16 +99,23 @@ class S3Locks:
             return Failure("returned no valid end date for the lock")
         return until if until.tzinfo is not None else until.replace(tzinfo=UTC)
 
-    async def _send(
-        self, method: str, key: str, query: str, headers: dict[str, str], body: bytes, seconds: float
+    async def send(
+        self,
+        method: str,
+        key: str,
+        query: str,
+        headers: dict[str, str],
+        body: bytes,
+        seconds: float,
+        *,
+        max_bytes: int = _MAX_BODY_BYTES,
     ) -> Response | Failure:
+        """Sign and send one request. ``query`` is in canonical form; an empty ``key`` stands for the bucket."""
         path = self._path + quote(key, safe="/-._~")
         if body:
             headers = {**headers, "content-md5": b64encode(hashlib.md5(body, usedforsecurity=False).digest()).decode()}
         signed = self._signer.sign(method, path, query, headers, hashlib.sha256(body).hexdigest(), self._clock.now())
-        request = Request(
-            method, f"{self._origin}{path}?{query}", signed, body, _MAX_BODY_BYTES, Reading.TO_END, self._tls
-        )
+        request = Request(method, f"{self._origin}{path}?{query}", signed, body, max_bytes, Reading.TO_END, self._tls)
         try:
             return await send(request, seconds)
         except NotSent as error:

@@ -1,0 +1,92 @@
+"""Verifies that a version was written with the master key, for this object key. Pure.
+
+Three kinds of object are plain text, and can only be checked for their form: ``format``, the claims of epochs, and
+wrapped keys of version 1.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from threefold.engine.failover.switching.steps import SWITCHES
+from threefold.engine.snapshot import damaged_pages
+from threefold.kernel import wrapped_keys
+from threefold.kernel.errors import Damaged, UnknownMasterKey
+from threefold.kernel.keys import Keyring
+from threefold.kernel.sealed_document import open_object
+from threefold.storage.files import objects as file_objects
+from threefold.storage.quorum import degraded, intake, object_keys, upgrade_notice
+from threefold.storage.quorum.documents import open_document
+from threefold.storage.quorum.objects import Codec, Header, ObjectKind, claimed_log
+from threefold.storage.quorum.store_status import Format
+from threefold.storage.quorum.validation import check_log_object
+from threefold.storage.vault import delete_intents, manifest, pack
+from threefold.storage.vault.validation import check_object
+
+# The beacons that hold a state which no process writes again, with the purposes for which they are sealed.
+LASTING_BEACONS: Final = {upgrade_notice.KEY: "upgrade", damaged_pages.KEY: "damaged pages"}
+_PURPOSES: Final = {SWITCHES: "switch", degraded.DEGRADED: degraded.DEGRADED, intake.PREFIX: intake.PREFIX}
+
+
+def verify(key: str, body: bytes, keyring: Keyring) -> None:
+    """Raises Damaged, or its subclass UnknownMasterKey."""
+    prefix = key.partition("/")[0]
+    if prefix in {manifest.PREFIX, pack.PREFIX}:
+        check_object(key, body, keyring)
+    elif prefix == object_keys.FILES:
+        file_objects.check_object(key, body, keyring)
+    elif prefix == object_keys.DOCUMENTS:
+        open_document(key, keyring, body)
+    elif prefix == delete_intents.PREFIX:
+        delete_intents.decode(key, body, keyring)
+    elif purpose := _PURPOSES.get(prefix) or LASTING_BEACONS.get(key):
+        open_object(body, purpose, key, keyring)
+    elif prefix == object_keys.WRAPPED:
+        _verify_wrapped_key(key, body, keyring)
+    elif key == object_keys.FORMAT:
+        if (found := format_in(body)) is None or found.key_id != keyring.founding:
+            raise Damaged("the format object is invalid")
+    else:
+        codec = Codec(keyring, claimed_log(body))
+        check_log_object(key, body, keyring, codec, segment_bytes=object_keys.SEGMENT_BYTES)
+        if prefix == object_keys.TIMELINES and key != object_keys.timeline_key(object_keys.last_number(key) or 0):
+            raise Damaged(f"{key} is not the key of a timeline")
+
+
+def header_in(body: bytes, keyring: Keyring) -> Header | None:
+    """The authenticated header of an entry, a seal or a segment; None if there is none."""
+    try:
+        return Codec(keyring, claimed_log(body)).open_header(body)
+    except Damaged:
+        return None
+
+
+def segment_header(key: str, start: bytes, keyring: Keyring) -> Header | None:
+    """The header in the first bytes of a version, if it is that of the segment ``key``."""
+    header = header_in(start, keyring)
+    if header is None or header.kind is not ObjectKind.SEGMENT:
+        return None
+    return (
+        header if key == object_keys.segment_key(header.timeline, header.start // object_keys.SEGMENT_BYTES) else None
+    )
+
+
+def format_in(body: bytes) -> Format | None:
+    """The format object, if it has the form that Threefold writes."""
+    try:
+        found = Format.decode(body)
+    except (Damaged, RecursionError):
+        return None
+    numbers = all(type(each) is int for each in (found.log, found.wal_segment_bytes))
+    texts = isinstance(found.key_id, str) and isinstance(found.incarnation, str)
+    return found if numbers and texts and found.segment_bytes == object_keys.SEGMENT_BYTES else None
+
+
+def _verify_wrapped_key(key: str, body: bytes, keyring: Keyring) -> None:
+    info = wrapped_keys.describe(body)
+    if info.key_id != object_keys.wrapped_master_key_id(key) or info.keys[0] != keyring.founding:
+        raise Damaged(f"{key} contains another wrapped key")
+    if info.key_id not in keyring.ids:
+        raise UnknownMasterKey(info.key_id)
+    if not info.first and not wrapped_keys.is_authentic(body, keyring):
+        raise Damaged(f"{key} was not written with the master key")

@@ -1,0 +1,66 @@
+"""Runs `threefold store unhide` on all stores: first the checks, which write nothing, then each store's pass."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from datetime import datetime
+
+from threefold.kernel.errors import Unavailable
+from threefold.kernel.keys import Keyring
+from threefold.kernel.progress import Progress
+from threefold.kernel.wrapped_keys import Opener
+from threefold.operations.upkeep.hidden import master_keys
+from threefold.operations.upkeep.hidden.key_repair import StoreOutcome
+from threefold.operations.upkeep.hidden.master_keys import Identity
+from threefold.operations.upkeep.hidden.store_pass import StorePass
+from threefold.storage.stores.address import StoreConfig
+from threefold.storage.stores.versions import BucketVersions, NoVersions
+
+
+class Unhide:
+    """Call `find`, `keyring` and `run` in this order. A store that fails does not stop the others."""
+
+    def __init__(self, configs: Sequence[StoreConfig], *, since: datetime | None = None) -> None:
+        self._configs = configs
+        self._since = since
+        self._outcomes = {config.name: StoreOutcome(config.name) for config in configs}
+        self._found: dict[BucketVersions, Identity] = {}
+
+    async def find(self) -> None:
+        """Read the versions of the format objects and the wrapped keys. Raises BadInput."""
+
+        async def read(config: StoreConfig) -> None:
+            try:
+                bucket = BucketVersions(config)
+                self._found[bucket] = await master_keys.read_identity(bucket, self._since)
+            except NoVersions as reason:
+                self._outcomes[config.name].nothing_to_do = reason.message
+            except Unavailable as error:
+                self._outcomes[config.name].error = error
+
+        await asyncio.gather(*map(read, self._configs))
+
+    async def keyring(self, secret: Callable[[], Keyring | Opener]) -> Keyring | None:
+        """The master keys; None if no store has versions, so that none are needed. Raises ThreefoldError."""
+        if not self._found:
+            return None
+        identities = list(self._found.values())
+        master_keys.require_log(identities)
+        given = secret()
+        keyring = given if isinstance(given, Keyring) else await master_keys.open_keyring(identities, given)
+        master_keys.require_own_keyring(identities, keyring)
+        for bucket, identity in self._found.items():
+            await master_keys.require_one_log(bucket, identity, keyring, self._since)
+        return keyring
+
+    async def run(self, keyring: Keyring | None, progress: Progress, *, dry_run: bool) -> list[StoreOutcome]:
+        """The outcome for each store, in the order of the settings."""
+        if keyring is not None:
+            progress.step("unhide", "verifying the versions of each object", unit="objects")
+            passes = [
+                StorePass(bucket, identity, keyring, progress, since=self._since, dry_run=dry_run)
+                for bucket, identity in self._found.items()
+            ]
+            self._outcomes |= {each.name: each for each in await asyncio.gather(*(each.run() for each in passes))}
+        return list(self._outcomes.values())

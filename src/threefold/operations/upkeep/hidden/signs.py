@@ -1,0 +1,156 @@
+"""Notices that a store hides objects, so that no command reports them as missing, or ends a recovery early in silence.
+
+It needs no master key and a few requests. It looks only at objects that Threefold never deletes or replaces while they
+are the newest. The result is a hint: an attacker can avoid these signs, and a store that does not answer shows none.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+from datetime import datetime
+from typing import Final
+
+from threefold.kernel.errors import Damaged, NotFound, ThreefoldError
+from threefold.kernel.wrapped_keys import describe
+from threefold.operations.upkeep.hidden.rules import contents, is_untouched
+from threefold.storage.quorum import object_keys
+from threefold.storage.stores.address import StoreConfig
+from threefold.storage.stores.versions import BucketVersions, History
+from threefold.storage.vault import manifest
+
+LAST_RUN: Final = "probe/unhidden"  # written by each complete `threefold store unhide`; earlier changes are settled
+_TIMEOUT_S: Final = 3.0
+_MAX_WRAPPED_BYTES: Final = 2**16
+_POSITION: Final = slice(16, 32)  # epoch and slot in a header (quorum/objects.py)
+
+
+async def hiding_stores(configs: Sequence[StoreConfig]) -> list[str]:
+    """The names of the stores that show a sign of hidden objects. Raises nothing."""
+    hiding: set[str] = set()
+    looks: list[_Look] = []
+
+    async def look_at(config: StoreConfig) -> None:
+        with suppress(ThreefoldError):
+            look = _Look(BucketVersions(config, retries=False))
+            if await look.at_lasting_objects():
+                hiding.add(config.name)
+            looks.append(look)
+
+    async def look_at_log(look: _Look) -> None:
+        with suppress(ThreefoldError):  # a store that lacks the newest segment is trimmed like the others
+            if await look.at_entries(max(each.position for each in looks)):
+                hiding.add(look.name)
+
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_TIMEOUT_S):
+            await asyncio.gather(*map(look_at, configs))
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_TIMEOUT_S):
+            await asyncio.gather(*(look_at_log(each) for each in looks if each.name not in hiding))
+    return sorted(hiding)
+
+
+async def systems_in(config: StoreConfig, *, retries: bool = True) -> list[str]:
+    """The systems below a store's url that have or had a format object or a wrapped key. Raises ThreefoldError."""
+    bucket, found = BucketVersions(config, retries=retries), []
+    for folder in (await bucket.folder("")).folders:
+        wrapped = await bucket.folder(f"{folder}{object_keys.WRAPPED}/")
+        if wrapped.histories or await bucket.history(folder + object_keys.FORMAT):
+            found.append(folder.rstrip("/"))
+    return found
+
+
+def of_system(config: StoreConfig, system: str) -> StoreConfig:
+    return replace(config, url=f"{config.url.rstrip('/')}/{system}".rstrip("/"))
+
+
+def hiding_sentence(stores: Sequence[str]) -> str:
+    return f"objects on {', '.join(stores)} are hidden behind delete markers or newer versions"
+
+
+def name_hidden_objects(error: ThreefoldError, stores: Sequence[str], command: str) -> None:
+    """Add to an error that objects are hidden. Its hint stays, unless that assumes that the stores are empty."""
+    otherwise = f"; otherwise {error.hint}" if error.hint and not isinstance(error, NotFound) else ""
+    error.message = f"{hiding_sentence(stores)}; without them: {error.message}"
+    error.hint = f"restore them with `{command}`, then run this command again{otherwise}"
+
+
+@asynccontextmanager
+async def naming_hidden_systems(configs: Sequence[StoreConfig]) -> AsyncIterator[None]:
+    """Add to an error that objects are hidden, if they are. The urls of ``configs`` lack the system's name."""
+    try:
+        yield
+    except ThreefoldError as error:
+        systems: set[str] = set()
+
+        async def search(config: StoreConfig) -> None:
+            with suppress(ThreefoldError, TimeoutError):
+                async with asyncio.timeout(_TIMEOUT_S):
+                    systems.update(await systems_in(config, retries=False))
+
+        await asyncio.gather(*map(search, configs))
+        for system in sorted(systems):
+            if stores := await hiding_stores([of_system(config, system) for config in configs]):
+                name_hidden_objects(
+                    error, stores, f"threefold store unhide --name {system}{' --store URL' * len(configs)}"
+                )
+                break
+        raise
+
+
+class _Look:
+    """The signs on one store."""
+
+    def __init__(self, bucket: BucketVersions) -> None:
+        self.name = bucket.name
+        self.position = (0, 0)  # the epoch and the slot after the newest segment, not authenticated
+        self._bucket = bucket
+        self._settled: datetime | None = None
+        self._segments: list[History] = []
+
+    async def at_lasting_objects(self) -> bool:
+        """Whether the format, the wrapped keys, a claim, or the newest snapshot or segment was deleted or replaced."""
+        passes = await self._bucket.history(LAST_RUN)
+        self._settled = passes[-1].at if passes else None
+        if self._changed([await self._bucket.history(object_keys.FORMAT)]):
+            return True
+        if self._changed(await self._wrapped_keys_in_use()):
+            return True
+        claims = await self._bucket.tree(f"{object_keys.EPOCHS}/")
+        if self._changed(claims + (await self._bucket.tree(f"{manifest.PREFIX}/"))[-1:]):
+            return True
+        self._segments = await self._newest_segments()
+        visible = [each for each in self._segments if not each[-1].is_marker]
+        for history in visible[-1:]:
+            position = (await self._bucket.read(contents(history)[-1], length=_POSITION.stop))[_POSITION]
+            self.position = int.from_bytes(position[:8]), int.from_bytes(position[8:])
+        return self._changed(self._segments[-1:])
+
+    async def at_entries(self, position: tuple[int, int]) -> bool:
+        """Whether an entry from ``position`` on was deleted or replaced, other than by a trim during this look."""
+        epoch, slot = position
+        slots: list[History] = []
+        for folder in (await self._bucket.folder(f"{object_keys.LOG}/")).folders:
+            if folder >= object_keys.log_prefix(epoch):
+                after = object_keys.slot_key(epoch, slot - 1) if folder == f"{object_keys.log_prefix(epoch)}/" else ""
+                slots += (await self._bucket.folder(folder, after=after if slot else "")).histories
+        return self._changed(slots) and (await self._newest_segments())[-1:] == self._segments[-1:]
+
+    async def _wrapped_keys_in_use(self) -> list[History]:
+        wrapped = await self._bucket.tree(f"{object_keys.WRAPPED}/")
+        replaced: set[str] = set()
+        for version in (each for history in wrapped for each in contents(history)[:1]):
+            with suppress(Damaged):
+                replaced.update(describe(await self._bucket.read(version, length=_MAX_WRAPPED_BYTES)).replaces)
+        return [each for each in wrapped if each[0].key not in replaced]
+
+    async def _newest_segments(self) -> list[History]:
+        timelines = (await self._bucket.folder(f"{object_keys.WAL}/")).folders
+        return (await self._bucket.folder(timelines[-1])).histories if timelines else []
+
+    def _changed(self, histories: Sequence[History]) -> bool:
+        touched = [each for each in histories if contents(each) and not is_untouched(each)]
+        return any(self._settled is None or each[-1].at > self._settled for each in touched)

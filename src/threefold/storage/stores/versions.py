@@ -1,0 +1,276 @@
+"""Lists and reads the versions of objects in an S3 bucket, and puts new ones on top of them.
+
+In a bucket with versions, a delete adds a *delete marker*, and an overwrite adds a version. Both hide the earlier
+versions from every other module. No request here removes a version. obstore cannot list versions, so the requests are
+signed as those of retention locks are (s3_lock.py).
+
+Unlike an `ObjectStore`, this class repeats failed requests, and then raises an error that names a missing permission.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from typing import Final, TypeVar
+from urllib.parse import quote, unquote_plus
+from xml.etree import ElementTree as ET
+
+from threefold.kernel.errors import Unavailable
+from threefold.kernel.http_client import Response
+from threefold.storage.stores.address import StoreConfig, location_of
+from threefold.storage.stores.clients import signed_requests
+from threefold.storage.stores.failures import Failure, of_status
+from threefold.storage.stores.hints import NO_STORE
+from threefold.storage.stores.s3_lock import S3Locks
+
+T = TypeVar("T")
+
+PAGE_VERSIONS: Final = 1000
+_MAX_PAGE_BYTES: Final = 16 * 2**20
+_MAX_ERROR_BYTES: Final = 65536
+_PAUSES_S: Final = (0.2, 1.0, 3.0)
+_FINAL_STATUSES: Final = frozenset({301, 302, 307, 308, 400, 401, 403, 404, 405, 412, 416, 501})
+_NO_LOCKS: Final = "Threefold sets no locks at {}; its soft delete may have kept deleted objects (docs/howto/stores/{})"
+_OTHER_PROVIDERS: Final = {"gs": _NO_LOCKS.format("Google", "google.md"), "az": _NO_LOCKS.format("Azure", "azure.md")}
+
+
+class NoVersions(Unavailable, kind="Unavailable"):
+    """The store has no versions that Threefold has locked, so it hides nothing that Threefold can restore."""
+
+
+class RequestFailed(Unavailable, kind="Unavailable"):
+    """A request has failed for good. ``failure``: its last answer."""
+
+    def __init__(self, store: str, permission: str, failure: Failure) -> None:
+        if failure.code == "AccessDenied":
+            hint = f"allow {permission}, or use an administrator's access key (docs/howto/stores/aws-s3.md)"
+            super().__init__(f"the access key of {store} lacks the permission {permission}", hint=hint)
+        else:
+            super().__init__(f"{store} {failure.reason}", hint=failure.hint or "run the command again")
+        self.failure = failure
+
+
+@dataclass(frozen=True, slots=True)
+class Version:
+    """One version of an object, or a delete marker. ``at``: when it was written, by the store's clock."""
+
+    key: str
+    id: str
+    at: datetime
+    size: int = 0
+    is_marker: bool = False
+    is_current: bool = False
+
+
+# The versions of one key, the oldest first. The last one is the current one.
+History = tuple[Version, ...]
+
+
+@dataclass(slots=True)
+class Folder:
+    """What is directly below a prefix, sorted by key. The names of ``folders`` are whole prefixes, ending with "/"."""
+
+    histories: list[History] = field(default_factory=list)
+    folders: list[str] = field(default_factory=list)
+
+
+class BucketVersions:
+    """The versions below one store's prefix. All methods raise RequestFailed."""
+
+    def __init__(self, config: StoreConfig, *, retries: bool = True) -> None:
+        """Raises BadInput; NoVersions for Azure and Google; Unavailable if the settings allow no signed request."""
+        place = location_of(config)
+        if place.scheme in _OTHER_PROVIDERS:
+            raise NoVersions(_OTHER_PROVIDERS[place.scheme])
+        client = signed_requests(config, place)
+        if client is None or not config.secret_access_key:
+            raise Unavailable(
+                f"the versions on {config.name} can be read only with an access key, and without a proxy",
+                hint=f"give the store its access_key_id and secret_access_key (with --store: {config.name}_KEY and "
+                f"{config.name}_SECRET), and add its address to NO_PROXY",
+            )
+        self.name = config.name
+        self._client: S3Locks = client
+        self._root = f"{place.prefix}/" if place.prefix else ""
+        self._timeout_s = config.bulk_timeout
+        self._pauses_s = _PAUSES_S if retries else ()
+
+    async def folder(self, prefix: str, *, after: str = "") -> Folder:
+        """List the keys that begin with ``prefix`` and sort after ``after``, up to the next "/". Raises NoVersions."""
+        versions: dict[str, dict[str, Version]] = {}
+        folders: set[str] = set()
+        markers = {"key-marker": self._root + after} if after else {}
+        while True:
+            page = await self._page(prefix, markers)
+            for each in page.versions(self._root):
+                versions.setdefault(each.key, {})[each.id] = each
+            folders.update(each.removeprefix(self._root) for each in page.folders())
+            following = page.next_markers()
+            if following is None:
+                histories = [_oldest_first(list(found.values())) for key, found in sorted(versions.items())]
+                return Folder([each for each in histories if each[0].key > after], sorted(folders))
+            if not following or following == markers:
+                raise self._failed("s3:ListBucketVersions", Failure("does not continue its listing of versions"))
+            markers = following
+
+    async def tree(self, prefix: str) -> list[History]:
+        """List a folder and all folders below it. SeaweedFS can omit keys from one listing of several folders."""
+        histories: list[History] = []
+        waiting = [prefix]
+        while waiting:
+            found = await self.folder(listed := waiting.pop())
+            histories += found.histories
+            waiting += [each for each in found.folders if each != listed]
+        return sorted(histories, key=lambda each: each[0].key)
+
+    async def history(self, key: str) -> History:
+        """The versions of one key; none if the store does not know it."""
+        return next((each for each in (await self.folder(key)).histories if each[0].key == key), ())
+
+    async def read(self, version: Version, *, length: int | None = None) -> bytes:
+        """Read a version, or its first ``length`` bytes."""
+        size = version.size if length is None else min(length, version.size)
+        if not size:
+            return b""
+        headers = {} if length is None else {"range": f"bytes=0-{size - 1}"}
+
+        async def request() -> bytes | Failure:
+            query = _query({"versionId": version.id})
+            answer = await self._send("GET", version.key, query, headers, max_bytes=size)
+            if isinstance(answer, Failure):
+                return answer
+            return answer.body[:size] if len(answer.body) >= size else Failure("sent an incomplete response")
+
+        return await self._repeat("s3:GetObjectVersion", request)
+
+    async def is_locked(self, version: Version) -> bool:
+        """Whether a retention lock protects this version now."""
+        key = self._root + version.key
+        until = await self._repeat(
+            "s3:GetObjectRetention", lambda: self._client.locked_until(key, self._timeout_s, version.id)
+        )
+        return until is not None and until > self._client.clock.now()
+
+    async def put_on_top(self, key: str, body: bytes, *, replaces: bool) -> None:
+        """Make ``body`` the current version. ``replaces``: the key has a current version that is no delete marker.
+
+        The policy of docs/howto/stores/aws-s3.md permits only conditional creates. Then a delete marker comes first.
+        """
+        if replaces:
+            try:
+                await self._put(key, body, {})
+            except RequestFailed as error:
+                if error.failure.code != "AccessDenied":
+                    raise
+                await self.hide(key)
+            else:
+                return
+        try:
+            await self._put(key, body, {"if-none-match": "*"})
+        except RequestFailed as error:  # a repeated request finds the object of the first one
+            if not error.failure.exists or await self.read((await self.history(key))[-1]) != body:
+                raise
+
+    async def hide(self, key: str) -> None:
+        """Put a delete marker on top. The caller has checked `keeps_versions`: otherwise this deletes the object."""
+        await self._repeat("s3:DeleteObject", lambda: self._send("DELETE", key, "", {}))
+
+    async def keeps_versions(self, key: str) -> bool:
+        """Overwrite the small object ``key``, and return whether the store gave the new version an id."""
+        return (await self._put(key, b"", {})).headers.get("x-amz-version-id", "null") not in {"", "null"}
+
+    async def _put(self, key: str, body: bytes, headers: dict[str, str]) -> Response:
+        return await self._repeat("s3:PutObject", lambda: self._send("PUT", key, "", headers, body))
+
+    async def _page(self, prefix: str, markers: dict[str, str]) -> _Page:
+        terms = {"versions": "", "prefix": self._root + prefix, "delimiter": "/", "encoding-type": "url"}
+        query = _query(terms | {"max-keys": str(PAGE_VERSIONS)} | markers)
+
+        async def request() -> _Page | Failure:
+            answer = await self._send("GET", None, query, {}, max_bytes=_MAX_PAGE_BYTES)
+            if isinstance(answer, Failure) and answer.status == 501:
+                raise NoVersions("it keeps no versions, so a delete of a locked object fails and hides nothing")
+            return answer if isinstance(answer, Failure) else _Page.parse(answer.body)
+
+        return await self._repeat("s3:ListBucketVersions", request)
+
+    async def _send(
+        self, method: str, key: str | None, query: str, headers: dict[str, str], body: bytes = b"", max_bytes: int = 0
+    ) -> Response | Failure:
+        path, limit = "" if key is None else self._root + key, max(max_bytes, _MAX_ERROR_BYTES)
+        answer = await self._client.send(method, path, query, headers, body, self._timeout_s, max_bytes=limit)
+        if isinstance(answer, Failure) or answer.accepted:
+            return answer
+        return of_status(answer.status, answer.body.decode(errors="replace"))
+
+    async def _repeat(self, permission: str, request: Callable[[], Awaitable[T | Failure]]) -> T:
+        pauses = list(self._pauses_s)
+        while isinstance(answer := await request(), Failure):
+            if not pauses or answer.status in _FINAL_STATUSES:
+                raise self._failed(permission, answer)
+            await self._client.clock.sleep(pauses.pop(0))
+        return answer
+
+    def _failed(self, permission: str, failure: Failure) -> RequestFailed:
+        return RequestFailed(self.name, permission, failure)
+
+
+class _Page:
+    """One response to ListObjectVersions."""
+
+    def __init__(self, root: ET.Element) -> None:
+        self._root = root
+        self._encoded = root.findtext("{*}EncodingType") == "url"
+
+    @classmethod
+    def parse(cls, body: bytes) -> _Page | Failure:
+        try:
+            page = cls(ET.fromstring(body))  # noqa: S314 - expat limits the expansion of entities
+            if page._root.tag.endswith("ListVersionsResult"):
+                list(page.versions(""))
+                return page
+        except (ET.ParseError, ValueError):
+            pass
+        return Failure("sent an invalid listing of versions", hint=NO_STORE)
+
+    def versions(self, prefix: str) -> Iterator[Version]:
+        for each in self._root:
+            kind = each.tag.rpartition("}")[2]
+            if kind in {"Version", "DeleteMarker"}:
+                at = datetime.fromisoformat(each.findtext("{*}LastModified", ""))
+                yield Version(
+                    key=self._key(each, "Key").removeprefix(prefix),
+                    id=each.findtext("{*}VersionId") or "null",
+                    at=at if at.tzinfo else at.replace(tzinfo=UTC),
+                    size=int(each.findtext("{*}Size") or 0),
+                    is_marker=kind == "DeleteMarker",
+                    is_current=each.findtext("{*}IsLatest") == "true",
+                )
+
+    def folders(self) -> list[str]:
+        return [self._key(each, "Prefix") for each in self._root.findall("{*}CommonPrefixes")]
+
+    def next_markers(self) -> dict[str, str] | None:
+        """The parameters that request the next page; None after the last one."""
+        if self._root.findtext("{*}IsTruncated") != "true":
+            return None
+        markers = {
+            "key-marker": self._key(self._root, "NextKeyMarker"),
+            "version-id-marker": self._root.findtext("{*}NextVersionIdMarker", ""),
+        }
+        return {name: value for name, value in markers.items() if value}
+
+    def _key(self, element: ET.Element, name: str) -> str:
+        text = element.findtext(f"{{*}}{name}", "")
+        return unquote_plus(text) if self._encoded else text
+
+
+def _oldest_first(listed: list[Version]) -> History:
+    """Order a key's versions. The listing has the newest first, which decides within a second."""
+    oldest_first = listed[::-1]
+    return tuple(sorted(oldest_first, key=lambda each: (each.is_current, each.at)))
+
+
+def _query(terms: dict[str, str]) -> str:
+    return "&".join(f"{name}={quote(value, safe='-._~')}" for name, value in sorted(terms.items()))
