@@ -30,8 +30,21 @@ RUN touch src/threefold/__init__.py src/threefold/kernel/__init__.py src/threefo
 COPY . ./
 RUN /opt/threefold/bin/pip install --no-cache-dir --no-index --no-deps --no-build-isolation --root /package .
 
+# PostgreSQL admits nobody to a database whose locale is missing. The official images, also Alpine's, use en_US.utf8.
+# LOCALES adds others, such as "de_DE.UTF-8 sv_SE.UTF-8". They are compiled here, so that those of BASE stay as they are.
+FROM ${BUILD_BASE} AS locales
+RUN apt-get update && apt-get install -y --no-install-recommends locales
+ARG LOCALES=
+RUN mkdir -p /compiled/usr/lib/locale && for name in en_US.UTF-8 ${LOCALES}; do \
+        localedef --no-archive --prefix /compiled -i "$(echo "$name" | sed 's/\.[^@]*//')" \
+            -f "$(echo "${name#*.}" | sed 's/@.*//; s/^utf-*8$/UTF-8/i')" "$name" || exit 1; \
+    done
+
 FROM ${BASE}
 USER root
+COPY --from=locales /etc/debian_version /usr/share/threefold/
+RUN release=$(cut -d . -f 1 /usr/share/threefold/debian_version) && grep -qs "^$release\b" /etc/debian_version \
+    || { echo "error: BASE is not an image of Debian $release; hint: use one such as postgres:17-bookworm"; exit 1; }
 # ca-certificates: the store client needs them, even for plain HTTP. curl: health checks. tini: signals and orphans.
 # The font and libfribidi0: letters of other scripts in the PDFs of the plan and of drills.
 RUN apt-get update && apt-get install -y --no-install-recommends \
@@ -40,6 +53,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends \
     && groupadd --gid 10001 threefold \
     && useradd --uid 10001 --gid 10001 --home-dir /var/lib/threefold --shell /usr/sbin/nologin threefold \
     && install -d -o threefold -g threefold -m 700 /var/lib/threefold /var/lib/threefold-guard
+COPY --from=locales /compiled/usr/lib/locale /usr/lib/locale
 COPY --from=dependencies /opt/threefold /opt/threefold
 # `protect` starts no agent: the end of its container would kill a promoted PostgreSQL.
 ENV PATH=/opt/threefold/bin:/usr/bin:/bin THREEFOLD_CONFIG=/etc/threefold/threefold.toml THREEFOLD_LOG=json \

@@ -15,6 +15,7 @@ x-threefold: &threefold
     dockerfile: Containerfile
     args:
       BASE: ${THREEFOLD_BASE:-debian:bookworm-slim}  # postgres:17-bookworm adds the programs of PostgreSQL 17
+      LOCALES: ${THREEFOLD_LOCALES:-en_US.UTF-8}  # those of the databases, separated by spaces
   hostname: ${THREEFOLD_HOST:-threefold}  # its name in `status` and `upgrade check`; give each host its own
   restart: unless-stopped
   stop_grace_period: 40s
