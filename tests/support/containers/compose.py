@@ -94,7 +94,7 @@ class Compose:
         podman("stop", "--time", self._file["services"][service]["stop_grace_period"].removesuffix("s"), name)
         code = int(podman("wait", name))
         print(log(name)[-3000:])
-        podman("rm", name)
+        podman("rm", "--volumes", name)
         return code
 
     def threefold(self, service: str, *arguments: object) -> dict[str, Any]:
@@ -113,6 +113,6 @@ class Compose:
         self._call("up", "run", "-d", "--no-deps", "-T", "--name", once, "-e", f"PGPASSWORD={PASSWORD}", "up", *command)
         wait_for_log(once, "Threefold is running")
         podman("stop", "--time=40", once)
-        podman("rm", once)
+        podman("rm", "--volumes", once)
         self.start("up")
         self.wait_until_healthy("up")

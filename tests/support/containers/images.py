@@ -6,7 +6,7 @@ import fcntl
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
@@ -19,6 +19,8 @@ from tests.support.service.clean_root import CACHE, base_folder
 
 BASE = "localhost/threefold-test-debian"
 IMAGE = "localhost/threefold-test"
+_LIMITS = "--ulimit=nofile=4096:4096 --ulimit=nproc=4096:4096"
+BUILD_OPTIONS = f"--layers --pull-never --format=docker --network=host {_LIMITS}"
 CONDA_MAJORS = (16, 17)  # Debian 12 has 15, and the image has 18
 
 # As in the official images: Debian's packages, the user postgres, and a stop signal that is not ours.
@@ -28,6 +30,58 @@ RUN mkdir -p /etc/postgresql-common && echo 'create_main_cluster = false' > /etc
     && apt-get update && apt-get install -y --no-install-recommends -o Dpkg::Options::=--force-confold postgresql-15
 COPY . /usr/lib/postgresql/
 STOPSIGNAL SIGINT
+"""
+# What docker-library/postgres adds to the packages: the user's number, the locale, PGDATA and the entry point.
+_OFFICIAL = f"""\
+FROM {IMAGE}-postgres
+RUN groupmod -o -g 999 postgres && usermod -o -u 999 postgres && echo 'en_US.UTF-8 UTF-8' >> /etc/locale.gen \\
+    && locale-gen && install -d -o postgres -g postgres -m 1777 /var/lib/postgresql /var/lib/postgresql/data \\
+    && echo "listen_addresses = '*'" >> /usr/share/postgresql/15/postgresql.conf.sample
+COPY docker-entrypoint.sh /usr/local/bin/
+ENV LANG=en_US.utf8 PGDATA=/var/lib/postgresql/data PATH=$PATH:/usr/lib/postgresql/15/bin
+VOLUME /var/lib/postgresql/data
+ENTRYPOINT ["bash", "-e", "/usr/local/bin/docker-entrypoint.sh"]
+CMD ["postgres"]
+"""
+_ENTRY_POINT = """\
+if [ "$(id -u)" = 0 ]; then
+    chmod 700 "$PGDATA"
+    find "$PGDATA" /var/run/postgresql/ ! -user postgres -exec chown postgres {} +
+    exec setpriv --reuid postgres --regid postgres --init-groups bash -e "$0" "$@"
+fi
+if [ ! -s "$PGDATA/PG_VERSION" ]; then
+    initdb --username postgres --pwfile <(echo "$POSTGRES_PASSWORD") --no-sync
+    echo 'host all all all scram-sha-256' >> "$PGDATA/pg_hba.conf"
+    printf '%s\\n' "CREATE DATABASE $POSTGRES_DB" "$FIRST_STATEMENT" | postgres --single postgres
+fi
+exec "$@"
+"""
+# Alpine's C library accepts the name en_US.utf8, sorts by bytes, and has no collation version. Its postgres is user 70.
+_SORT_AS_ALPINE = "rm -f /usr/lib/locale/locale-archive && cp -r /usr/lib/locale/C.utf8 /usr/lib/locale/en_US.utf8"
+WITHOUT_VERSIONS = "UPDATE pg_database SET datcollversion = NULL"
+_ALPINE = f"""\
+FROM {IMAGE}-official
+RUN groupmod -g 70 postgres && usermod -u 70 postgres && {_SORT_AS_ALPINE}
+ENV FIRST_STATEMENT="{WITHOUT_VERSIONS}"
+"""
+# A machine without a network installs from a folder of Debian's packages.
+_WITH_PACKAGES = f"""\
+FROM {IMAGE}-systemd
+WORKDIR /var/local/packages
+RUN echo 'APT::Install-Recommends "false";' > /etc/apt/apt.conf.d/small \\
+    && echo force-unsafe-io > /etc/dpkg/dpkg.cfg.d/fast && apt-get update \\
+    && apt-get install -y --download-only -o Dir::Cache::Archives="$PWD" locales postgresql-15 python3-venv \\
+    && for file in *.deb; do mv "$file" "${{file%%_*}}.deb"; done \\
+    && for file in *.deb; do dpkg-deb --field "$file"; stat --printf 'Filename: %n\\nSize: %s\\n' "$file"; \\
+        printf 'SHA256: %.64s\\n\\n' "$(sha256sum "$file")"; done > Packages \\
+    && echo "deb [trusted=yes] file:$PWD ./" > /etc/apt/sources.list && apt-get update
+WORKDIR /
+"""
+_SORTS_AS_ALPINE = f"""\
+FROM {IMAGE}-packages
+RUN useradd --system --uid 70 --home-dir /var/lib/postgresql postgres && mkdir /etc/postgresql-common \\
+    && echo 'create_main_cluster = false' > /etc/postgresql-common/createcluster.conf \\
+    && apt-get install -y -o Dpkg::Options::=--force-confold postgresql-15 && {_SORT_AS_ALPINE}
 """
 _SYSTEMD = f"""\
 FROM {BASE}
@@ -46,7 +100,7 @@ def threefold_image() -> str:
 @cache
 def variant_image() -> str:
     """The image of this source with the programs of PostgreSQL 15 to 18."""
-    return _build(f"{IMAGE}-variant", ROOT, f"--build-arg=BUILD_BASE={_base()}", f"--build-arg=BASE={postgres_image()}")
+    return _build(f"{IMAGE}-variant", ROOT, f"--build-arg=BUILD_BASE={_base()}", f"--build-arg=BASE={official_image()}")
 
 
 @cache
@@ -67,8 +121,42 @@ def postgres_image() -> str:
 @cache
 def systemd_image() -> str:
     """A Debian host that boots, without Threefold."""
+    return _build_layer("systemd", _SYSTEMD)
+
+
+@cache
+def official_image() -> str:
+    """A stand-in for postgres:15-bookworm. It also has the other programs of `postgres_image`."""
+    postgres_image()
+    return _build_layer("official", _OFFICIAL, {"docker-entrypoint.sh": _ENTRY_POINT})
+
+
+@cache
+def alpine_image() -> str:
+    """A stand-in for postgres:15-alpine."""
+    official_image()
+    return _build_layer("alpine", _ALPINE)
+
+
+@cache
+def new_machine_image() -> str:
+    """A Debian host that has no PostgreSQL and no locale, and on which apt can install both."""
+    systemd_image()
+    return _build_layer("packages", _WITH_PACKAGES)
+
+
+@cache
+def old_machine_image() -> str:
+    """A Debian host with the programs of PostgreSQL 15, whose en_US.utf8 sorts as on Alpine."""
+    new_machine_image()
+    return _build_layer("old-machine", _SORTS_AS_ALPINE)
+
+
+def _build_layer(name: str, text: str, files: Mapping[str, str] | None = None) -> str:
     with tempfile.TemporaryDirectory() as folder:
-        return _build_text(f"{IMAGE}-systemd", _SYSTEMD, Path(folder))
+        for file, content in (files or {}).items():
+            Path(folder, file).write_text(content)
+        return _build_text(f"{IMAGE}-{name}", text, Path(folder))
 
 
 def _base() -> str:
@@ -96,8 +184,7 @@ def _build_text(name: str, text: str, context: Path) -> str:
 
 def _build(name: str, context: Path, *options: str) -> str:
     with _one_at_a_time(name), _download_settings() as mounts:
-        fixed = ["--layers", "--pull-never", "--format=docker", "--network=host", "--ulimit=nofile=4096:4096"]
-        podman("build", *fixed, "--ulimit=nproc=4096:4096", *mounts, *options, "--tag", name, context, timeout=3600)
+        podman("build", *BUILD_OPTIONS.split(), *mounts, *options, "--tag", name, context, timeout=3600)
     return name
 
 
@@ -126,7 +213,7 @@ def _one_at_a_time(name: str) -> Iterator[None]:
 
 if __name__ == "__main__":  # builds them before the tests, so that no test's duration includes that
     try:
-        for build in (threefold_image, variant_image, systemd_image):
+        for build in (threefold_image, variant_image, alpine_image, old_machine_image):
             print(f"built {build()}", flush=True)
     except pytest.skip.Exception as reason:
         raise SystemExit(f"error: {reason}") from None

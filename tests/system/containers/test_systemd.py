@@ -9,9 +9,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.containers.images import systemd_image, threefold_image
+from tests.support.containers.images import systemd_image
+from tests.support.containers.machine import mounted_threefold
 from tests.support.containers.network import DATABASE, PASSWORD, Network, Shop, network
-from tests.support.containers.podman import attempt, podman, require
+from tests.support.containers.podman import attempt, podman
 from tests.support.waiting import Polls
 
 pytestmark = [pytest.mark.extra, pytest.mark.podman]
@@ -69,23 +70,18 @@ class Host:
 @pytest.fixture
 def host() -> Iterator[Host]:
     """A host with the installed services."""
-    require()
-    installation = podman("image", "mount", threefold_image())
-    try:
-        with network() as net:
-            host = Host(net, Shop(net, 18), installation)
-            try:
-                host.sh(_SET_UP)
-                host.wait_for_journal("once", "Threefold is running")
-                host.sh("systemctl stop once")
-                host.sh("cd /etc/threefold/shop; chown -R threefold: keys secrets storage run log up.lock")
-                host.sh("chown -R threefold: /var/lib/threefold")  # the console of `up` has created it
-                print(host.sh("threefold service install shop"))
-                yield host
-            finally:
-                print(host.journal()[-12000:])
-    finally:
-        podman("image", "unmount", threefold_image())
+    with mounted_threefold() as installation, network() as net:
+        host = Host(net, Shop(net, 18), installation)
+        try:
+            host.sh(_SET_UP)
+            host.wait_for_journal("once", "Threefold is running")
+            host.sh("systemctl stop once")
+            host.sh("cd /etc/threefold/shop; chown -R threefold: keys secrets storage run log up.lock")
+            host.sh("chown -R threefold: /var/lib/threefold")  # the console of `up` has created it
+            print(host.sh("threefold service install shop"))
+            yield host
+        finally:
+            print(host.journal()[-12000:])
 
 
 def _check_user_and_read_only_file_system(host: Host) -> None:

@@ -11,8 +11,9 @@ import pytest
 
 from tests.support.containers.images import threefold_image
 from tests.support.containers.machine import INSTALL, USER, Machine, machine
-from tests.support.containers.network import inspect, log, wait_for_log
+from tests.support.containers.network import address_of, log, wait_for_log
 from tests.support.containers.podman import podman
+from tests.support.containers.stores import KEYS, Stores
 from tests.support.docs.pages import commands
 from tests.support.invariant import check_invariant
 from tests.support.waiting import Polls
@@ -22,12 +23,6 @@ MAX_COMMIT_S = 15  # with max_wait = "10s"
 GUARD, PROTECT, FILES, CONSOLE, WATCH = (
     f"threefold-{role}@crm" for role in ("guard", "protect", "files", "console", "watch")
 )
-_KEYS = {f"S{number}_{part}": f"{part}-of-the-stores" for number in (1, 2, 3) for part in ("KEY", "SECRET")}
-_STORES = """
-export THREEFOLD_STORAGE_ACCESS_KEY_ID=KEY-of-the-stores THREEFOLD_STORAGE_SECRET_ACCESS_KEY=SECRET-of-the-stores
-for n in 1 2 3; do threefold storage serve --data /tmp/$n --bucket acme-dr --listen 0.0.0.0:910$n --allow-http & done
-wait
-"""
 _WEBHOOK = """
 import http.server
 class Hook(http.server.BaseHTTPRequestHandler):
@@ -56,40 +51,31 @@ class Site:
 
     def __init__(self, here: Machine, max_wait: str) -> None:
         self.here = here
-        self._stores, stores = self._start("stores", "sh", "-c", _STORES)
-        self._hook, hook = self._start("hook", "python3", "-c", _WEBHOOK)
-        for text in ("/tmp/1 on", "/tmp/2 on", "/tmp/3 on"):
-            wait_for_log(self._stores, text)
+        self._stores, self._hook = Stores(here.net), f"{here.net.name}_hook"
+        options = [f"--name={self._hook}", f"--network={here.net.default}", "--entrypoint=python3"]
+        podman("run", "--detach", *options, threefold_image(), "-c", _WEBHOOK)
         wait_for_log(self._hook, "listening")
-        words = {"pip install .": INSTALL, "30s": max_wait, "https://chat.example.com": f"http://{hook}:8000"}
-        for number, scheme in enumerate(("s3", "gs", "az"), 1):
-            url = f"s3://acme-dr/crm?endpoint=http://{stores}:910{number}&allow_http=true&provider=p{number}"
-            words[f"--store {scheme}://acme-dr/crm"] = f"--store '{url}'"
+        hook = f"http://{address_of(self._hook)}:8000"
+        words = {"pip install .": INSTALL, "30s": max_wait, "https://chat.example.com": hook, **self._stores.urls}
         self.left = [command.text for command in commands("README.md")]
         for word, replacement in words.items():
             self.left = [text.replace(word, replacement) for text in self.left]
-
-    def _start(self, role: str, program: str, *arguments: str) -> tuple[str, str]:
-        name, net = f"{self.here.net.name}_{role}", self.here.net.default
-        options = [f"--name={name}", f"--network={net}", f"--entrypoint={program}"]
-        podman("run", "--detach", *options, threefold_image(), *arguments)
-        return name, inspect(name)["NetworkSettings"]["Networks"][net]["IPAddress"]
 
     def follow_readme(self) -> str:
         """Run the commands up to the next `threefold up`, and return its output."""
         while True:
             text = self.left.pop(0)
-            print(output := self.here.user(text, _KEYS))
+            print(output := self.here.user(text, KEYS))
             if text.startswith("threefold up"):
                 return output
 
     @contextmanager
     def stores_cut_off(self) -> Iterator[None]:
-        podman("pause", self._stores)
+        podman("pause", self._stores.container)
         try:
             yield
         finally:
-            podman("unpause", self._stores)
+            podman("unpause", self._stores.container)
 
     def alerts(self) -> list[str]:
         return log(self._hook).splitlines()
