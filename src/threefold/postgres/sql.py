@@ -21,6 +21,7 @@ from threefold.kernel.errors import Unavailable
 from threefold.postgres import pooler, server_errors
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
+from threefold.postgres.text_loader import with_text
 
 Row = dict[str, Any]
 
@@ -82,6 +83,6 @@ async def read_only_session(
     except TimeoutError:
         raise Unavailable(f"the database did not answer within {timeout_s:g} s") from None
     async with connection:
-        link = SqlLink(connection, timeout_s)
+        link = SqlLink(with_text(connection), timeout_s)
         await link.restrict()
         yield link

@@ -6,7 +6,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from tests.support.postgres.cluster import binaries
-from threefold.engine.recover.machine.requirements import inspect_features, missing_features
+from threefold.engine.recover.machine.offer import inspect_offer
+from threefold.engine.recover.machine.requirements import lacks
 from threefold.engine.recover.settings.machine import inspect_machine
 from threefold.postgres.binaries import account
 from threefold.storage.vault.server_record import Collation, DatabaseNeeds, ServerRecord
@@ -18,7 +19,7 @@ def test_without_pg_config_missing_features_are_not_reported(tmp_path: Path) -> 
     bare = replace(found, bin_dir=tmp_path)
     needs = DatabaseNeeds("crm", collations=(Collation("i", "de", ""),), extensions=("no_such_extension",))
     record = ServerRecord(databases=(needs,))
-    assert "no_such_extension" in " ".join(missing_features(record, inspect_features(found, record)))
-    assert "no_such_extension" not in " ".join(missing_features(record, inspect_features(bare, record)))
+    assert "no_such_extension" in str(lacks(record, inspect_offer(found, record)))
+    assert "no_such_extension" not in str(lacks(record, inspect_offer(bare, record)))
     assert not inspect_machine(found, account(), tmp_path).has_library("no_such_library")
     assert inspect_machine(bare, account(), tmp_path).has_library("no_such_library")

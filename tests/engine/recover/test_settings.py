@@ -11,15 +11,12 @@ from tests.support.postgres.cluster import BOTH, binaries
 from tests.support.sites.recovery import RecordedProgress
 from threefold.engine.recover.conf_files.overrides import PROMOTED
 from threefold.engine.recover.conf_files.settings_files import conf_lines, effective, of_file, parse, trusts_local_users
-from threefold.engine.recover.machine.requirements import LocalFeatures, missing_features, other_processor
 from threefold.engine.recover.settings import local_settings, server_files
 from threefold.engine.recover.settings.configure import take_out, write_files
 from threefold.engine.recover.wal.timelines import restore_command
 from threefold.postgres.server.accepted_settings import rejected_settings
 from threefold.postgres.server.process import Server
 from threefold.storage.vault.server_record import (
-    Collation,
-    DatabaseNeeds,
     HbaRule,
     LogicalSlot,
     ServerRecord,
@@ -184,19 +181,6 @@ def test_limits_are_at_least_the_primarys() -> None:
     ) == {"max_connections": "100"}
 
 
-def test_missing_features_of_the_databases_are_reported() -> None:
-    german = Collation("i", "de", "153.120")
-    record = ServerRecord(databases=(DatabaseNeeds("crm", (german,), ("plpgsql", "postgis"), lz4=True),))
-    good = LocalFeatures(frozenset({"plpgsql", "postgis"}), icu=True, lz4=True, versions={german: "153.120"})
-    assert list(missing_features(record, good)) == []
-    other = LocalFeatures(frozenset({"plpgsql"}), icu=True, lz4=False, versions={german: "153.128"})
-    messages = list(missing_features(record, other))
-    assert [word in message for word, message in zip(("postgis", "lz4", "REINDEX"), messages, strict=True)] == [
-        True
-    ] * 3
-    assert "without it" in next(missing_features(record, LocalFeatures(good.extensions, icu=False, lz4=True)))
-
-
 def test_the_statement_for_a_logical_slot_has_its_options() -> None:
     assert (
         LogicalSlot("a", "pgoutput", "crm").statement() == "SELECT pg_create_logical_replication_slot('a', 'pgoutput');"
@@ -306,12 +290,3 @@ def test_changed_addresses_are_listed() -> None:
     address, port = local_settings.addresses({"listen_addresses": "*", "port": "6000"}, here)
     assert "--set 'listen_addresses=*'" in str(address)
     assert "--port 6000" in str(port)
-
-
-def test_another_processor_is_named_with_the_indexes_to_rebuild(tmp_path: Path) -> None:
-    databases = (DatabaseNeeds("crm", extensions=("pg_trgm",), char_indexes=("public.by_name",)),)
-    assert list(other_processor(ServerRecord(processor="aarch64", databases=databases), "arm64")) == []
-    notes = RecordedProgress()
-    write_files(_folder(tmp_path, {"postgresql.conf": ""}), notes, ServerRecord(processor="m68k", databases=databases))
-    assert "the old server had the processor m68k" in notes.output[0]
-    assert notes.output[1].endswith("in database crm: REINDEX INDEX public.by_name;")

@@ -277,4 +277,5 @@ async def failover_readiness(parts: Components) -> FailoverReadiness:
         sentinels=tuple(sorted(living)),
         strict=limits.strict,
         without_quorum=limits.without_quorum,
+        machine_faults=tuple(agent.position.get("machine", ())) if agent else (),
     )

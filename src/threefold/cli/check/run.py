@@ -26,6 +26,7 @@ from threefold.engine.check.applications import NO_FILES, without_files, without
 from threefold.engine.check.cluster_rules import judge_cluster, with_catch_up
 from threefold.engine.check.log_check import LogCheck, check_log
 from threefold.engine.check.queries import Level, PreflightFinding, judge, query_primary, try_replication
+from threefold.engine.check.recovery_machine import check_machines
 from threefold.engine.failover.preflight import check_cluster_site, check_readiness
 from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.health.applications import lacking_files
@@ -123,7 +124,7 @@ async def _primary(parts: Components, primary: PrimaryAddress, site: str) -> lis
     findings += await _files(parts, primary.dsn, site)
     findings += unattended.of_forecast(await forecast_of(parts.settings, primary.dsn, parts.clock, _FORECAST_S))
     findings += unattended.of_guard(facts, 1 + len(primary.agents)) if parts.settings.system.max_wait else ()
-    return [connection, *findings, _binaries(parts, int(facts.settings["server_version_num"]) // 10000)]
+    return [connection, *findings, *await check_machines(primary.dsn, facts.major, parts.binaries)]
 
 
 async def _files(parts: Components, dsn: str | None, site: str) -> list[PreflightFinding]:
@@ -161,15 +162,6 @@ async def _log(parts: Components, primary: PrimaryAddress, switch: int) -> LogCh
 def _leftover_spool(found: Settings) -> Path | None:
     spool = spool_of(found)
     return spool.path if spool is not None and spool.path.exists() else None
-
-
-def _binaries(parts: Components, major: int) -> PreflightFinding:
-    """Check for PostgreSQL's programs in the primary's major version, which a recovery on this machine needs."""
-    try:
-        binaries = parts.binaries(major)
-    except ThreefoldError as error:
-        return PreflightFinding("programs for recovery", Level.WARNING, error.message, error.hint)
-    return PreflightFinding("programs for recovery", Level.FINE, f"PostgreSQL {binaries.version} in {binaries.bin_dir}")
 
 
 def _store(report: ProbeReport) -> list[PreflightFinding]:

@@ -23,6 +23,7 @@ from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.server_errors import one_line
 from threefold.postgres.sql import Row, SqlLink
+from threefold.postgres.text_loader import with_text
 
 _TIMEOUT_S: Final = 10
 _WAITS_FOR_WAL: Final = frozenset({"RecoveryWalStream", "RecoveryRetrieveRetryInterval"})
@@ -186,7 +187,8 @@ class LocalReplica:
             self._replicates = replication == "database"
             try:
                 async with asyncio.timeout(_TIMEOUT_S):
-                    return await psycopg.AsyncConnection[Row].connect(**given, autocommit=True, row_factory=dict_row)
+                    opening = psycopg.AsyncConnection[Row].connect(**given, autocommit=True, row_factory=dict_row)
+                    return with_text(await opening)
             except (psycopg.Error, TimeoutError) as error:
                 reasons.append(one_line(str(error)) or f"no answer within {_TIMEOUT_S} s")
         raise ThreefoldError(f"cannot connect to the replica: {'; '.join(dict.fromkeys(reasons))}", hint=_LOGIN_HINT)

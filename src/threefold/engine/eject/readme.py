@@ -9,8 +9,10 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.eject.file_sets import DELETED_FILES, FILES, ExportedSet
+from threefold.engine.eject.sort_script import SCRIPT
 from threefold.engine.recover.conf_files.settings_files import conf_lines
 from threefold.engine.recover.folder.destination import shown_path
+from threefold.engine.recover.machine.needs import Need
 from threefold.engine.recover.wal.uncommitted import first_records, statement
 from threefold.engine.recover.wal.wal_scan import between, created_tablespaces
 from threefold.kernel.lsn import Lsn
@@ -52,6 +54,7 @@ class EjectedData:
     found: Sequence[WholeRecord] = ()
     limits: Mapping[str, str] = field(default_factory=dict)
     files: Sequence[ExportedSet] = ()
+    needs: Sequence[Need] = ()
 
 
 def sibling_folder(base: Path, kind: str) -> Path:
@@ -92,7 +95,7 @@ archive_mode = 'off'
 unix_socket_directories = '/tmp'
 unix_socket_permissions = 0700
 {conf_lines(written.limits)}END
-rm "$PGDATA/recovery.conf" &&
+sh {SCRIPT} "$PGDATA" &&
 pg_ctl start -w -t 3600 -D "$PGDATA" -l "$PGDATA.log"
 """
 
@@ -166,6 +169,7 @@ def readme(written: EjectedData) -> str:
         for each in sorted(written.snapshots, key=lambda each: each.stop)
     )
     skipped = "".join(f"\nSkipped: {name}: {why}." for name, why in sorted(written.skipped.items()))
+    needs = "".join(f"- {each.what}" + f": `{each.command}`" * bool(each.command) + "\n" for each in written.needs)
     base = _quoted(written.to / "base" / original(newest.id))
     return f"""\
 # PostgreSQL backups, exported from store {written.store} by threefold eject
@@ -178,13 +182,18 @@ Database system {written.system_identifier}; WAL from {written.wal_start} to {wr
 |---|---|---|---|---|
 {rows}
 {skipped}{_files_section(written.files)}
+## What the machine needs
+{needs}
 ## Recover
 The commands need PostgreSQL {newest.major} and the user that it runs as, not root. That user has to own this folder; as
 root: `chown -R postgres {_quoted(written.to)}`, then `su postgres`.
 ```
 {commands(written)}```
-The server listens on port {written.port}; for another one add `-o "-p 5433"` to the last line. The replay is complete
-when `psql -h /tmp -p {written.port} -c "SELECT pg_is_in_recovery()" postgres` answers `f`. Only this user can
+`{SCRIPT}` replays the WAL before a client can connect. If this machine sorts text differently than the old server did,
+it runs REINDEX for the affected indexes, or names the rows that prevent that; without it, queries would miss rows.
+
+The server listens on port {written.port}; for another one add `-o "-p 5433"` to the last line.
+`psql -h /tmp -p {written.port} postgres` connects to it. Only this user can
 connect there, because `pg_hba.conf` has the old server's rules, which may not require a password. With `recovery.conf`,
 an incomplete copy cannot start.
 {_limits_note(written.limits)}

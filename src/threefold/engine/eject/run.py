@@ -4,6 +4,7 @@ Stock PostgreSQL can recover from the result without Threefold. Only one store i
 others are lost. Every byte is verified as in a recovery.
 
     README.md               how stock PostgreSQL recovers from this, with the commands
+    replay.sh               replays the WAL, and rebuilds indexes on a machine that sorts differently
     base/{snapshot}/        a base backup as pg_basebackup --format=plain writes it, backup_manifest included
     base/{snapshot}-tablespaces/{oid}/
     base/{snapshot}-settings/   its settings files, without references to the old machine
@@ -31,8 +32,10 @@ import google_crc32c
 from threefold.engine.eject.documents import export_documents
 from threefold.engine.eject.file_sets import ExportedSet, export_sets
 from threefold.engine.eject.readme import SETTINGS, EjectedData, readme, sibling_folder
+from threefold.engine.eject.sort_script import SCRIPT, sort_script
 from threefold.engine.recover.conf_files.settings_files import effective
 from threefold.engine.recover.folder.destination import MARKER, Destination, disk_errors, write_durably
+from threefold.engine.recover.machine.needs import machine_needs
 from threefold.engine.recover.plan.log import LogExtent, LogOpener, OpenLog, open_quorum_log
 from threefold.engine.recover.plan.replay_plan import choose, segment_begin
 from threefold.engine.recover.plan.targets import Immediate, Latest
@@ -220,7 +223,10 @@ async def _export_part(sources: _Sources, to: Path, part: int, *, with_files: bo
             to, store.name, done, skipped, extent.system_identifier, extent.timeline, start, extent.end,
             port=_port(base), programs=sources.programs(newest.major), found=found, files=files,
             limits=_raised_limits(base, between(found, newest.start, extent.end)),
+            needs=machine_needs(server or ServerRecord(), newest.major),
         )  # fmt: skip
+        recorded = [each for record in (manifest.server, server) if record for each in record.collations]
+        await asyncio.to_thread(write_durably, to / SCRIPT, sort_script(recorded))
         await asyncio.to_thread(write_durably, to / "README.md", readme(written))
     return EjectResult(
         store.name,

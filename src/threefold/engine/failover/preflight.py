@@ -37,11 +37,16 @@ class FailoverReadiness:
     sentinels: tuple[str, ...]  # the sentinels that are alive
     strict: bool
     without_quorum: str
+    machine_faults: tuple[str, ...] = ()  # of the standby (standby/machine_fit.py)
 
 
 def check_readiness(facts: FailoverReadiness) -> list[PreflightFinding]:
     return [
         *_check_standby(facts),
+        *(
+            PreflightFinding("standby's machine", Level.WARNING, f"at {facts.recovery}, {each}")
+            for each in facts.machine_faults
+        ),
         *_check_address(facts),
         *_check_monitors(facts),
         *_check_timeouts(facts),

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 from psycopg.conninfo import conninfo_to_dict
 
-from threefold.engine.health import forecast
+from threefold.engine.health import forecast, replica_order
 from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.health.forecast import Forecast, PrimaryOutlook, Slot
 from threefold.kernel.errors import BadInput, ThreefoldError
@@ -43,10 +43,12 @@ async def read_forecast(
     """``certificates``: by their owner's name, an https URL or a PEM file. What does not answer in time is left out."""
     places = {**certificates, **_of_connection(primary.dsn)}
     reading_ends = asyncio.gather(*(_end_of(place, primary, timeout_s) for place in places.values()))
-    of_primary, ends = await asyncio.gather(_of_primary(primary, timeout_s), reading_ends)
+    reading_nodes = replica_order.of_nodes(primary.dsn, _SESSION, timeout_s)
+    of_primary, of_nodes, ends = await asyncio.gather(_of_primary(primary, timeout_s), reading_nodes, reading_ends)
     known = {whose: end for whose, end in zip(places, ends, strict=True) if end is not None}
     return {
         **of_primary,
+        **of_nodes,
         **{forecast.CERTIFICATE + whose: forecast.of_certificate(whose, end, now) for whose, end in known.items()},
     }
 

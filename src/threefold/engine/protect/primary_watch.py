@@ -38,6 +38,7 @@ from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.dns import with_addresses
 from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.replication.connection import ReplicationLink
+from threefold.postgres.text_loader import with_text
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.quorum.parts import timeline_of
 from threefold.storage.stores.store import ObjectStore
@@ -164,9 +165,10 @@ class PrimaryLink:
     async def _connect(self, within: float) -> psycopg.AsyncConnection[dict[str, Any]]:
         self._server = await self._find(timeout_s=round(0.8 * within, 1))  # its error names each host
         conninfo = await with_addresses(checked_conninfo(self._server, application_name=self._name))
-        return await psycopg.AsyncConnection[dict[str, Any]].connect(
+        connection = await psycopg.AsyncConnection[dict[str, Any]].connect(
             conninfo, autocommit=True, row_factory=dict_row, prepare_threshold=_PREPARE_AFTER
         )
+        return with_text(connection)
 
     async def _rows(self, connection: psycopg.AsyncConnection[dict[str, Any]]) -> list[dict[str, Any]]:
         if self._source is None:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Final
 
-from threefold.engine.snapshot.server_record import observe_configuration
+from threefold.engine.snapshot.server_record import observe_configuration, with_needs
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.lsn import Lsn
@@ -74,11 +74,14 @@ class SettingsRecorder:
         self._newest = self._newest or await self._read_newest()
         if self._newest is not None:
             before_name, before = self._newest
-            if before_name.loaded == name.loaded and _readable(record) <= _readable(before):
+            if before_name.loaded == name.loaded and _readable(record) <= _readable(before) and before.installation:
                 return
             record = record.with_rules_in_force(before)
             # After a crash, the primary's position can be lower than it was. The new name must still sort last.
-            name = replace(name, lsn=max(name.lsn, Lsn(before_name.lsn + (before_name.loaded >= name.loaded))))
+            sorts_later_by_time = name.loaded > before_name.loaded
+            lowest = before_name.lsn if sorts_later_by_time else Lsn(before_name.lsn + 1)
+            name = replace(name, lsn=max(name.lsn, lowest))
+        record = await with_needs(record, dsn)  # a restart can bring other libraries, and a promotion another machine
         await self.documents.put(str(name), to_document(record))
         self._newest = name, record
         self.report("settings stored", loaded=record.loaded, lsn=str(seen.lsn))

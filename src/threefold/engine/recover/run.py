@@ -7,11 +7,9 @@ epoch, which fences the old primary's log.
 from __future__ import annotations
 
 import asyncio
-import math
 import os
 import shlex
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -19,8 +17,10 @@ from typing import Any, Final
 from threefold.engine.health.manager import Tool
 from threefold.engine.recover.files.files_moment import moment_json, moment_of
 from threefold.engine.recover.folder.destination import Destination, disk_errors
+from threefold.engine.recover.machine.check import MachineCheck
 from threefold.engine.recover.machine.first_checks import check_access, check_first, inaccessible_parent
-from threefold.engine.recover.machine.requirements import check_chosen, inspect_features, missing_features
+from threefold.engine.recover.machine.for_recovery import RecoveryMachine
+from threefold.engine.recover.machine.offer import check_chosen
 from threefold.engine.recover.plan.log import LogOpener, OpenLog, open_quorum_log
 from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.plan.targets import Latest, Target
@@ -30,9 +30,11 @@ from threefold.engine.recover.point.point_search import PointSearch
 from threefold.engine.recover.point.protected_server import ProtectedServer
 from threefold.engine.recover.recording_progress import RecordingProgress
 from threefold.engine.recover.replay.completion import Replay, prepare_replay, unlock
-from threefold.engine.recover.replay.private_replay import NO_OUTBOUND, check_while_stopped, privately
+from threefold.engine.recover.replay.indexes import IndexRebuild
+from threefold.engine.recover.replay.opening import Opening
+from threefold.engine.recover.replay.private_replay import NO_OUTBOUND
 from threefold.engine.recover.replay.selected_databases import SelectedDatabases
-from threefold.engine.recover.replay.start import Promoted, mark_chosen_end, start_and_promote
+from threefold.engine.recover.replay.start import Promoted
 from threefold.engine.recover.reuse.last_commit import check_last_commit
 from threefold.engine.recover.reuse.old_folder import OldFolder, find_old_folder
 from threefold.engine.recover.reuse.replacement import Replacement
@@ -112,6 +114,8 @@ class RecoveryRequest:
     production: bool = False
     isolated: bool = False
     drill: bool = False
+    open_anyway: bool = False  # also without an extension, or with indexes that cannot be rebuilt (replay/indexes.py)
+    for_other_machine: bool = False  # without ``start``: this machine's programs are neither checked nor used
     # Raises to leave the folder unfinished. Called after the restore, and again before a client can reach the server.
     last_check: Callable[[], Awaitable[None]] | None = None
     files: bool = False  # the caller restores the files next: the marker keeps their moment (files/file_sets.py)
@@ -146,6 +150,7 @@ class RecoveryResult:
     moment: Moment | None = None  # selects the files that belong to this database
     manager: Tool | None = None  # of the old server, or Patroni for its bootstrap
     databases_left_out: Sequence[str] = ()
+    indexes: IndexRebuild | None = None  # None: this machine is like the old one
 
 
 async def recover(
@@ -175,10 +180,13 @@ async def recover(
     try:
         plan, destination, binaries = await work.plan(request)
         fetched, replay, moment = await work.place(plan, destination)
+        indexes = await work.index_rebuild(request, plan, replay)
     except (Damaged, NotFound) as error:
         raise await search.with_newest_point(error, into) from error
     finally:
         connections.end()
+        if work.machine:
+            work.machine.end()
 
     destination, stop, owner = replay.destination, replay.stop, account(start.run_as) if start else _later_user()
     server = _server(start, binaries, destination, clock) if start and binaries else None
@@ -187,12 +195,12 @@ async def recover(
         if not connections.isolated:
             request.before_successor(stop.timeline)
         if server:
+            opening = Opening(server, plan, replay, files, connections, clock, progress_log, indexes, work.selected)
             with progress_log.phase("replay"):
-                replayed = _replay_and_stop if files.for_patroni else _replay
-                promoted = await replayed(work, plan, replay, files, server)
+                promoted = await opening.run(work.record)
         else:
             promoted = None
-            await _leave_to_user(work, destination, files, _installed(request.find_binaries, plan), owner)
+            await _leave_to_user(work, destination, files, binaries, owner)
     except BaseException:
         if (destination.into / "recovery.signal").exists():  # PostgreSQL removes it when it has reached the target
             destination.withhold()
@@ -235,6 +243,7 @@ async def recover(
         moment=moment,
         manager=files.manager,
         databases_left_out=work.selected.dropped if work.selected else (),
+        indexes=indexes,
     )
 
 
@@ -244,8 +253,9 @@ def _later_user() -> Account | None:
     return None if os.geteuid() == 0 and user.name == "nobody" else user
 
 
-def _installed(find_binaries: Callable[[int], Binaries] | None, plan: Plan) -> Binaries | None:
+def _installed(request: RecoveryRequest, plan: Plan) -> Binaries | None:
     """Without a start, the programs are optional: the folder may be meant for another machine."""
+    find_binaries = None if request.for_other_machine else request.find_binaries
     try:
         return find_binaries(plan.snapshot.major) if find_binaries else None
     except (NotFound, BadInput):
@@ -271,44 +281,6 @@ async def _leave_to_user(
         work.progress_log.note(f"the user {owner.name} has no access to {closed}; before the start: chmod o+x {closed}")
 
 
-async def _replay(work: _Work, plan: Plan, replay: Replay, files: ServerFiles, server: Server) -> Promoted:
-    stop, last_check = replay.stop, work.connections.last_check
-    await asyncio.to_thread(replay.destination.hand_over, server.account)
-    await files.write_for(server, work.record)
-    if work.selected:
-        work.selected.reserve(server)
-    await asyncio.to_thread(unlock, replay.destination)
-    async with privately(server) if last_check or work.selected else nullcontext():
-        promoted = await start_and_promote(
-            server,
-            work.vault.clock,
-            work.progress_log,
-            segment_size=plan.snapshot.segment_size,
-            total=stop.end - plan.snapshot.start,
-            last_commit=shown(stop.last_commit),
-        )
-        if files.chosen_end:
-            mark_chosen_end(server, promoted)
-        await files.settle(server)
-    if work.selected:
-        await work.selected.finish(server, work.vault.clock, work.progress_log)
-    if last_check:
-        await check_while_stopped(replay.destination, last_check)
-        await server.start()
-    await work.connections.separate(server)
-    return promoted
-
-
-async def _replay_and_stop(work: _Work, plan: Plan, replay: Replay, files: ServerFiles, server: Server) -> Promoted:
-    try:
-        promoted = await _replay(work, plan, replay, files, server)
-        await server.stop("fast", timeout=math.inf)  # the checkpoint writes what the replay has changed
-    finally:
-        server.kill()
-    server.log_file.unlink()
-    return promoted
-
-
 @dataclass
 class _Work:
     """Plans the recovery and places the files before the server starts."""
@@ -324,6 +296,7 @@ class _Work:
     manifest: Manifest | None = None
     selected: SelectedDatabases | None = None
     record: ServerRecord | None = None  # of the old server
+    machine: RecoveryMachine | None = None
 
     async def plan(self, request: RecoveryRequest) -> tuple[Plan, Destination, Binaries | None]:
         only, start, wal_dir = request.only, request.start, request.wal_dir
@@ -333,7 +306,9 @@ class _Work:
             if only is not None:
                 self.progress_log.note(single_store_note(only, log.extent.end))
             newest_major = max(self.search.snapshots, key=lambda each: each.part).major
-            binaries = programs_for(plan.snapshot, newest_major, start.find_binaries) if start else None
+            binaries = (
+                programs_for(plan.snapshot, newest_major, start.find_binaries) if start else _installed(request, plan)
+            )
             planned = await self._destination(plan, log, request.tablespaces, wal_dir)
             destination = self.old.destination(planned, plan.snapshot) if self.old else planned
             self.manifest = await self.vault.restorable(plan.snapshot.id)
@@ -348,9 +323,9 @@ class _Work:
                     "pg_wal was a link on the old server, and is a plain folder here; to put the WAL on its own "
                     "volume again, add --wal-dir DIR"
                 )
-            if start and binaries:
+            if start:
                 check_access(destination, account(start.run_as))
-                await asyncio.to_thread(self._check_needs, binaries, start.settings)
+            await self._admit(request, binaries)
             if self.old and self.old.control:  # `Replacement` claims it
                 destination.check_roots(claimed=set(self.old.folders.roots()))
                 await check_last_commit(destination.into, self.search, log, accept_loss=request.accept_loss)
@@ -398,6 +373,8 @@ class _Work:
                 await asyncio.to_thread(self.selected.part.create_placeholders, destination)
             replay = await prepare_replay(destination, plan, self.log, found, self.progress_log)
             self.record = await self._settings_at(replay.stop, plan, self.manifest, self.log)
+            if self.machine and self.record and self.record.replaces_files:
+                await self.machine.admit(self.record)
             await note_guard(self.search, self.log.extent, replay.stop)
             await self.connections.decided()
         return fetched, replay, moment_of(plan, replay.stop, self.log.extent, self.search.point_at)
@@ -442,15 +419,28 @@ class _Work:
             for_patroni=start is not None and start.for_patroni,
         )
 
-    def _check_needs(self, binaries: Binaries, chosen: Mapping[str, str]) -> None:
-        """Report missing features of the local PostgreSQL before anything is fetched.
+    async def _admit(self, request: RecoveryRequest, binaries: Binaries | None) -> None:
+        """Check this machine against the snapshot's record, before anything is fetched."""
+        start, check = request.start, None
+        if start and binaries:
+            await asyncio.to_thread(check_chosen, binaries, start.settings)
+        if binaries:
+            check = MachineCheck(binaries, self.progress_log, start.run_as if start else None)
+            check.tolerates = request.open_anyway or start is None
+            check.way_out = "" if request.drill else "or add --open-anyway to go on without it"
+        self.machine = RecoveryMachine(check, self.progress_log, starts=start is not None, only=request.databases)
+        await self.machine.admit(self.record)
 
-        Raises BadInput for fatal ones.
-        """
-        check_chosen(binaries, chosen)
-        if self.record:
-            for sentence in missing_features(self.record, inspect_features(binaries, self.record)):
-                self.progress_log.note(sentence)
+    async def index_rebuild(self, request: RecoveryRequest, plan: Plan, replay: Replay) -> IndexRebuild | None:
+        """What makes the replayed databases right for this machine; None if they are known to be right."""
+        if self.machine is None or (check := self.machine.check) is None:
+            return None
+        # On a later timeline, another machine may have rebuilt the indexes before its settings were recorded.
+        other_timeline = bool(check.recorded) and replay.stop.timeline != plan.snapshot.timeline
+        if not await self.machine.needs_inspection(log_adds_needs=replay.creates_database or other_timeline):
+            return None
+        way_out = "" if request.drill else "add --open-anyway"
+        return IndexRebuild(check, self.progress_log, request.open_anyway, way_out, shows_values=not request.drill)
 
 
 def _server(start: ServerOptions, binaries: Binaries, destination: Destination, clock: Clock) -> Server:

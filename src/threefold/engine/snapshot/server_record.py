@@ -12,7 +12,8 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
+from threefold.engine.health.database_needs import read_needs
+from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
 from threefold.postgres.conninfo import checked_conninfo
@@ -23,8 +24,6 @@ from threefold.storage.vault.server_record import (
     CONF,
     HBA,
     IDENT,
-    Collation,
-    DatabaseNeeds,
     HbaRule,
     IdentMapping,
     LogicalSlot,
@@ -33,7 +32,6 @@ from threefold.storage.vault.server_record import (
     grant_rules,
 )
 
-_DATABASE_S: Final = 10.0
 _APPLICATION: Final = "threefold snapshot"
 _ATTEMPTS: Final = 3
 _FILES: Final = {"config_file": CONF, "hba_file": HBA, "ident_file": IDENT}
@@ -68,23 +66,6 @@ SELECT slot_name, plugin, database, coalesce(to_jsonb(s) ->> 'two_phase', 'false
 # A line that PostgreSQL cannot parse has only NULLs. A hostssl line has its fields and an error while ssl is off.
 _RULES: Final = "SELECT type, database, user_name, address, netmask, auth_method, options FROM pg_hba_file_rules"
 _MAPPINGS: Final = "SELECT map_name, sys_name, pg_username FROM pg_ident_file_mappings"
-_DATABASES: Final = "SELECT datname FROM pg_database WHERE datallowconn AND datname <> 'template1' ORDER BY datname"
-_COLLATIONS: Final = """\
-SELECT d.datlocprovider AS provider, d.datcollversion AS version,
-       coalesce(to_jsonb(d) ->> 'datlocale', to_jsonb(d) ->> 'daticulocale', d.datcollate) AS locale
-  FROM pg_database d WHERE d.datname = current_database() AND d.datcollversion IS NOT NULL
-UNION
-SELECT c.collprovider, c.collversion,
-       coalesce(to_jsonb(c) ->> 'colllocale', to_jsonb(c) ->> 'colliculocale', c.collcollate)
-  FROM pg_collation c WHERE c.collversion IS NOT NULL
-   AND EXISTS (SELECT FROM pg_attribute a WHERE a.attcollation = c.oid AND a.attrelid >= 16384)"""
-# pg_trgm before PostgreSQL 18, pg_bigm and the hash function of "char" use C's char, which has a sign on x86 only.
-_CHAR_INDEXES: Final = """\
-SELECT DISTINCT i.indexrelid::regclass::text AS name
-  FROM pg_index i JOIN pg_opclass o ON o.oid = ANY (i.indclass) JOIN pg_am a ON a.oid = o.opcmethod
-  JOIN pg_class c ON c.oid = i.indexrelid AND c.relkind = 'i' AND c.relpersistence <> 't'
- WHERE o.opcname IN ('gin_trgm_ops', 'gist_trgm_ops') AND current_setting('server_version_num')::int < 180000
-    OR o.opcname = 'gin_bigm_ops' OR o.opcname = 'char_ops' AND a.amname = 'hash' ORDER BY 1"""
 _WAL_FILES: Final = """\
 SELECT name, extract(epoch FROM modification)::float8 AS modified, extract(epoch FROM now())::float8 AS now
   FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$' AND NOT pg_is_in_recovery()"""
@@ -105,14 +86,19 @@ class Observed:
 async def record_server(dsn: str) -> ServerRecord:
     """The record for a snapshot. Raises ThreefoldError if the primary does not answer at all."""
     dsn = await primary_dsn(dsn)
-    record = await _configuration(dsn)
+    record = await with_needs(await _configuration(dsn), dsn)
     async with read_only_session(dsn, application_name=_APPLICATION) as sql:
         return replace(
             record,
-            slots=tuple(LogicalSlot(**row) for row in await _rows(sql, _SLOTS)),
-            databases=tuple([await _needs(dsn, row["datname"]) for row in await _rows(sql, _DATABASES)]),
+            slots=tuple(LogicalSlot(**row) for row in await sql.rows(_SLOTS)),
             wal_changed=await _wal_changed(sql),
         )
+
+
+async def with_needs(record: ServerRecord, dsn: str) -> ServerRecord:
+    """Add what the databases need of a machine, and what this server's machine offers. Raises ThreefoldError."""
+    databases, installation = await read_needs(dsn, _APPLICATION)
+    return replace(record, databases=databases, installation=installation)
 
 
 def completed(record: ServerRecord, paths: Collection[str], wal_mtime: int | None, progress: Progress) -> ServerRecord:
@@ -142,7 +128,7 @@ async def _wal_changed(sql: SqlLink) -> float:
     files = await _permitted_rows(sql, _WAL_FILES)
     if not files:
         return 0.0
-    (last,) = await _rows(sql, _LAST_WRITTEN)
+    (last,) = await sql.rows(_LAST_WRITTEN)
     unused = (file["modified"] for file in files if file["name"] > last["name"])
     return float(max(unused, default=files[0]["now"]))
 
@@ -151,7 +137,7 @@ async def observe_configuration(dsn: str) -> Observed:
     """The settings and access rules of a primary. Raises ThreefoldError, also for a server in recovery."""
     record = await _configuration(dsn)
     async with read_only_session(dsn, application_name=_APPLICATION) as sql:
-        (row,) = await _rows(sql, _POSITION)
+        (row,) = await sql.rows(_POSITION)
     return Observed(record, row["system_identifier"], int(row["timeline"], 16), Lsn.parse(row["lsn"]))
 
 
@@ -159,16 +145,16 @@ async def _configuration(dsn: str) -> ServerRecord:
     """Read in a new session, which has the postmaster's time of the reload. Read again after a reload in between."""
     for _ in range(_ATTEMPTS):
         async with read_only_session(dsn, application_name=_APPLICATION) as sql:
-            (before,) = await _rows(sql, _LOADED)
+            (before,) = await sql.rows(_LOADED)
             record = await _read(dsn, sql, before)
-            if await _rows(sql, _LOADED) == [before]:
+            if await sql.rows(_LOADED) == [before]:
                 return record
     raise Unavailable("the primary reloads its configuration continually", hint="try again later")
 
 
 async def _read(dsn: str, sql: SqlLink, server: dict[str, Any]) -> ServerRecord:
-    paths = {row["name"]: row["value"] or "" for row in await _rows(sql, _PATHS)}
-    names = await _rows(sql, _NAMES)
+    paths = {row["name"]: row["value"] or "" for row in await sql.rows(_PATHS)}
+    names = await sql.rows(_NAMES)
     settings = await _settings(dsn, sql)
     hba, ident, custom = [await _permitted_rows(sql, query) for query in (_RULES, _MAPPINGS, _CUSTOM)]
     # PostgreSQL does not load a file with an error, and its other lines alone may admit more.
@@ -192,24 +178,13 @@ async def _read(dsn: str, sql: SqlLink, server: dict[str, Any]) -> ServerRecord:
     return replace(record, hba_hidden=hba is None and record.in_folder(paths.get("hba_file", "")) is None)
 
 
-async def _rows(sql: SqlLink, query: str) -> list[dict[str, Any]]:
-    """Rows with text as str. A database in SQL_ASCII returns bytes in any encoding."""
-    return [{name: _text(value) for name, value in row.items()} for row in await sql.rows(query)]
-
-
-def _text(value: Any) -> Any:
-    if isinstance(value, bytes):
-        return value.decode(errors="surrogateescape")
-    return [_text(each) for each in value] if isinstance(value, list) else value
-
-
 async def _settings(dsn: str, sql: SqlLink) -> tuple[Setting, ...]:
     """The server's own values.
 
     Where ALTER ROLE or our session hides a value, SHOW on a replication connection reads it: PostgreSQL applies neither
     there.
     """
-    rows = await _rows(sql, _SETTINGS)
+    rows = await sql.rows(_SETTINGS)
     hidden = {row["name"]: row["boot_val"] for row in rows if row["of_session"]}
     values = {row["name"]: row["value"] or "" for row in rows if not row["of_session"]}
     if hidden:
@@ -225,26 +200,6 @@ async def _settings(dsn: str, sql: SqlLink) -> tuple[Setting, ...]:
 async def _permitted_rows(sql: SqlLink, query: str) -> list[dict[str, Any]] | None:
     """None if the role may not read them."""
     try:
-        return await _rows(sql, query)
+        return await sql.rows(query)
     except BadInput:  # insufficient_privilege
         return None
-
-
-async def _needs(dsn: str, name: str) -> DatabaseNeeds:
-    try:
-        async with read_only_session(dsn, dbname=name, application_name=_APPLICATION, timeout_s=_DATABASE_S) as sql:
-            extensions = await _rows(sql, "SELECT extname FROM pg_extension ORDER BY extname")
-            (compressed,) = await _rows(
-                sql, "SELECT EXISTS (SELECT FROM pg_attribute WHERE attcompression = 'l') AS lz4"
-            )
-            collations = await _rows(sql, _COLLATIONS)
-            indexes = await _rows(sql, _CHAR_INDEXES)
-    except ThreefoldError:
-        return DatabaseNeeds(name)
-    return DatabaseNeeds(
-        name,
-        tuple(Collation(row["provider"], row["locale"] or "", row["version"]) for row in collations),
-        tuple(row["extname"] for row in extensions),
-        lz4=compressed["lz4"],
-        char_indexes=tuple(row["name"] for row in indexes),
-    )

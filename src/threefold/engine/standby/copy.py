@@ -17,6 +17,7 @@ from typing import Any
 
 from threefold.engine.recover.conf_files import overrides
 from threefold.engine.recover.folder.destination import Destination, disk_errors, read_marker
+from threefold.engine.recover.machine.check import MachineCheck
 from threefold.engine.recover.plan.log import LogExtent, LogOpener, OpenLog, open_fenced_log, open_log_quickly
 from threefold.engine.recover.plan.replay_plan import choose, segment_begin
 from threefold.engine.recover.plan.targets import Latest
@@ -29,6 +30,7 @@ from threefold.engine.recover.wal.uncommitted import move_warnings
 from threefold.engine.recover.wal.wal_files import place_wal
 from threefold.engine.recover.wal.wal_scan import between
 from threefold.engine.standby.differences import Notes, own_settings
+from threefold.engine.standby.machine_fit import first_needs
 from threefold.engine.standby.settings import max_ahead_bytes, standby_overrides
 from threefold.engine.standby.tablespaces import delete_unused, folders_for
 from threefold.kernel.clock import Clock
@@ -102,7 +104,9 @@ async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:
         progress.note(note)
     plan = choose(catalogue.summaries, log.extent, Latest())
     snapshot = plan.snapshot
-    deps.find_binaries(snapshot.major)  # raises before anything is changed
+    binaries = deps.find_binaries(snapshot.major)  # raises before anything is changed
+    manifest = await vault.restorable(snapshot.id)
+    await MachineCheck(binaries, progress, tolerates=True).add(manifest.server)
     if rebuild:
         await _same_system(deps, into, log.extent)
     folders = folders_for(into, [each.oid for each in snapshot.tablespaces])
@@ -129,7 +133,6 @@ async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:
         with disk_errors(into):
             set_writable(into, writable=True)
             delete_unused(into, folders.values())
-    manifest = await vault.restorable(snapshot.id)
 
     # The rest of the log follows during the replay, because it may be larger than the disk.
     size = snapshot.segment_size
@@ -155,6 +158,7 @@ async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:
         )
         destination.release()
         record |= {"notes": notes.texts, "recorded": server is not None, "settings": server.document if server else ""}
+        record["machine"] = first_needs(manifest.server, server)
         destination.mark({**record, "finished": True, "adapted": False, "finished_at": deps.clock.now().isoformat()})
     return Prepared("rebuilt" if rebuild else "restored", snapshot.id, snapshot.size, fetched)
 

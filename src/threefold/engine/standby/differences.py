@@ -124,6 +124,7 @@ def differences(server: Server) -> list[str]:
         found.append("pg_hba.conf begins with two more rules: they admit Threefold's role from its machine by password")
     if primary.get("archive_mode", "off").lower() not in {"off", "false", "no", "0"}:
         found.append(_archive_note(server, primary.get("archive_command", "")))
+    found += _marked(data_dir, "machine", {}).get("faults", ())  # machine_fit.py
     restored = tuple(f"{name} is " for name in local_overrides(data_dir))
     return found + [note for note in _marked(data_dir, "notes", ()) if not note.startswith(restored)]
 

@@ -17,6 +17,7 @@ from threefold.kernel.deadline import deadline
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.server_errors import one_line
+from threefold.postgres.text_loader import with_text
 
 _TIMEOUT_S: Final = 5.0
 _WAITS_FOR_WAL: Final = frozenset({"RecoveryWalStream", "RecoveryRetrieveRetryInterval"})
@@ -118,7 +119,7 @@ class StandbyQueries:
             if connection is None or connection.closed:
                 async with asyncio.timeout(_TIMEOUT_S):
                     connection = await psycopg.AsyncConnection.connect(self.conninfo, autocommit=True)
-                self._connection = connection
+                self._connection = with_text(connection)
             with deadline(connection.pgconn.socket, _TIMEOUT_S):
                 cursor = await connection.execute(query.encode())
                 return await cursor.fetchall()

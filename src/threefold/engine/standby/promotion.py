@@ -19,6 +19,7 @@ from threefold.engine.standby.differences import differences
 from threefold.engine.standby.feed import put_histories, taken_timelines
 from threefold.engine.standby.files_copy import newest_moment
 from threefold.engine.standby.log_feeder import LogFeeder, pg_wal_of
+from threefold.engine.standby.machine_fit import REBUILDS
 from threefold.engine.standby.position import StandbyPosition
 from threefold.engine.standby.server import POLL_S, StandbyRunner
 from threefold.engine.standby.settings import SYNCHRONOUS_STANDBY_NAMES, kept_when_promoted, standby_overrides
@@ -105,18 +106,24 @@ class Promotion:
         After an interrupted call, a second one returns the result of the promotion. Raises Unavailable, with
         PostgreSQL's message.
         """
-        server = self._runner.server
+        server, machine = self._runner.server, self._follower.machine
+        primary_limits, rebuilt = read_limits(self._data_dir), []
+        if machine.is_unfinished:
+            rebuilt = await machine.promote(self._runner)
         if server.pid is None:
             await self._runner.launch()
         position = await self._runner.position()
-        last_commit, primary_limits = "", read_limits(self._data_dir)
+        last_commit = ""
         if not position.primary:
             await self._runner.detach()
             await self._prepare_promotion(settings, position)
             ((last_commit,),) = await self._runner.queries.rows(
                 "SELECT coalesce(pg_last_xact_replay_timestamp()::text, '')"
             )
-            await server.promote()
+            if machine.needs_inspection:
+                rebuilt = await machine.promote(self._runner)
+            else:
+                await server.promote()
             while not (position := await self._runner.position()).primary:
                 await self._deps.clock.sleep(POLL_S)
         control = await read_control(server.binaries, self._data_dir)
@@ -131,6 +138,8 @@ class Promotion:
             for name, value in control.limits.items()
             if value != primary_limits[name]
         ]
+        self._runner.differences = [each for each in self._runner.differences if REBUILDS not in each] + rebuilt
+        machine.forget()
         self._runner.forget_replay()
         path = self._data_dir / "pg_wal" / history_name(position.timeline)
         history = parse_history(position.timeline, path.read_bytes() if path.exists() else None)

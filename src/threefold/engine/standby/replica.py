@@ -18,6 +18,7 @@ from threefold.engine.protect.comparison import wal_of_primary
 from threefold.engine.protect.continuity import NewPart, continuation, history_mismatch, wal_diverged, wal_removed
 from threefold.engine.recover.conf_files.managed_files import PATRONI_CACHE
 from threefold.engine.recover.folder.destination import Destination, disk_errors
+from threefold.engine.recover.machine.check import MachineCheck
 from threefold.engine.recover.plan.log import OpenLog
 from threefold.engine.recover.plan.replay_plan import Plan, choose
 from threefold.engine.recover.plan.targets import Latest
@@ -29,7 +30,7 @@ from threefold.engine.recover.wal.wal_files import BackgroundWal
 from threefold.engine.recover.wal.wal_scan import between, created_tablespaces
 from threefold.engine.standby.copy import CopyDeps
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import Refused
+from threefold.kernel.errors import BadInput, NotFound, Refused
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.server_errors import MissingFile
@@ -38,6 +39,7 @@ from threefold.postgres.wal.tablespace_records import same_but_for_tablespaces
 from threefold.postgres.wal.timeline import History, begins_at, parse_history
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Manifest, Tablespace
+from threefold.storage.vault.server_record import ServerRecord
 
 _COMPARED_BYTES: Final = 8 * PAGE_BYTES
 _FALLBACK: Final = "Patroni tries the next of its create_replica_methods"
@@ -55,6 +57,7 @@ async def make_replica(deps: CopyDeps, into: Path, *, source: str, wal_dir: Path
     plan = choose((await vault.catalogue()).summaries, log.extent, Latest())
     snapshot = plan.snapshot
     manifest = await vault.restorable(snapshot.id)
+    await _check_machine(deps, snapshot.major, manifest.server)
     destination = Destination.of(into, snapshot.tablespaces, _same_paths(snapshot.tablespaces), wal_dir)
     record: dict[str, Any] = {
         "what": "a replica for Patroni, created by threefold standby",
@@ -74,6 +77,22 @@ async def make_replica(deps: CopyDeps, into: Path, *, source: str, wal_dir: Path
         unlock(destination)
         destination.mark({**record, "finished": True, "finished_at": deps.clock.now().isoformat()})
     return plan
+
+
+async def _check_machine(deps: CopyDeps, major: int, record: ServerRecord | None) -> None:
+    """Refuse a node that sorts differently. Patroni promotes it without us, so nothing would rebuild its indexes."""
+    try:
+        check = MachineCheck(deps.find_binaries(major), deps.progress, tolerates=True)
+    except (NotFound, BadInput) as error:  # Patroni may have programs that we do not find
+        deps.progress.note(f"this node's locales and extensions are not checked: {error.message}")
+        return
+    await check.add(record)
+    if differences := await check.differences():
+        raise Refused(
+            f"{'; '.join(differences)}, so a replica here would miss rows, and need a REINDEX after its promotion",
+            hint="give this node the leader's operating system or image; every other method to create it has the same "
+            "fault",
+        )
 
 
 async def _place_log(deps: CopyDeps, log: OpenLog, plan: Plan, destination: Destination) -> None:

@@ -19,6 +19,7 @@ from threefold.engine.standby.differences import (
     primary_settings,
 )
 from threefold.engine.standby.folder import allow_login, noting_reductions, reduce_again, update_marker
+from threefold.engine.standby.machine_fit import MachineFit
 from threefold.engine.standby.server import StandbyRunner
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.storage.quorum.recovery_reader import Extent
@@ -34,6 +35,7 @@ class SettingsFollower:
         self._runner = runner
         self._deps = deps
         self._data_dir = runner.data_dir
+        self.machine = MachineFit(runner.data_dir, deps.progress)
 
     async def adapt(self) -> None:
         """Adapt the files of the stopped standby to this machine."""
@@ -42,6 +44,7 @@ class SettingsFollower:
                 await adapt_standby_files(self._data_dir, self._runner.server, notes, self._runner.settings)
             allow_login(self._data_dir, self._runner.place.login)
             update_marker(self._data_dir, adapted=True)
+        await self.machine.assess(self._runner.server)
 
     async def read_newer(self, log: OpenLog | None = None, fenced: Extent | None = None) -> NewerSettings:
         """Read the primary's settings, with ``fenced`` only from the stores that answered then. Needs no lock."""
@@ -71,6 +74,7 @@ class SettingsFollower:
                 "SELECT lower(name) FROM pg_settings WHERE context = 'postmaster'"
             )
             try:
+                await self.machine.assess(self._runner.server, record)
                 restart = not (await self._carry_over(record)).isdisjoint(name for (name,) in at_start)
             except ThreefoldError as error:
                 trouble = error

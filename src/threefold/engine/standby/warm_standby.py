@@ -65,6 +65,7 @@ class Standby:
             case FolderAction.KEEP:
                 if (found.marker or {}).get("adapted") is False:
                     await self.settings.adapt()
+                await self.settings.machine.assess(self.server)
                 return Prepared("kept")
             case FolderAction.RESTORE:
                 replace = False
@@ -102,7 +103,7 @@ class Standby:
             return Prepared(made.how, made.snapshot, made.bytes_needed, made.bytes_fetched, why)
         record = None if (self.data_dir / "postgresql.conf").exists() else await newest_record(self._deps)
         with disk_errors(self.data_dir):
-            update_marker(self.data_dir, foreign="", adapted=False, notes=[])
+            update_marker(self.data_dir, foreign="", adapted=False, notes=[], machine={})
             if record is not None:
                 with keeping_notes(self.data_dir, self._deps.progress) as notes:
                     write_files(self.data_dir, notes, record)

@@ -47,6 +47,16 @@ def of_standbys(agents: Mapping[str, AgentStatus], now: datetime, *, active: str
         else:
             text = f"the standby at {site} cannot take over: {agent.copy_why or 'it is being prepared'}"
             yield Finding(fault, True, text, str(agent.position.get("hint") or "see the log of its agent"))
+        if "machine" in agent.position or site == active:
+            yield _of_machine(site, () if site == active else agent.position["machine"])
+
+
+def _of_machine(site: str, faults: Sequence[str]) -> Finding:
+    """The standby's machine lacks what the primary needs, or sorts differently (standby/machine_fit.py)."""
+    if not faults:
+        return Finding(f"standby-machine/{site}", False, f"the machine at {site} can run the database as it is")
+    hint = f"give {site} the primary's operating system and packages, then restart its agent and its PostgreSQL"
+    return Finding(f"standby-machine/{site}", True, f"at the standby {site}, {'; '.join(faults)}", hint)
 
 
 @dataclass(frozen=True, slots=True)

@@ -47,8 +47,9 @@ class SingleUser:
         found = _FOUND.findall(result.stdout)
         if result.returncode or (query and not found):
             output = result.stderr.decode(errors="replace").strip().splitlines()
+            fatal = next((at for at, line in enumerate(output) if "FATAL" in line), max(len(output) - 3, 0))
             raise Unavailable(
-                f"PostgreSQL's single-user mode failed in database {database}: {'; '.join(output[-3:])}",
+                f"PostgreSQL's single-user mode failed in database {database}: {'; '.join(output[fatal : fatal + 3])}",
                 hint=f"check that no server runs on {self.data_dir}, then run the same command again",
             )
         return list(json.loads(bytes.fromhex(found[-1].decode()))) if query else []
@@ -57,7 +58,7 @@ class SingleUser:
         settings = {**self.settings, "exit_on_error": "on", "log_destination": "stderr", "logging_collector": "off"}
         flags = [part for name, value in settings.items() for part in ("-c", f"{name}={value}")]
         return subprocess.run(
-            [self.binaries.program("postgres"), "--single", *flags, "-D", self.data_dir, database],
+            [self.binaries.program("postgres"), "--single", *flags, "-D", self.data_dir, "--", database],
             input=script.encode(),
             env={**{name: os.environ[name] for name in _ENVIRONMENT if name in os.environ}, "LC_ALL": "C"},
             capture_output=True,

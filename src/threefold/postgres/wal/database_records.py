@@ -22,6 +22,7 @@ from threefold.postgres.wal.record_search import HEADER_BYTES, WholeRecord
 from threefold.postgres.wal.splitter import invalid_wal
 
 COPY_DATABASE: Final = (4, 0x00)
+CREATE_DATABASE: Final = (4, 0x10)  # with the strategy wal_log, the default
 DROP_DATABASE: Final = (4, 0x20)
 UPDATE_IN_PLACE: Final = (10, 0x70)
 

@@ -1,7 +1,7 @@
 """Server properties that a base backup does not contain, recorded with each snapshot.
 
 These are configuration files outside the data directory, command-line settings, logical replication slots, and
-requirements for the PostgreSQL installation (extensions, collation versions). They are stored as JSON, in an optional
+requirements for the PostgreSQL installation (extensions, locales, sort orders). They are stored as JSON, in an optional
 field of the manifest's body. Missing fields have their default values, unknown fields are ignored.
 
 The leader also stores a record as a document after each reload or restart (protect/settings_recorder.py).
@@ -21,6 +21,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.sql_text import identifier, literal
 
 T = TypeVar("T")
+Needs = TypeVar("Needs", "DatabaseNeeds", "Installation")
 
 DOCUMENT_KIND: Final = "settings"
 CONF: Final = "postgresql.conf"
@@ -81,14 +82,28 @@ class LogicalSlot:
 
 @dataclass(frozen=True, slots=True)
 class Collation:
-    """A sort order in use, with the version of the library that the indexes were built with.
+    """A collation that a database uses, and how it behaved on the server (postgres/collations.py).
 
-    ``provider``: c (the C library), i (ICU) or b (built in).
+    ``provider``: c (the C library), i (ICU) or b (built in). ``version``: of the library that the indexes were built
+    with, by the catalog. ``actual``: of the library that the server used. ``sorting`` and ``casing``: the digests of
+    its behaviour; "" if they were not measured. A record of an earlier release has only the first three fields.
     """
 
     provider: str
     locale: str
     version: str
+    ctype: str = ""
+    encoding: str = ""
+    rules: str = ""
+    deterministic: bool = True
+    actual: str = ""
+    sorting: str = ""
+    casing: str = ""
+
+    @property
+    def definition(self) -> Collation:
+        """The collation without what was observed of it. On one machine, equal definitions behave alike."""
+        return replace(self, version="", actual="", sorting="", casing="")
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +115,23 @@ class DatabaseNeeds:
     extensions: Sequence[str] | None = None  # None: the database could not be read
     lz4: bool = False  # columns are compressed with lz4
     char_indexes: Sequence[str] = ()  # quoted names of the indexes that depend on whether C's char has a sign
+    locales: Sequence[str] = ()  # LC_COLLATE and LC_CTYPE, without which no client can connect
+    libraries: Sequence[str] = ()  # those of its functions, as CREATE FUNCTION named them
+    encoding: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Installation:
+    """What the server's machine offered, and so what a database may have begun to use since it was recorded.
+
+    ``version``: PostgreSQL's, such as 17.4. ``libc`` and ``icu``: the collation versions of these libraries, or "".
+    """
+
+    version: str = ""
+    libc: str = ""
+    icu: str = ""
+    extensions: Sequence[str] = ()
+    locales: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +150,7 @@ class ServerRecord:
     ident: Sequence[IdentMapping] | None = None
     slots: Sequence[LogicalSlot] = ()
     databases: Sequence[DatabaseNeeds] = ()
+    installation: Installation | None = None  # None: recorded by an earlier release
     paths: Mapping[str, str] = field(default_factory=dict)  # of `CONF`, `HBA` and `IDENT`
     invalid: Sequence[str] = ()  # `HBA` or `IDENT`, if the file has an error
     loaded: str = ""  # the last reload or start, by the primary's clock, in ISO 8601
@@ -156,6 +189,12 @@ class ServerRecord:
         if not self.data_directory:  # the role lacks pg_read_all_settings
             return False
         return "." not in name or self.known_dotted is None or name in self.known_dotted
+
+    @property
+    def collations(self) -> list[Collation]:
+        """The collations of all databases that depend on a library."""
+        found = (each for database in self.databases for each in database.collations)
+        return list(dict.fromkeys(each for each in found if each.provider != "b"))
 
     def value(self, name: str) -> str | None:
         """The value of a setting; None if it has its default value."""
@@ -228,10 +267,17 @@ def from_json(stored: Mapping[str, Any]) -> ServerRecord:
         ident=None if record.ident is None else _build_each(IdentMapping, record.ident),
         slots=_build_each(LogicalSlot, record.slots),
         databases=tuple(
-            replace(each, collations=_build_each(Collation, each.collations), char_indexes=tuple(each.char_indexes))
+            _with_tuples(replace(each, collations=_build_each(Collation, each.collations)))
             for each in _build_each(DatabaseNeeds, record.databases)
         ),
+        installation=_with_tuples(_build(Installation, stored["installation"])) if record.installation else None,
     )
+
+
+def _with_tuples(built: Needs) -> Needs:
+    """Replace the lists of JSON by tuples, so that a decoded record equals the encoded one."""
+    lists = {each.name: value for each in fields(built) if isinstance(value := getattr(built, each.name), list)}
+    return replace(built, **{name: tuple(value) for name, value in lists.items()})  # type: ignore[arg-type]
 
 
 def _build_each(kind: type[T], stored: Sequence[Any]) -> tuple[T, ...]:

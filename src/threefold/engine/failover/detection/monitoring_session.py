@@ -28,6 +28,7 @@ from threefold.engine.failover.detection.postgres_probe import FULL, STARTING, P
 from threefold.kernel.deadline import shut_down
 from threefold.kernel.words import first_line
 from threefold.postgres.conninfo import checked_conninfo
+from threefold.postgres.text_loader import with_text
 
 APPLICATION_NAME: Final = "threefold sentinel"
 # From the kernel's struct tcp_info: tcpi_state, and tcpi_last_ack_recv in milliseconds.
@@ -81,7 +82,7 @@ class MonitoringSession:
             connection = await psycopg.AsyncConnection.connect(conninfo, autocommit=True, prepare_threshold=None)
         except (psycopg.Error, OSError) as error:
             raise await _no_session(error, probe) from None
-        session = cls(connection, None)
+        session = cls(with_text(connection), None)
         try:
             rows = await session._rows(_IDENTITY)
         except psycopg.Error:

@@ -14,6 +14,7 @@ from typing import Any, Final
 from threefold.engine.failover.policy import StandbyReadiness
 from threefold.engine.failover.switching.site_files import SiteFiles
 from threefold.engine.standby.feed import ForeignCopy, PgWal
+from threefold.engine.standby.machine_fit import machine_faults
 from threefold.engine.standby.position import StandbyPosition
 from threefold.engine.standby.promotion import Promotion
 from threefold.engine.standby.replay import NotReplaying, RepeatsCopy, ReplayFails
@@ -215,6 +216,7 @@ class StandbyManager:
             "streaming": position.streaming,
             "replay_age_s": position.replay_age_s,
             "differences": self._standby.runner.differences,
+            "machine": machine_faults(self._standby.data_dir),
         }
 
     def _not_ready(self, error: ThreefoldError) -> None:

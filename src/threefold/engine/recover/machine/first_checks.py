@@ -9,6 +9,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from threefold.engine.recover.folder.destination import Destination, existing_parent, read_marker
+from threefold.engine.recover.folder.reservation import is_reserved
 from threefold.engine.recover.machine.addresses import check_addresses
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.lsn import Lsn
@@ -72,6 +73,8 @@ def check_access(destination: Destination, user: Account) -> None:
 
 def was_used(into: Path) -> bool:
     """Whether an unfinished recovery's server has committed a transaction. It outlives a killed `threefold recover`."""
+    if is_reserved(into):
+        return False
     record = read_marker(into) or {}
     if "replay_end" not in record:  # then only a folder of an earlier release has a control file
         started = (into / "global" / "pg_control").exists() and not (into / "backup_label").exists()

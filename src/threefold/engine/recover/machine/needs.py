@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from threefold.engine.recover.machine import packages
+from threefold.engine.recover.machine.packages import Installer
+from threefold.kernel.sql_text import setting_list
 from threefold.storage.vault.server_record import ServerRecord
 
 
 @dataclass(frozen=True, slots=True)
 class Need:
-    """Something that a recovery machine must have. ``command`` installs it on Debian and Ubuntu; "": unknown."""
+    """Something that a recovery machine must have. ``command`` installs it on Debian and Ubuntu; "": there is none."""
 
     what: str
     command: str = ""
@@ -17,6 +20,49 @@ class Need:
 
 def machine_needs(record: ServerRecord, major: int) -> list[Need]:
     """List what a machine needs for the server of this record: the programs, locales, extensions and libraries."""
-    extensions = sorted({name for each in record.databases for name in each.extensions or ()} - {"plpgsql"})
-    programs = Need(f"PostgreSQL {major}", f"apt install postgresql-{major}")
-    return [programs, *(Need(f"the extension {name}") for name in extensions)]
+    apt = Installer.APT
+    release = f"{record.installation.version} or a later {major}.x" if record.installation else str(major)
+    built_with = [
+        *["ICU"] * any(each.provider == "i" for each in record.collations),
+        *["lz4"] * any(each.lz4 for each in record.databases),
+    ]
+    programs = f"PostgreSQL {release}" + (f", with {' and '.join(built_with)}" if built_with else "")
+    extensions = sorted(extensions_in_use(record))
+    modules = {name: f"the extension {name}" for name in extensions}
+    for name in map(packages.module_name, preloaded_libraries(record)):
+        modules.setdefault(name, f"the library {name}")
+    own_files = sorted({name for each in record.databases for name in each.libraries if name.startswith("/")})
+    return [
+        Need(programs, packages.for_programs(major, apt)),
+        *(
+            Need(f"the locale {name}", packages.for_locale(name, encoding, apt))
+            for name, encoding in locales_in_use(record).items()
+            if not name.upper().startswith("C.")  # every current C library has C.UTF-8
+        ),
+        *(
+            Need(what, command if (command := packages.for_module(name, major, apt)).startswith("apt-get") else "")
+            for name, what in modules.items()
+            if not packages.is_contrib(name)
+        ),
+        *(Need(f"the library {name}, which no store has") for name in own_files),
+    ]
+
+
+def locales_in_use(record: ServerRecord) -> dict[str, str]:
+    """The locales of the C library that the databases use, each with the encoding of such a database."""
+    found: dict[str, str] = {}
+    for database in record.databases:
+        of_collations = (
+            name for each in database.collations if each.provider == "c" for name in (each.locale, each.ctype)
+        )
+        found |= dict.fromkeys((*database.locales, *of_collations), database.encoding)
+    return {name: found[name] for name in sorted(found.keys() - {"", "C", "POSIX"})}
+
+
+def extensions_in_use(record: ServerRecord) -> set[str]:
+    return {name for each in record.databases for name in each.extensions or ()} - {"plpgsql"}
+
+
+def preloaded_libraries(record: ServerRecord) -> list[str]:
+    preloads = (each for each in record.settings if each.name.endswith("_preload_libraries"))
+    return list(dict.fromkeys(each for setting in preloads for each in setting_list(setting.value)))

@@ -1,158 +1,151 @@
-"""Checks that the local PostgreSQL has what the databases need: extensions, lz4, the same collation versions.
+"""Compares what a server needs with what this machine offers, and names what is missing. Pure.
 
-The check runs before anything is fetched, with the snapshot's record of the server (vault/server_record.py).
+The needs are in the record of the old server (vault/server_record.py). offer.py inspects the machine.
 """
 
 from __future__ import annotations
 
-import ctypes
-import mmap
-import platform
 import re
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from enum import Enum, auto
 from typing import Final
 
-from threefold.kernel.errors import BadInput, NotFound
+from threefold.engine.recover.machine import packages
+from threefold.engine.recover.machine.needs import extensions_in_use, locales_in_use, preloaded_libraries
+from threefold.engine.recover.machine.packages import Installer
 from threefold.kernel.sql_text import identifier
-from threefold.postgres.binaries import Binaries, features
-from threefold.postgres.server.accepted_settings import rejected_settings
-from threefold.storage.vault.server_record import Collation, DatabaseNeeds, ServerRecord
+from threefold.kernel.words import plural
+from threefold.storage.vault.server_record import DatabaseNeeds, ServerRecord
 
-_ICU_LIBRARY: Final = re.compile(rb"libicui18n\.so\.(\d+)")
 _PROCESSORS: Final = {"amd64": "x86_64", "arm64": "aarch64", "powerpc64le": "ppc64le", "powerpc64": "ppc64"}
-_VERSION_BYTES: Final = 4
-_VERSION_TEXT_BYTES: Final = 20
+_SEARCH_PATHS: Final = ("dynamic_library_path", "extension_control_path")
+_NAMED_DATABASES: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
-class LocalFeatures:
-    """The features of the local PostgreSQL.
+class Offer:
+    """What this machine offers to one server. ``extensions``: the installed ones; None: unknown.
 
-    ``extensions``: the installed ones; None: unknown. ``versions``: of the collations that the databases use, where
-    they are known.
+    ``missing_locales`` and ``missing_libraries``: of those that the server's record names.
     """
 
-    extensions: frozenset[str] | None
-    icu: bool
-    lz4: bool
-    versions: dict[Collation, str] = field(default_factory=dict)
+    version: str
+    major: int
+    extensions: frozenset[str] | None = None
+    icu: bool = True
+    lz4: bool = True
+    missing_locales: frozenset[str] = frozenset()
+    missing_libraries: frozenset[str] = frozenset()
+    installer: Installer = Installer.APT
 
 
-def check_chosen(binaries: Binaries, settings: Mapping[str, str]) -> None:
-    """Raise BadInput for a --set setting that the local PostgreSQL does not accept."""
-    for name in rejected_settings(binaries, settings):
-        raise BadInput(
-            f"PostgreSQL {binaries.version} here does not accept {name} = {settings[name]!r}",
-            hint="check the name and the value of --set; the setting's page in PostgreSQL's documentation has both",
-        )
+class Effect(Enum):
+    """What a lack means for the recovered server."""
+
+    WORKS = auto()  # all data can be used
+    PARTLY_WORKS = auto()  # some tables or functions fail, and PostgreSQL says so
+    UNUSABLE = auto()  # clients cannot connect, or the order of the indexes cannot be checked
 
 
-def inspect_features(binaries: Binaries, record: ServerRecord) -> LocalFeatures:
-    """Inspect the installation. Raises BadInput where it cannot replay the log."""
-    compression = record.value("wal_compression")
-    if compression and rejected_settings(binaries, {"wal_compression": compression}):
-        raise BadInput(
-            f"the log contains pages compressed with {compression}, and PostgreSQL in {binaries.bin_dir} is built "
-            f"without {compression}",
-            hint=f"install a PostgreSQL {binaries.major} with {compression}, as the distributions' packages have it",
-        )
-    try:
-        has = features(binaries)
-        extensions, icu = has.extensions, has.icu
-    except NotFound:  # no pg_config: nothing is reported as missing
-        extensions, icu = None, True
-    lz4 = any(each.lz4 for each in record.databases) and bool(
-        rejected_settings(binaries, {"default_toast_compression": "lz4"})
-    )
-    collations = {each for database in record.databases for each in database.collations}
-    versions = {each: version for each in collations if (version := _version(binaries, each, icu=icu))}
-    return LocalFeatures(extensions, icu, not lz4, versions)
+@dataclass(frozen=True, slots=True)
+class Lack:
+    """``what`` reads after "this machine lacks"."""
+
+    what: str
+    command: str
+    effect: Effect
+
+    def __str__(self) -> str:
+        return f"this machine lacks {self.what}; to install it: {self.command}"
 
 
-def missing_features(record: ServerRecord, offered: LocalFeatures) -> Iterator[str]:
-    """A message, with a solution, for each feature that will not work on the recovered server. Pure."""
-    for database in record.databases:
-        wanted = set(database.extensions or ())
-        if extensions := sorted(wanted - (wanted if offered.extensions is None else offered.extensions)):
-            yield (
-                f"database {database.name} uses extensions that are not installed here: {', '.join(extensions)}; "
-                "install their packages for this PostgreSQL"
-            )
-        if database.lz4 and not offered.lz4:
-            yield (
-                f"database {database.name} has columns compressed with lz4, and PostgreSQL here is built without it: "
-                "their values cannot be read; install a PostgreSQL with lz4"
-            )
-        yield from _collations(database, offered)
+def lacks(record: ServerRecord, offer: Offer) -> list[Lack]:
+    """Everything that the server needs and the machine lacks, the gravest first."""
+    return [*_locales(record, offer), *_build(record, offer), *_modules(record, offer), *_release(record, offer)]
 
 
-def other_processor(record: ServerRecord, here: str) -> Iterator[str]:
-    """Notes for a recovery on another kind of processor. ``here``: as `platform.machine` names it. Pure."""
+def _locales(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
+    for name, encoding in locales_in_use(record).items():
+        if name in offer.missing_locales:
+            users = [each for each in record.databases if name in locales_in_use(replace(record, databases=(each,)))]
+            command = packages.for_locale(name, encoding, offer.installer)
+            yield Lack(f"the locale {name}{_used_by(users)}", command, Effect.UNUSABLE)
+
+
+def _build(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
+    programs = packages.for_programs(offer.major, offer.installer)
+    with_icu = [each for each in record.databases if any(used.provider == "i" for used in each.collations)]
+    if with_icu and not offer.icu:
+        yield Lack(f"a PostgreSQL with ICU{_used_by(with_icu)}", programs, Effect.UNUSABLE)
+    if (with_lz4 := [each for each in record.databases if each.lz4]) and not offer.lz4:
+        yield Lack(f"a PostgreSQL with lz4{_used_by(with_lz4)}", programs, Effect.PARTLY_WORKS)
+
+
+def _modules(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
+    """PostgreSQL may find an extension that we do not, if the server has its own search path."""
+
+    def lack(kind: str, name: str, users: str, effect: Effect) -> Lack:
+        command = packages.for_module(packages.module_name(name), offer.major, offer.installer)
+        return Lack(f"the {kind} {name}{users}", f"copy {name} to this machine" if name[0] == "/" else command, effect)
+
+    effect = Effect.WORKS if any(map(record.value, _SEARCH_PATHS)) else Effect.PARTLY_WORKS
+    missing = set() if offer.extensions is None else extensions_in_use(record) - offer.extensions
+    for name in sorted(missing):
+        users = [each for each in record.databases if name in (each.extensions or ())]
+        yield lack("extension", name, _used_by(users), effect)
+    # A missing extension explains the missing libraries of its database.
+    others = [each for each in record.databases if missing.isdisjoint(each.extensions or ())]
+    for name in sorted(offer.missing_libraries):
+        if users := [each for each in others if name in each.libraries]:
+            yield lack("library", name, _used_by(users), effect)
+        elif name in preloaded_libraries(record) and packages.module_name(name) not in missing:
+            yield lack("library", name, ", which the old server preloaded", Effect.WORKS)
+
+
+def _release(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
+    old = record.installation.version if record.installation else ""
+    if old and _numbers(offer.version) < _numbers(old):
+        what = f"the corrections of the old server's PostgreSQL {old}, because it has the older release {offer.version}"
+        yield Lack(what, packages.for_programs(offer.major, offer.installer), Effect.WORKS)
+
+
+def _numbers(version: str) -> tuple[int, ...]:
+    """17.4 gives (17, 4), and 18beta1 gives (18,)."""
+    found = re.match(r"\d+(\.\d+)?", version)
+    return tuple(map(int, found[0].split("."))) if found else ()
+
+
+def _used_by(databases: list[DatabaseNeeds]) -> str:
+    return f" (for {database_names([each.name for each in databases])})"
+
+
+def database_names(names: list[str]) -> str:
+    """Name a few databases, or count many."""
+    if len(names) > _NAMED_DATABASES:
+        return plural(len(names), "database")
+    return f"database{'s' * (len(names) > 1)} {', '.join(names)}"
+
+
+def has_other_processor(record: ServerRecord, here: str) -> bool:
+    """``here``: as `platform.machine` names it."""
     old, new = (_PROCESSORS.get(name.lower(), name.lower()) for name in (record.processor, here))
-    if not old or old == new:
+    return bool(old) and old != new
+
+
+def other_processor(record: ServerRecord, here: str, *, rebuilds: bool) -> Iterator[str]:
+    """Notes for a recovery on another kind of processor. ``rebuilds``: the recovery rebuilds the indexes itself."""
+    if not has_other_processor(record, here):
         return
     yield (
-        f"the old server had the processor {old}, and this machine has {new}. PostgreSQL does not guarantee that its "
-        "files work on another one. Indexes of pg_trgm (before PostgreSQL 18) and pg_bigm, and hash indexes on "
-        'the type "char", may miss rows until they are rebuilt; also those that were created after the snapshot'
+        f"the old server had the processor {record.processor}, and this machine has {here}. PostgreSQL does not "
+        "guarantee that its files work on another one. Indexes of pg_trgm (before PostgreSQL 18) and pg_bigm, and hash "
+        'indexes on the type "char", '
+        + ("are rebuilt" if rebuilds else "may miss rows until they are rebuilt; also those newer than the snapshot")
     )
-    for database in record.databases:
+    for database in () if rebuilds else record.databases:
         if database.char_indexes:
             statements = " ".join(f"REINDEX INDEX {name};" for name in database.char_indexes)
             yield f"after the recovery, in database {database.name}: {statements}"
         elif database.extensions is None:
             yield f"the indexes of database {database.name} are unknown: REINDEX DATABASE {identifier(database.name)};"
-
-
-def _collations(database: DatabaseNeeds, offered: LocalFeatures) -> Iterator[str]:
-    if not offered.icu and any(each.provider == "i" for each in database.collations):
-        yield (
-            f"database {database.name} sorts by ICU, and PostgreSQL here is built without it: what depends on that "
-            "order cannot be used; install a PostgreSQL with ICU"
-        )
-        return
-    for each in database.collations:
-        local_version = offered.versions.get(each, each.version)
-        if local_version != each.version:
-            library = "ICU" if each.provider == "i" else "the C library"
-            quoted = identifier(database.name)
-            yield (
-                f"database {database.name} sorts {each.locale} by {library} {each.version}, "
-                f"and here it is {local_version}: indexes on text may be out of order; "
-                f"after the recovery: REINDEX DATABASE {quoted}; "
-                f"ALTER DATABASE {quoted} REFRESH COLLATION VERSION;"
-            )
-
-
-def _version(binaries: Binaries, collation: Collation, *, icu: bool) -> str:
-    """The collation version that the local PostgreSQL would record; "": unknown."""
-    if collation.provider == "c":
-        return platform.libc_ver()[1] if platform.libc_ver()[0] == "glibc" else ""
-    return _icu_version(binaries, collation.locale) if collation.provider == "i" and icu else ""
-
-
-def _icu_version(binaries: Binaries, locale: str) -> str:
-    """ICU's version for a locale. Its function names contain the major version, which the postgres program links to."""
-    with (
-        (binaries.bin_dir / "postgres").open("rb") as file,
-        mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as program,
-    ):
-        linked = _ICU_LIBRARY.search(program)
-        major = linked[1].decode() if linked else ""
-    try:
-        collator, common = (ctypes.CDLL(f"lib{name}.so.{major}") for name in ("icui18n", "icuuc"))
-        opened = getattr(collator, f"ucol_open_{major}")
-        opened.restype = ctypes.c_void_p
-        status = ctypes.c_int(0)
-        handle = ctypes.c_void_p(opened(locale.encode(), ctypes.byref(status)))
-        if status.value > 0 or not handle:
-            return ""
-        version = (ctypes.c_uint8 * _VERSION_BYTES)()
-        text = ctypes.create_string_buffer(_VERSION_TEXT_BYTES)
-        getattr(collator, f"ucol_getVersion_{major}")(handle, version)
-        getattr(common, f"u_versionToString_{major}")(version, text)
-        getattr(collator, f"ucol_close_{major}")(handle)
-    except (OSError, AttributeError):
-        return ""
-    return text.value.decode()

@@ -22,6 +22,7 @@ from threefold.engine.recover.wal import wal_scan
 from threefold.engine.recover.wal.stop_point import StopPoint, cut, find_stop_point
 from threefold.kernel.folders import sync_folder
 from threefold.kernel.progress import Progress
+from threefold.postgres.wal.database_records import COPY_DATABASE, CREATE_DATABASE
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timeline import parse_history
 
@@ -39,6 +40,7 @@ class Replay:
     stop: StopPoint
     highest_limits: Mapping[str, str]
     last_limits: Mapping[str, str]
+    creates_database: bool = False
 
 
 async def prepare_replay(
@@ -74,7 +76,8 @@ async def prepare_replay(
     destination.withheld_control.touch(mode=0o600)  # PostgreSQL reports one that the snapshot lacks as invalid
     highest, last = wal_scan.limits(limits_of(destination.withheld_control.read_bytes()), replayed, certain)
     await asyncio.to_thread(_release_locked, destination, plan, stop, highest)
-    return Replay(destination, remaining, stop, highest, last)
+    creates_database = any(each.type in {CREATE_DATABASE, COPY_DATABASE} for each in replayed)
+    return Replay(destination, remaining, stop, highest, last, creates_database)
 
 
 def _release_locked(destination: Destination, plan: Plan, stop: StopPoint, limits: Mapping[str, str]) -> None:

@@ -1,4 +1,4 @@
-"""Lets a recovery be refused after its replay, which can take hours, and before the server accepts a write.
+"""Lets a recovery check or change the server after its replay, and before a client can reach it.
 
 PostgreSQL promotes itself at the end of the WAL. So it replays where no client reaches it, and is stopped for the
 check. Without a TCP port, the check cannot mistake it for the old server at the same address.
@@ -20,7 +20,6 @@ from threefold.postgres.server.process import Server
 
 # The server takes no rows from publishers, and keeps the WAL that it has to archive.
 NO_OUTBOUND: Final = {**WORKERS_OFF, "archive_command": "", "archive_library": ""}
-# A commit of ANALYZE would count as a use of the folder (machine/first_checks.py).
 _PRIVATE: Final = {**NO_OUTBOUND, "listen_addresses": "", "autovacuum": "off"}
 
 

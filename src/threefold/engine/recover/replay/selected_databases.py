@@ -4,7 +4,7 @@ A database that is left out has placeholders and no PG_VERSION, so PostgreSQL re
 makes of its files lacks PG_VERSION too. So after the replay, exactly the complete databases have that file.
 
 The result gets its own system identifier, so that no DRaaS server continues the log with it (invariant 16). Until then,
-a line in postgresql.conf prevents every start but that of this recovery (invariant 15).
+the caller keeps the folder reserved (folder/reservation.py).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.engine.recover.folder.destination import disk_errors, write_durably
+from threefold.engine.recover.folder.destination import disk_errors
 from threefold.engine.recover.replay.invalid_pages import REPLAY_SETTINGS, InvalidPages
 from threefold.engine.recover.replay.new_identity import give_new_identifier
 from threefold.engine.recover.snapshot.snapshot_part import SnapshotCatalogs, SnapshotPart, database_of, number_of
@@ -29,13 +29,11 @@ from threefold.postgres.server.process import Server
 from threefold.postgres.server.single_user import SingleUser
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import File, Manifest
-from threefold.storage.vault.server_record import CONF
 
 _BUILT_IN: Final = frozenset({"postgres", "template0", "template1"})
 _PG_DATABASE: Final = 1262
 _NAME_BYTES: Final = 64
 _VERSION: Final = "PG_VERSION"
-_GUARD: Final = "\ndata_directory = '/this recovery is unfinished: run threefold recover again'\n"
 _DATABASES: Final = """SELECT oid::int8, datname AS name, dattablespace AS space,
     ARRAY(SELECT transaction::text::int8 FROM pg_prepared_xacts WHERE database = datname) AS prepared
     FROM pg_database ORDER BY 2"""
@@ -76,12 +74,9 @@ class SelectedDatabases:
 
         return cls(frozenset(names), restored, SnapshotPart.without(manifest, is_left_out))
 
-    def reserve(self, server: Server) -> None:
-        """Let only ``server`` start on the folder, until `finish`."""
-        conf = server.data_dir / CONF
-        with disk_errors(conf):
-            write_durably(conf, conf.read_text(errors="surrogateescape") + _GUARD)
-        server.settings = {**server.settings, **_while_reserved(server)}
+    def prepare(self, server: Server) -> None:
+        """Let ``server`` replay the log over the placeholders, until `finish`."""
+        server.settings = {**server.settings, **REPLAY_SETTINGS}
         self._invalid_pages = InvalidPages(server.log_file)
 
     async def finish(self, server: Server, clock: Clock, progress: Progress) -> None:
@@ -98,10 +93,7 @@ class SelectedDatabases:
             _discard_prepared(folder, others)
             await single.run("template1", [line.format(oid=each["oid"]) for each in others for line in _DROP])
             await asyncio.to_thread(give_new_identifier, server, clock)
-            write_durably(folder / CONF, (folder / CONF).read_text(errors="surrogateescape").replace(_GUARD, ""))
-        server.settings = {
-            name: value for name, value in server.settings.items() if name not in _while_reserved(server)
-        }
+        server.settings = {name: value for name, value in server.settings.items() if name not in REPLAY_SETTINGS}
         self.dropped = [each["name"] for each in others]
         progress.note(f"databases that are left out: {', '.join(map(shlex.quote, self.dropped)) or 'none'}")
 
@@ -136,10 +128,6 @@ async def _find_databases(catalogs: SnapshotCatalogs, names: Collection[str]) ->
         for name in names
         for found in re.finditer(re.escape(os.fsencode(name).ljust(_NAME_BYTES, b"\0")), pages)
     }
-
-
-def _while_reserved(server: Server) -> dict[str, str]:
-    return {"data_directory": str(server.data_dir), **REPLAY_SETTINGS}
 
 
 def _is_complete(folder: Path, database: _Database) -> bool:

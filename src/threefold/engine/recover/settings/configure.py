@@ -7,7 +7,6 @@ replaces their values. access_rules.py does the same for pg_hba.conf and pg_iden
 
 from __future__ import annotations
 
-import platform
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
@@ -24,7 +23,6 @@ from threefold.engine.recover.conf_files.managed_files import (
 )
 from threefold.engine.recover.conf_files.settings_files import conf_lines, effective, of_file, settings_files
 from threefold.engine.recover.folder.destination import write_durably
-from threefold.engine.recover.machine.requirements import other_processor
 from threefold.engine.recover.settings.access_rules import update_access_rules, write_access_rules
 from threefold.kernel.progress import Progress
 from threefold.storage.vault.server_record import CONF, HBA, IDENT, ServerRecord, Setting, grant_rules
@@ -71,8 +69,6 @@ def write_files(into: Path, progress: Progress, server: ServerRecord | None, *, 
     if server is not None:
         _write_settings(into, server, lacking)
     _remove_operator_settings(into, progress, server)
-    for note in other_processor(server, platform.machine()) if server and server.databases else ():
-        progress.note(note)
     _report(
         progress, server, [*_unknown(server, lacking), *write_access_rules(into, progress, server, restored or into)]
     )

@@ -5,15 +5,14 @@ from __future__ import annotations
 import grp
 import os
 import subprocess
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import psutil
 
+from threefold.engine.recover.machine.offer import library_test
 from threefold.engine.recover.settings.local_settings import MachineChecks
-from threefold.kernel.errors import NotFound
-from threefold.postgres.binaries import Account, Binaries, library_folder
+from threefold.postgres.binaries import Account, Binaries
 
 _HUGE_PAGES: Final = Path("/sys/kernel/mm/hugepages")
 _MEMINFO: Final = Path("/proc/meminfo")
@@ -21,24 +20,13 @@ _CGROUP_LIMITS: Final = (Path("/sys/fs/cgroup/memory.max"), Path("/sys/fs/cgroup
 
 
 def inspect_machine(binaries: Binaries, account: Account, data_dir: Path) -> MachineChecks:
-    folder: Path | None = None
-    with suppress(NotFound):
-        folder = library_folder(binaries)
-
-    def has_library(name: str) -> bool:
-        if folder is None:  # unknown: keep the settings, and let PostgreSQL report missing libraries
-            return True
-        path = Path(name.replace("$libdir", str(folder)))
-        path = path if path.is_absolute() else folder / path
-        return path.exists() or any(path.parent.glob(f"{path.name}.*"))
-
     return MachineChecks(
         # The data folder may not belong to PostgreSQL's user yet.
         readable=lambda path: (
             _has_permission(account, "-r", path) if path.startswith("/") else (data_dir / path).exists()
         ),
         writable=lambda path: Path(path).is_dir() and _has_permission(account, "-w", path),
-        has_library=has_library,
+        has_library=library_test(binaries),
         has_group=_has_group,
     )
 

@@ -88,7 +88,8 @@ async def record_at(
         newer,
         invalid=own.invalid,
         slots=own.slots,
-        databases=own.databases,
+        databases=newer.databases or own.databases,
+        installation=newer.installation or own.installation,
         processor=own.processor,
         wal_linked=own.wal_linked,
     )

@@ -13,7 +13,13 @@ from typing import Final
 
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.server.control import LIMITS
-from threefold.postgres.wal.database_records import COPY_DATABASE, DROP_DATABASE, UPDATE_IN_PLACE, invalid_mark
+from threefold.postgres.wal.database_records import (
+    COPY_DATABASE,
+    CREATE_DATABASE,
+    DROP_DATABASE,
+    UPDATE_IN_PLACE,
+    invalid_mark,
+)
 from threefold.postgres.wal.layout import PAGE_BYTES
 from threefold.postgres.wal.record_search import WholeRecord, find_records
 from threefold.postgres.wal.tablespace_records import (
@@ -31,6 +37,7 @@ _TYPES: Final = (
     CREATE_TABLESPACE,
     DROP_TABLESPACE,
     COPY_DATABASE,
+    CREATE_DATABASE,
     DROP_DATABASE,
     UPDATE_IN_PLACE,
     PARAMETER_CHANGE,

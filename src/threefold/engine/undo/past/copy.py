@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 import psycopg
@@ -18,6 +18,7 @@ import psycopg
 from threefold.engine.recover.conf_files.settings_files import conf_lines
 from threefold.engine.recover.folder.destination import Destination, disk_errors
 from threefold.engine.recover.folder.temporary_copy import TemporaryCopy
+from threefold.engine.recover.machine.check import MachineCheck
 from threefold.engine.recover.plan.log import OpenLog
 from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.replay.invalid_pages import REPLAY_SETTINGS, InvalidPages
@@ -28,6 +29,7 @@ from threefold.engine.undo.images import WHOLE_RECOVERY_HINT
 from threefold.engine.undo.past.folder import WORK_DIR_HINT
 from threefold.engine.undo.past.replay_log import ReplayLog
 from threefold.engine.undo.past.selection import LARGE_OBJECTS, files_to_leave_out
+from threefold.engine.undo.past.sort_order import SortOrderGuard
 from threefold.engine.undo.past.wal_feed import PastWal
 from threefold.engine.undo.session import Session, error_text
 from threefold.engine.undo.tables import NotFetched
@@ -118,15 +120,22 @@ class PastCopy:
         self._wal = PastWal(folder.data / "pg_wal", log.extent.segment_size, history, self._server.account, plan.start)
         self._limits = {"max_connections": str(_MIN_CONNECTIONS)}
         self._monitor: Session | None = None
+        self._order: SortOrderGuard | None = None
         self._invalid_pages = InvalidPages(self._server.log_file)
 
     @property
     def position(self) -> int:
         return self._wal.end
 
-    async def create(self, vault: Vault, wanted: frozenset[int], progress: Progress) -> None:
-        """Restore the catalogs and the files with the ``wanted`` numbers, and start the server."""
+    async def create(self, vault: Vault, wanted: frozenset[int], database: str, progress: Progress) -> None:
+        """Restore the catalogs and the files with the ``wanted`` numbers, and start the server.
+
+        Raises BadInput if this machine lacks a locale of ``database``.
+        """
         whole = await vault.restorable(self._plan.snapshot.id)
+        machine = MachineCheck(self._server.binaries, progress, tolerates=True)
+        await machine.add(whole.server and replace(whole.server, settings=()), only=[database])  # it preloads nothing
+        self._order = SortOrderGuard(machine, other_timeline=self.log.extent.timeline != self._plan.snapshot.timeline)
         self.wanted, self.left_out = wanted, await files_to_leave_out(vault, whole, wanted)
         part = SnapshotPart.without(whole, lambda file: number_of(file) in self.left_out)
         manifest = part.manifest
@@ -231,6 +240,8 @@ class PastCopy:
                 session.left_out = self.left_out
                 if self.left_out and (lacking := self.left_out.intersection(await session.column(_CATALOG_FILES))):
                     raise NotFetched("a catalog", lacking)
+                if self._order:
+                    await self._order.restrict(session)
                 await session.configure(login.settings)
                 yield session
             finally:

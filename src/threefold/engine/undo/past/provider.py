@@ -158,7 +158,7 @@ class Past:
                 files |= copy.wanted if copy else frozenset()  # questions may alternate between tables
                 await self.release()
                 copy = self._copy = self._new_copy(stored, plan)
-                await copy.create(stored.vault, files, progress)
+                await copy.create(stored.vault, files, login.database, progress)
             copy.log = stored.log
             await copy.advance(int(plan.end), login, progress)
         except BaseException:

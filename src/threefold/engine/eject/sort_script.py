@@ -1,0 +1,120 @@
+"""Writes the script of an export that replays the WAL, and rebuilds indexes if the machine sorts differently. Pure.
+
+It does with a shell and PostgreSQL alone what recover/replay/indexes.py does, with the same SQL. Its rule is simpler:
+another digest or another version of a collation rebuilds all indexes that may depend on it.
+"""
+
+# ruff: noqa: S608 - the inserted text is our own SQL, or quoted
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from threefold.kernel.sql_text import plain_literal
+from threefold.postgres import text_indexes
+from threefold.postgres.collations import IN_USE, digests_query
+from threefold.storage.vault.server_record import Collation
+
+SCRIPT: Final = "replay.sh"
+_CHANGED: Final = "ARRAY(SELECT oid FROM pg_temp.changed)"
+_SCRIPT: Final = """\
+#!/bin/sh
+# Replays the WAL in the data folder $1 while no client can connect. If this machine sorts text differently than the
+# old server did, it then rebuilds the affected indexes. No server can start on the folder until that has succeeded.
+set -eu
+data=$(realpath "$1")
+lock="data_directory = '/this recovery is unfinished: run {script} again'"
+fail() {{ tail -n 12 "$data.log" >&2; echo "error: the database is not opened; see $data.log" >&2; exit 1; }}
+server() {{
+  postgres "$@" -c data_directory="$data" -c logging_collector=off -c log_destination=stderr \\
+    -D "$data" ${{name+-- "$name"}}
+}} >/dev/null 2>>"$data.log"
+single() {{
+  server --single -c exit_on_error=on -c log_checkpoints=off -c log_min_messages=warning -c log_statement=none \\
+    -c log_min_error_statement=panic
+}}
+list() {{
+  name=$1
+  echo "COPY (SELECT datname FROM pg_database WHERE datname <> 'template0' AND datconnlimit <> -2)" \\
+    "TO PROGRAM 'cat > databases.txt'" | single
+}}
+umask 077
+unset name
+printf '\\n%s\\n' "$lock" >>"$data/postgresql.conf"
+rm -f "$data/recovery.conf"
+socket=$(mktemp -d)
+server -c listen_addresses= -c unix_socket_directories="$socket" -c hot_standby=off -c max_worker_processes=0 &
+until [ ! -e "$data/recovery.signal" ] && [ "$(sed -n 8p "$data/postmaster.pid" 2>/dev/null)" = "ready   " ]; do
+  kill -0 $! 2>/dev/null || fail
+  sleep 0.1
+done
+kill -INT "$(head -n 1 "$data/postmaster.pid")"
+wait $! || fail
+rmdir "$socket"
+list template1 || list postgres || fail
+while IFS= read -r name; do
+  name=$(printf %b "$name")
+  single <<'SQL' || fail
+{sql}
+SQL
+done <"$data/databases.txt"
+grep -vxF "$lock" "$data/postgresql.conf" >"$data/postgresql.conf.new"
+mv "$data/postgresql.conf.new" "$data/postgresql.conf"
+rm "$data/databases.txt"
+sed -n 's/^.*  threefold: //p' "$data.log"
+"""
+
+
+def sort_script(recorded: Iterable[Collation]) -> str:
+    """``recorded``: the collations as the old server's records have them."""
+    statements = [
+        "SET default_transaction_read_only = off",
+        "SET statement_timeout = 0",
+        *text_indexes.PREPARE,
+        "CREATE TEMP TABLE recorded (definition text[], digests text[])",
+        "CREATE TEMP TABLE changed (oid oid)",
+        *(_insert(each) for each in dict.fromkeys(recorded) if each.sorting),
+        _compare(),
+        _rebuild(),
+        *text_indexes.record_versions(_CHANGED),
+    ]
+    return _SCRIPT.format(script=SCRIPT, sql="\n".join(each.replace("\n", " ") for each in statements))
+
+
+def _insert(each: Collation) -> str:
+    definition = each.provider, each.locale, each.ctype, each.rules, str(each.deterministic).lower(), each.encoding
+    arrays = (", ".join(map(plain_literal, values)) for values in (definition, (each.sorting, each.casing)))
+    return "INSERT INTO recorded VALUES (ARRAY[{}], ARRAY[{}])".format(*arrays)
+
+
+def _compare() -> str:
+    with_classes, without = (plain_literal(digests_query("%1$s", deterministic=each)) for each in (True, False))
+    return f"""DO $$ DECLARE item record; here record; BEGIN
+FOR item IN {IN_USE} LOOP
+  EXECUTE format(CASE WHEN item.deterministic THEN {with_classes} ELSE {without} END, item.name) INTO here;
+  INSERT INTO pg_temp.changed SELECT item.oid WHERE item.version <> item.actual OR EXISTS (
+    SELECT FROM pg_temp.recorded WHERE digests <> ARRAY[here.sorting, here.casing]
+       AND definition = ARRAY[item.provider, item.locale, item.ctype, item.rules, item.deterministic::text,
+                              item.encoding]);
+END LOOP; END $$"""
+
+
+def _rebuild() -> str:
+    return f"""DO $$ DECLARE item record; faults text; done int := 0; BEGIN
+FOR item IN SELECT extname FROM pg_extension EXCEPT SELECT name FROM pg_available_extensions LOOP
+  RAISE WARNING 'threefold: this machine lacks the extension % of database %', item.extname, current_database();
+END LOOP;
+FOR item IN {text_indexes.affected_indexes(_CHANGED, _CHANGED)} LOOP
+  SELECT concat_ws('; ', faults, 'index ' || item.name || ': ' || fault || ': ' || coalesce(examples, '')) INTO faults
+    FROM pg_temp.rebuild(item.oid::oid);
+  faults := nullif(faults, ''); done := done + 1; COMMIT;
+END LOOP;
+FOR item IN {text_indexes.affected_partitions(_CHANGED)} LOOP
+  faults := concat_ws('; ', faults, format('partition %s: %s: %s', item.name, item.fault, item.examples));
+END LOOP;
+IF faults IS NOT NULL THEN
+  RAISE 'database % is wrong with this machine''s sort order: %', current_database(), faults;
+ELSIF done > 0 THEN
+  RAISE WARNING 'threefold: indexes of database % rebuilt for this machine (REINDEX): %', current_database(), done;
+END IF; END $$"""

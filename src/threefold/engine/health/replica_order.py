@@ -1,0 +1,63 @@
+"""Finds the nodes of a cluster that sort text differently than the others.
+
+Replicas share the primary's indexes byte for byte. One with another C library or ICU misses rows, and after its
+promotion it damages the indexes. The cluster's manager promotes it without us, so a warning is all that is possible.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+
+from threefold.engine.health.database_needs import read_needs
+from threefold.engine.health.protection import Protection, Reason
+from threefold.kernel.errors import ThreefoldError
+from threefold.postgres import hosts
+from threefold.postgres.host_choice import Host
+from threefold.postgres.sql import read_only_session
+from threefold.storage.vault.server_record import Collation
+
+SUBJECT: Final = "sort-order"
+# Only a restart brings a server other libraries. A new database can bring another collation.
+_STATE: Final = "SELECT concat(pg_postmaster_start_time(), ' ', max(oid), ' ', count(*)) AS state FROM pg_database"
+_measured: dict[str, tuple[str, Sequence[Collation]]] = {}  # by address: the state, and the collations then
+
+
+async def of_nodes(dsn: str, session: str, timeout_s: float) -> dict[str, Reason | None]:
+    """The entry for a forecast. It is empty unless at least two hosts of ``dsn`` answer."""
+    nodes = hosts.split(dsn) if hosts.has_several(dsn) else []
+    answers = await asyncio.gather(*(_collations(each, session, timeout_s) for each in nodes))
+    known = {node.name: found for node, found in zip(nodes, answers, strict=True) if found is not None}
+    return {SUBJECT: disagreement(known)} if len(known) > 1 else {}
+
+
+def disagreement(nodes: Mapping[str, Sequence[Collation]]) -> Reason | None:
+    """The warning about the first collation whose order differs between the nodes. Pure."""
+    orders: dict[Collation, dict[str, list[str]]] = {}
+    for name, collations in nodes.items():
+        for definition, sorting in {each.definition: each.sorting for each in collations if each.sorting}.items():
+            orders.setdefault(definition, {}).setdefault(sorting, []).append(name)
+    for definition, groups in orders.items():
+        if len(groups) > 1:
+            first, *others = (", ".join(names) for names in groups.values())
+            return Reason(
+                Protection.DEGRADED,
+                f"text is sorted by {definition.locale} differently on {first} than on {', '.join(others)}: a replica "
+                "with another order than the primary misses rows, and needs a REINDEX after its promotion",
+                "give all nodes the same operating system or image",
+            )
+    return None
+
+
+async def _collations(node: Host, session: str, timeout_s: float) -> Sequence[Collation] | None:
+    with suppress(ThreefoldError, TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            async with read_only_session(node.dsn, application_name=session, timeout_s=timeout_s) as sql:
+                (row,) = await sql.rows(_STATE)
+            if _measured.get(node.name, ("",))[0] != row["state"]:
+                databases, _ = await read_needs(node.dsn, session)
+                _measured[node.name] = row["state"], [each for database in databases for each in database.collations]
+            return _measured[node.name][1]
+    return None

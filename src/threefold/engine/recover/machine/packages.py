@@ -1,0 +1,101 @@
+"""Builds the commands that install what a recovery needs: PostgreSQL, locales, extensions and libraries. Pure.
+
+The names of packages are those of apt.postgresql.org, which Debian and Ubuntu also use, and of yum.postgresql.org.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from enum import Enum, auto
+from pathlib import PurePosixPath
+from typing import Final
+
+# The extensions and libraries that come with PostgreSQL's own package on Debian.
+_CONTRIB: Final = """
+    _int adminpack amcheck auth_delay auto_explain autoinc basebackup_to_shell basic_archive bloom btree_gin btree_gist
+    citext cube dblink dict_int dict_snowball dict_xsyn earthdistance file_fdw fuzzystrmatch hstore insert_username
+    intagg intarray isn lo ltree moddatetime old_snapshot pageinspect passwordcheck pg_buffercache pg_freespacemap
+    pg_logicalinspect pg_overexplain pg_prewarm pg_stat_statements pg_surgery pg_trgm pg_visibility pg_walinspect
+    pgcrypto pgrowlocks pgstattuple pgxml plpgsql postgres_fdw refint seg sepgsql sslinfo tablefunc tcn tsm_system_rows
+    tsm_system_time unaccent uuid-ossp xml2
+"""
+_LANGUAGE: Final = re.compile(r"pl(perl|python3|tcl)")
+# Most packages have the extension's name, with hyphens. These differ.
+_PACKAGE_NAMES: Final = {
+    "postgis": "postgis-3",
+    "address_standardizer": "postgis-3",
+    "vector": "pgvector",
+    "pg_cron": "cron",
+    "pg_partman": "partman",
+    "pg_repack": "repack",
+    "pg_dirtyread": "dirtyread",
+    "pg_rational": "rational",
+    "pg_similarity": "similarity",
+}
+_SAME_NAME: Final = """
+    hll hypopg ip4r mysql_fdw orafce pg_qualstats pg_stat_kcache pg_wait_sampling pgaudit pglogical pgrouting pgtap
+    plpgsql_check plproxy plr plsh powa repmgr rum semver set_user tds_fdw wal2json
+"""
+_CHARSETS: Final = {"UTF8": "UTF-8", "LATIN1": "ISO-8859-1", "LATIN2": "ISO-8859-2", "LATIN9": "ISO-8859-15"}
+
+
+class Installer(Enum):
+    APT = auto()
+    DNF = auto()
+    IMAGE = auto()  # Threefold's container image, which is built again instead
+
+
+def module_name(library: str) -> str:
+    """The name by which a library is looked up: ``$libdir/postgis-3.so`` gives postgis."""
+    return re.sub(r"(-[\d.]+)?(\.so)?$", "", PurePosixPath(library).name)
+
+
+def is_contrib(name: str) -> bool:
+    return name in _CONTRIB.split()
+
+
+def for_programs(major: int, installer: Installer) -> str:
+    """The command that installs the newest release of this major version, with ICU, lz4 and the contrib modules."""
+    return {
+        Installer.APT: f"apt-get install -y postgresql-{major}",
+        Installer.DNF: f"dnf install -y postgresql{major}-server postgresql{major}-contrib",
+        Installer.IMAGE: _with_image(major),
+    }[installer]
+
+
+def for_module(name: str, major: int, installer: Installer) -> str:
+    """The command that installs an extension or a library. Where its package is unknown, the one that finds it."""
+    if is_contrib(name) or installer is Installer.IMAGE:
+        return for_programs(major, installer)
+    if installer is Installer.DNF:
+        return f"dnf provides {shlex.quote(f'/usr/pgsql-{major}/*/{name}.*')}"
+    if language := _LANGUAGE.search(name):
+        return f"apt-get install -y postgresql-{language[0]}-{major}"
+    known = {each: each.replace("_", "-") for each in _SAME_NAME.split()} | _PACKAGE_NAMES
+    if package := next((known[each] for each in known if name == each or name.startswith(f"{each}_")), None):
+        return f"apt-get install -y postgresql-{major}-{package}"
+    return f"apt-cache search {shlex.quote(name.removeprefix('pg_'))}"
+
+
+def for_locale(locale: str, encoding: str, installer: Installer) -> str:
+    """The command that installs a locale. Debian deletes a locale at the next upgrade unless locale.gen lists it."""
+    if installer is Installer.DNF:
+        return f"dnf install -y {shlex.quote('glibc-langpack-' + re.split('[_.@]', locale)[0])}"
+    name, at, modifier = locale.partition("@")
+    language, _, charset = name.partition(".")
+    charset = _charset(charset) if charset else ""
+    full_name = f"{language}{'.' * bool(charset)}{charset}{at}{modifier}"
+    if installer is Installer.IMAGE:
+        return f"build Threefold's image with --build-arg {shlex.quote(f'LOCALES={full_name}')}"
+    line = f"{full_name} {charset or _CHARSETS.get(encoding, 'UTF-8')}"
+    return f"apt-get install -y locales && echo {shlex.quote(line)} >> /etc/locale.gen && locale-gen"
+
+
+def _charset(name: str) -> str:
+    """The name of a character map for the short form in a locale's name: utf8 gives UTF-8, iso885915 ISO-8859-15."""
+    return re.sub(r"^(UTF|ISO-8859|EUC|KOI8)-?", r"\1-", re.sub(r"^ISO-?", "ISO-", name.upper()))
+
+
+def _with_image(major: int) -> str:
+    return f"build Threefold's image with --build-arg BASE=IMAGE, the database's own image of PostgreSQL {major}"

@@ -1,0 +1,49 @@
+"""Decides whether a collation behaves otherwise on this machine than it did when the indexes were built. Pure.
+
+The digests decide (postgres/collations.py). Versions decide only where there are no digests: for a snapshot of an
+earlier release, for a database that Threefold's role could not read, and for a collation that is newer than the record.
+In doubt a collation counts as changed, because a needless rebuild costs only time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import IntEnum
+
+from threefold.storage.vault.server_record import Collation
+
+
+class Change(IntEnum):
+    NONE = 0
+    CASING = 1  # only lower(), upper() and the classes of letters differ
+    SORTING = 2
+
+
+def change_of(here: Collation, recorded: Iterable[Collation], *, library_differs: bool = False) -> Change:
+    """Compare a collation as it was measured ``here`` with all records of the old server.
+
+    ``here.version`` is that of the recovered catalog. ``library_differs``: another collation of its provider has
+    changed. A log can pass over several machines, so one record that differs is enough.
+    """
+    known = _measured(here, recorded)
+    other_version = here.version != here.actual
+    if not known:
+        return Change.SORTING if other_version or library_differs else Change.NONE
+    rebuilt_since = other_version and all(each.version != here.version for each in known)
+    # In other encodings, the list of words has too few letters to replace the version.
+    too_few_words = here.encoding != "UTF8" and any(each.actual != here.actual for each in known)
+    if rebuilt_since or too_few_words or any(each.sorting != here.sorting for each in known):
+        return Change.SORTING
+    return Change.CASING if any(each.casing != here.casing for each in known) else Change.NONE
+
+
+def only_version_differs(here: Collation, recorded: Iterable[Collation]) -> bool:
+    """Whether an unchanged collation may get this machine's version, which ends PostgreSQL's warning.
+
+    If the old server had that warning too, its indexes may have been wrong already, and the warning stays.
+    """
+    return here.version != here.actual and any(each.actual == here.version for each in _measured(here, recorded))
+
+
+def _measured(here: Collation, recorded: Iterable[Collation]) -> list[Collation]:
+    return [each for each in recorded if each.sorting and each.definition == here.definition]

@@ -1,0 +1,195 @@
+"""Makes the databases of a replayed server right for this machine, before a client can connect.
+
+An index keeps the order of the machine that built it. Where this machine sorts differently, queries miss rows and
+unique indexes accept duplicates, without an error. So the server is stopped, and each database is opened in single-user
+mode: its collations are compared with the old server's, and the indexes that depend on a changed one are rebuilt.
+
+The catalogs decide, not the record of the snapshot, so objects that the log has created are included.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final
+
+from threefold.engine.health.database_needs import DATABASES, CollationReader, listed_needs, with_contents
+from threefold.engine.recover.machine.check import MachineCheck
+from threefold.engine.recover.machine.sort_changes import Change, change_of, only_version_differs
+from threefold.kernel.errors import Refused, Unavailable
+from threefold.kernel.progress import Progress
+from threefold.kernel.words import plural
+from threefold.postgres import text_indexes
+from threefold.postgres.server.process import Server
+from threefold.postgres.server.single_user import SingleUser
+from threefold.postgres.text_indexes import PREPARE, oid_array
+from threefold.storage.vault.server_record import Collation, DatabaseNeeds, ServerRecord
+
+# One start of PostgreSQL rebuilds a batch, in one transaction that keeps the locks of all its tables.
+_BATCH_INDEXES: Final = 50
+_BATCH_BYTES: Final = 256 * 2**20
+_SHOWN_FAULTS: Final = 10
+_MAX_EXAMPLES_LENGTH: Final = 400
+_UNKNOWN_LOCALE: Final = re.compile(r'initialized with LC_(?:COLLATE|CTYPE) "([^"]+)"')
+_SETTINGS: Final = {"lc_messages": "C", "log_min_error_statement": "panic", "log_statement": "none"}
+
+Row = Mapping[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Fault:
+    """An index that cannot be rebuilt, or a partition with misplaced rows. ``examples``: values from the database."""
+
+    database: str
+    kind: str
+    name: str
+    reason: str
+    examples: str
+
+    def __str__(self) -> str:
+        examples = f": {self.examples[:_MAX_EXAMPLES_LENGTH]}" if self.examples else ""
+        return f"{self.kind} {self.name} in database {self.database}: {self.reason}{examples}"
+
+
+class NotOpened(Refused, kind="Refused"):
+    """The data contradicts the sort order of this machine."""
+
+
+@dataclass
+class IndexRebuild:
+    """``open_anyway``: faults are only named, and their indexes marked as invalid. ``way_out``: how to ask for that.
+
+    ``shows_values``: messages may quote the database; a drill's report must not.
+    """
+
+    machine: MachineCheck
+    progress: Progress
+    open_anyway: bool = False
+    way_out: str = ""
+    shows_values: bool = True
+    rebuilt: dict[str, list[str]] = field(default_factory=dict)  # the names of the indexes, by database
+    faults: list[Fault] = field(default_factory=list)
+    _single: SingleUser = field(init=False)
+
+    async def run(self, server: Server) -> None:
+        """Call this when the server is promoted and stopped. Raises BadInput, NotOpened, Unavailable."""
+        settings = {**server.settings, **_SETTINGS}
+        self._single = SingleUser(server.binaries, server.data_dir, server.account, settings, server.before_exec)
+        await self.machine.differences()
+        for database, collations in (await self._inspect()).items():
+            await self._make_right(database, collations)
+        if self.faults and not self.open_anyway:
+            more = len(self.faults) - _SHOWN_FAULTS
+            lines = [*map(str, self.faults[:_SHOWN_FAULTS]), *[f"and {more} more"] * (more > 0)]
+            raise NotOpened(
+                "the database is not opened, because it would give wrong answers with this machine's sort order:\n"
+                + "\n".join(lines),
+                hint="use a machine or an image that sorts like the old server"
+                + (f"; or {self.way_out}, correct these rows, and run REINDEX" if self.way_out else ""),
+            )
+        for sentence in self.outcome():
+            self.progress.note(sentence)
+
+    def outcome(self) -> list[str]:
+        """What was rebuilt, and what is still wrong."""
+        effects = {"partition": "queries may miss these rows", "index": "it is marked as invalid until a REINDEX"}
+        return [
+            *(
+                f"{plural(len(names), 'index', 'indexes')} of database {database} rebuilt for this machine (REINDEX)"
+                for database, names in self.rebuilt.items()
+            ),
+            *(f"{each}; {effects[each.kind]}" for each in self.faults),
+        ]
+
+    async def _inspect(self) -> dict[str, dict[int, Collation]]:
+        """The collations of each database. Raises BadInput if this machine lacks what one of them needs."""
+        listed = await self._databases()
+        await self._require(listed)
+        self.progress.step("inspect", "checking the databases on this machine", total=len(listed), unit="databases")
+        reader, collations, needs = CollationReader(), {}, []
+        for each in listed:
+            rows = partial(self._rows, each.name)
+            collations[each.name] = await reader.in_use(rows)
+            needs.append(await with_contents(each, rows, collations[each.name]))
+            self.progress.advance(1)
+        await self._require(needs)
+        return collations
+
+    async def _require(self, databases: Sequence[DatabaseNeeds]) -> None:
+        settings = self.machine.records[-1].settings if self.machine.records else ()
+        await self.machine.require(ServerRecord(settings=settings, databases=databases))
+
+    async def _databases(self) -> list[DatabaseNeeds]:
+        """List them from the first database that can be opened: any may be dropped, or lack its locale."""
+        recorded = (each.name for record in self.machine.records for each in record.databases)
+        errors: dict[str, Unavailable] = {}
+        for name in dict.fromkeys(("template1", "postgres", "template0", *recorded)):
+            try:
+                return [listed_needs(row) for row in await self._rows(name, DATABASES)]
+            except Unavailable as error:
+                errors[name] = error
+        found = ((name, _UNKNOWN_LOCALE.search(error.message)) for name, error in errors.items())
+        await self._require([DatabaseNeeds(name, locales=(locale[1],)) for name, locale in found if locale])
+        raise errors["template1"]
+
+    async def _make_right(self, database: str, collations: Mapping[int, Collation]) -> None:
+        machine = self.machine
+        changes = {
+            oid: change_of(each, machine.recorded, library_differs=machine.differs_for(each.provider))
+            for oid, each in collations.items()
+        }
+        changed = [oid for oid, change in changes.items() if change]
+        if changed or machine.other_processor:
+            resorted = [oid for oid in changed if changes[oid] is Change.SORTING]
+            await self._rebuild(database, oid_array(resorted), oid_array(changed))
+        renewed = [
+            oid for oid, each in collations.items() if changes[oid] or only_version_differs(each, machine.recorded)
+        ]
+        # After a fault, the old version stays, so that PostgreSQL goes on warning.
+        if renewed and all(each.database != database for each in self.faults):
+            await self._single.run(database, [*PREPARE, *text_indexes.record_versions(oid_array(renewed))])
+
+    async def _rebuild(self, database: str, resorted: str, changed: str) -> None:
+        query = text_indexes.affected_indexes(resorted, changed, other_processor=self.machine.other_processor)
+        indexes = await self._rows(database, query)
+        total = sum(each["size"] for each in indexes)
+        self.progress.step(
+            "reindex", f"rebuilding {plural(len(indexes), 'index', 'indexes')} of {database}", total=total
+        )
+        for batch in _batches(indexes):
+            await self._rebuild_batch(database, {each["oid"]: each["name"] for each in batch})
+            self.progress.advance(sum(each["size"] for each in batch))
+        for row in await self._single.run(database, PREPARE, text_indexes.affected_partitions(changed)):
+            self._add_fault(database, "partition", row["name"], row)
+
+    async def _rebuild_batch(self, database: str, names: Mapping[int, str]) -> None:
+        query = f"SELECT index::int8, r.* FROM unnest({oid_array([*names])}) index, pg_temp.rebuild(index) r"  # noqa: S608
+        failed = []
+        for row in await self._single.run(database, PREPARE, query):
+            if row["fault"]:
+                failed.append(row["index"])
+                self._add_fault(database, "index", names[row["index"]], row)
+            else:
+                self.rebuilt.setdefault(database, []).append(names[row["index"]])
+        if failed and self.open_anyway:
+            await self._single.run(database, [*PREPARE, text_indexes.mark_invalid(oid_array(failed))])
+
+    def _add_fault(self, database: str, kind: str, name: str, row: Row) -> None:
+        examples = (row["examples"] or "") if self.shows_values else ""
+        self.faults.append(Fault(database, kind, name, row["fault"], examples))
+
+    async def _rows(self, database: str, query: str) -> list[dict[str, Any]]:
+        return await self._single.run(database, ["SET search_path = pg_catalog", "SET jit = off"], query)
+
+
+def _batches(indexes: Sequence[Row]) -> Iterator[list[Row]]:
+    batch: list[Row] = []
+    for each in indexes:
+        batch.append(each)
+        if len(batch) == _BATCH_INDEXES or sum(each["size"] for each in batch) >= _BATCH_BYTES:
+            yield batch
+            batch = []
+    if batch:
+        yield batch

@@ -1,0 +1,120 @@
+"""Compares the standby's machine with the primary's, and makes the database right for it at the promotion.
+
+A standby replays the primary's indexes byte for byte, and cannot rebuild them. So the agent reports a different sort
+order while there is time to remove it, and a promotion rebuilds the indexes before it admits clients.
+
+The marker keeps, under ``machine``: the first and the newest record of the primary's needs, what this machine lacks
+(``faults``), and whether the promotion has to check the indexes (``inspect``).
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+from threefold.engine.recover.folder.destination import disk_errors, read_marker
+from threefold.engine.recover.folder.reservation import is_reserved
+from threefold.engine.recover.machine.check import MachineCheck
+from threefold.engine.recover.machine.requirements import Effect
+from threefold.engine.recover.replay.indexes import IndexRebuild, NotOpened
+from threefold.engine.recover.replay.opening import reserved
+from threefold.engine.recover.replay.private_replay import privately
+from threefold.engine.standby.folder import update_marker
+from threefold.engine.standby.server import StandbyRunner
+from threefold.kernel.progress import NoProgress, Progress
+from threefold.postgres.server.process import Server
+from threefold.storage.vault.server_record import ServerRecord, from_json, to_json
+
+OPEN_ANYWAY: Final = "threefold-open-anyway"  # a file in the data folder, which the administrator creates
+REBUILDS: Final = "queries on the standby can miss rows, and a switch takes longer, because it rebuilds indexes"
+
+
+def first_needs(*records: ServerRecord | None) -> dict[str, Any]:
+    """The marker's entry for a standby that was just restored. `MachineFit.assess` completes it."""
+    return {"records": [to_json(_needs(each)) for each in records if each and each.databases]}
+
+
+def machine_faults(data_dir: Path) -> list[str]:
+    """What this machine lacks to replace the primary's, each with its remedy."""
+    return list(_entry(data_dir).get("faults", ()))
+
+
+class MachineFit:
+    def __init__(self, data_dir: Path, progress: Progress) -> None:
+        self._data_dir = data_dir
+        self._progress = progress
+        self._assessed: list[ServerRecord] | None = None  # by this process; packages can change between two agents
+        self._refusal: NotOpened | None = None
+
+    async def assess(self, server: Server, newer: ServerRecord | None = None) -> None:
+        """Compare this machine with the primary's. ``newer``: a record that the standby has not seen yet."""
+        records = self._records()
+        if newer and newer.databases and _needs(newer) not in records[-1:]:
+            records = [*records[:1], _needs(newer)]
+        if not records or (records == self._assessed and "inspect" in _entry(self._data_dir)):
+            return
+        check = MachineCheck(server.binaries, NoProgress(), records=records[-1:])
+        faults = [str(each) for each in await check.lacks(records[-1]) if each.effect is not Effect.WORKS]
+        faults += [f"{each}: {REBUILDS}" for each in await check.differences()]
+        check.records = records
+        entry = {"records": [*map(to_json, records)], "faults": faults, "inspect": await check.may_sort_differently()}
+        with disk_errors(self._data_dir):
+            update_marker(self._data_dir, machine=entry)
+        self._assessed = records
+
+    @property
+    def needs_inspection(self) -> bool:
+        """True also if the primary's needs are unknown."""
+        return bool(_entry(self._data_dir).get("inspect", True))
+
+    @property
+    def is_unfinished(self) -> bool:
+        return is_reserved(self._data_dir)
+
+    async def promote(self, runner: StandbyRunner) -> list[str]:
+        """Promote the standby where no client reaches it, rebuild its indexes, and start it. Returns what was done.
+
+        Another call continues after a crash. Raises NotOpened until the administrator allows the faults.
+        """
+        server, allowed = runner.server, self._data_dir / OPEN_ANYWAY
+        if self._refusal and not allowed.exists():
+            raise self._refusal
+        # A missing extension was reported long before, and must not keep the rest of the database closed.
+        check = MachineCheck(server.binaries, self._progress, tolerates=True, records=self._records())
+        indexes = IndexRebuild(check, self._progress, allowed.exists(), f"run `touch {allowed}`")
+        await runner.stop()
+        with reserved(server):
+            async with privately(server):
+                await runner.launch(write=False)
+                if (self._data_dir / "standby.signal").exists():
+                    await server.promote(timeout=math.inf)
+            try:
+                await indexes.run(server)
+            except NotOpened as error:
+                self._refusal = error
+                raise
+        await runner.stop()  # so that it does not take this end of the server for a crash
+        await runner.launch(write=False)
+        allowed.unlink(missing_ok=True)
+        self._refusal = None
+        return indexes.outcome()
+
+    def forget(self) -> None:
+        """Call this after a promotion: the indexes then belong to this machine."""
+        with disk_errors(self._data_dir):
+            update_marker(self._data_dir, machine={})
+
+    def _records(self) -> list[ServerRecord]:
+        return [from_json(each) for each in _entry(self._data_dir).get("records", ())]
+
+
+def _needs(record: ServerRecord) -> ServerRecord:
+    """Only the needs, without the settings, which can contain passwords."""
+    databases = tuple(replace(each, char_indexes=()) for each in record.databases)
+    return ServerRecord(databases=databases, installation=record.installation, processor=record.processor)
+
+
+def _entry(data_dir: Path) -> dict[str, Any]:
+    return dict((read_marker(data_dir) or {}).get("machine", {}))

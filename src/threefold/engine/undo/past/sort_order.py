@@ -1,0 +1,58 @@
+"""Keeps the past copy from using indexes that are wrong on this machine.
+
+The copy is read-only, so it cannot rebuild an index that the primary has sorted differently. A lookup through it would
+miss rows, and an undo would then restore too little. The copy's sessions read whole tables instead, which is slower.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import psycopg
+
+from threefold.engine.health.database_needs import CollationReader
+from threefold.engine.recover.machine.check import MachineCheck
+from threefold.engine.recover.machine.sort_changes import change_of
+from threefold.engine.undo.session import Session, error_text
+from threefold.kernel.errors import Unavailable
+
+_WITHOUT_INDEXES: Final = dict.fromkeys(
+    (
+        "enable_indexscan",
+        "enable_indexonlyscan",
+        "enable_bitmapscan",
+        "enable_partition_pruning",
+        "constraint_exclusion",
+    ),
+    "off",
+)
+
+
+@dataclass
+class SortOrderGuard:
+    """``other_timeline``: the log passes a promotion, after which another machine may have rebuilt the indexes."""
+
+    machine: MachineCheck
+    other_timeline: bool
+    _reader: CollationReader = field(default_factory=CollationReader)
+    _noted: bool = False
+
+    async def restrict(self, session: Session) -> None:
+        """Switch the indexes off in this session, if a collation of its database may behave differently here."""
+
+        async def rows(query: str) -> list[dict[str, Any]]:
+            try:
+                cursor = await session.connection.execute(query.encode())
+            except psycopg.Error as error:
+                raise Unavailable(f"cannot read the past copy: {error_text(error)}") from error
+            names = [each.name for each in cursor.description or ()]
+            return [dict(zip(names, row, strict=True)) for row in await cursor.fetchall()]
+
+        collations = (await self._reader.in_use(rows)).values()
+        differs = self.machine.other_processor or any(change_of(each, self.machine.recorded) for each in collations)
+        if differs and not self._noted:
+            self._noted = True
+            self.machine.progress.note("this machine sorts text differently: the past copy reads without its indexes")
+        if differs or (self.other_timeline and collations):
+            await session.configure(_WITHOUT_INDEXES)
