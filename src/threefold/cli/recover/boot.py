@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -13,18 +14,23 @@ from rich.markup import escape
 from threefold.assembly.bootstrap.switch_host import why_no_primary_here
 from threefold.assembly.local.own_folders import own_parent
 from threefold.cli.recover.options import RecoverOptions
+from threefold.engine.health.manager import Tool
+from threefold.engine.recover.conf_files.managed_files import tool_of
+from threefold.engine.recover.folder.destination import read_marker
 from threefold.engine.recover.folder.lasting_place import temporary_parent
 from threefold.engine.recover.machine.clusters import refuse_folder_of_empty_cluster
 from threefold.engine.recover.run import RecoveryResult
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.progress import Progress
+from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.postmaster import postmaster_of
 from threefold.service.database_owner import run_by
-from threefold.service.database_service import hand_over, port_of, starter_of
+from threefold.service.database_service import controls, hand_over, port_of, starter_of
 from threefold.service.database_starters import Starter, find_starters, rivals
 from threefold.service.sudo import command_as_root
 from threefold.service.systemctl import systemd_runs
+from threefold.service.unit_folder import SYSTEM_UNITS
 
 _NOTHING: Final = "Nothing starts this PostgreSQL after a reboot"
 _BY_THREEFOLD: Final = {
@@ -92,9 +98,9 @@ async def start_at_boot(
     """
     if done.connections.isolated:
         return None
-    if boot := _by_another(given, done):
+    if boot := _by_another(given, done.into, done.manager):
         return boot
-    unit, reason = None, _obstacle(given, done)
+    reason = _obstacle(given, done.into)
     if done.server and not reason:
         progress.step("service", "handing PostgreSQL over to systemd")
         try:
@@ -102,60 +108,86 @@ async def start_at_boot(
         except ThreefoldError as error:
             if postmaster_of(done.into) is None:
                 raise
-            reason = "; ".join(filter(None, (error.message, error.hint)))
-    starters = find_starters()
-    others = tuple(rivals(starters, done.into, port_of(done.into)))
-    if unit:
-        return Boot("systemd", f"systemd runs it as {unit}, also after a reboot.", unit, rivals=others)
-    text, command = _how(given, done, reason, starter_of(starters, done.into, done.major), reused=reused)
-    return Boot(None, text, reason=reason, command=command, rivals=others)
+            progress.note("; ".join(filter(None, (f"systemd did not take over: {error.message}", error.hint))))
+            reason = error.message
+        else:
+            return _by_systemd(unit, done.into)
+    return _by_hand(given, done.into, reason, reused=reused)
 
 
-def _by_another(given: RecoverOptions, done: RecoveryResult) -> Boot | None:
-    if done.manager:
-        return Boot("manager", f"{_NOTHING} until {done.manager} runs the database again.")
-    if command := run_by(given.settings, done.into):
+def present_boot(given: RecoverOptions, folder: Path) -> Boot | None:
+    """Say what starts the server of an earlier run, and change nothing. None for an isolated copy."""
+    if (read_marker(folder) or {}).get("isolated"):
+        return None
+    if boot := _by_another(given, folder, tool_of(folder, None)):
+        return boot
+    existing = starter_of(find_starters(), folder, major_of(folder) or 0)
+    if existing and existing.at_boot and systemd_runs() and controls(existing.unit, folder):
+        return _by_systemd(existing.unit, folder)
+    return _by_hand(given, folder, _obstacle(given, folder) or "the earlier run installed none", reused=given.reuse)
+
+
+def _by_systemd(unit: str, folder: Path) -> Boot:
+    others = tuple(rivals(find_starters(), folder, port_of(folder)))
+    return Boot("systemd", f"systemd runs it as {unit}, also after a reboot.", unit, rivals=others)
+
+
+def _by_another(given: RecoverOptions, folder: Path, manager: Tool | None) -> Boot | None:
+    if manager:
+        return Boot("manager", f"Until {manager} runs the database again, nothing starts it after a reboot.")
+    if command := run_by(given.settings, folder):
         return Boot(command, _BY_THREEFOLD[command])
+    if given.for_other_machine and not why_no_primary_here():
+        how = "use `threefold service install-database`, or give its container `restart: unless-stopped`"
+        return Boot(
+            None,
+            f"So that it starts after a reboot of the other machine, {how}.",
+            reason="--for-other-machine was given",
+        )
     if not why_no_primary_here():
         return None
-    ends = "This PostgreSQL ends with this container. " if done.server else ""
+    ends = "This PostgreSQL ends with this container. " if given.start else ""
     text = (
-        f"{ends}Start the database's container (PostgreSQL {done.major}) on this folder. So that it starts after a "
-        "reboot, its service in compose.yaml needs the line `restart: unless-stopped`."
+        f"{ends}Start the database's container (PostgreSQL {major_of(folder)}) on this folder. So that it starts after "
+        "a reboot, its service in compose.yaml needs the line `restart: unless-stopped`."
     )
     return Boot("container", text)
 
 
-def _obstacle(given: RecoverOptions, done: RecoveryResult) -> str | None:
+def _obstacle(given: RecoverOptions, folder: Path) -> str | None:
     """The first reason why this command installs no service."""
     reasons = {
         "systemd does not run here": not systemd_runs(),
         "--no-service was given": given.no_service,
         "--production was not given": not given.production,
-        "--start was not given": done.server is None,
-        "its folder is a temporary one": temporary_parent(done.into),
+        "--start was not given": not given.start,
+        "its folder is a temporary one": temporary_parent(folder),
         "only root can install a service": os.geteuid() != 0,
+        f"{SYSTEM_UNITS} is read-only for this process": not os.access(SYSTEM_UNITS, os.W_OK),
     }
     return next((reason for reason, applies in reasons.items() if applies), None)
 
 
-def _how(
-    given: RecoverOptions, done: RecoveryResult, reason: str | None, existing: Starter | None, *, reused: bool
-) -> tuple[str, str]:
-    """Say how the server starts at boot: a sentence, and its command."""
+def _by_hand(given: RecoverOptions, folder: Path, reason: str | None, *, reused: bool) -> Boot:
+    """Say how a person makes the server start at boot."""
+    starters = find_starters()
+    existing = starter_of(starters, folder, major_of(folder) or 0)
+    others = tuple(rivals(starters, folder, port_of(folder)))
     if not systemd_runs():
-        text = f"{_NOTHING}: {reason}. Let the machine run this at boot, as the user {done.owner}"
-        return text, _start_command(done, existing if reused else None)
+        text = f"{_NOTHING}: {reason}. Let this machine run the following at boot, as the owner of the folder"
+        command = _start_command(given, folder, existing if reused else None)
+        return Boot(None, text, reason=reason, command=command, rivals=others)
     options = ["--config", str(given.config.absolute()), *["--keep-config"] * bool(reused and existing)]
-    command = command_as_root(["service", "install-database", str(done.into), *options])
-    effect = f"To let systemd {'restart and ' * bool(done.server)}run it, now and after a reboot"
-    if existing and existing.at_boot:
-        return f"{existing.unit} has this folder, but does not run this server ({reason}). {effect}", command
-    return f"{_NOTHING} ({reason}). {effect}", command
+    state = f"{existing.unit} has this folder, but does not run it now" if existing and existing.at_boot else _NOTHING
+    effect = "restart it, and start it at each boot" if postmaster_of(folder) else "start it, now and at each boot"
+    command = command_as_root(["service", "install-database", str(folder), *options])
+    return Boot(None, f"{state} ({reason}). To let systemd {effect}", reason=reason, command=command, rivals=others)
 
 
-def _start_command(done: RecoveryResult, existing: Starter | None) -> str:
+def _start_command(given: RecoverOptions, folder: Path, existing: Starter | None) -> str:
     if existing and existing.cluster:
         return shlex.join(["pg_ctlcluster", existing.cluster.version, existing.cluster.config.name, "start"])
-    program = str(done.server.binaries.bin_dir / "pg_ctl") if done.server else "pg_ctl"
-    return shlex.join([program, "start", "-D", str(done.into), "-l", str(done.into / "server.log")])
+    program, configured = "pg_ctl", given.settings.recovery.binaries
+    with suppress(ThreefoldError):  # without --start, the programs can be on another machine
+        program = str(find_binaries(major_of(folder), configured and given.settings.path(configured)).program(program))
+    return shlex.join([program, "start", "-D", str(folder), "-l", str(folder / "server.log")])

@@ -25,6 +25,9 @@ class RecoverOptions(KeyOptions, work="run:recover"):
     While the protected server still works, the result is an isolated copy: its logical subscriptions, scheduled jobs
     and archiving are disabled, and listed.
 
+    If this machine sorts text differently than the old server, --start rebuilds the affected indexes before a client
+    can connect.
+
     With --datadir, it is a method for Patroni's bootstrap: it replays the log, promotes PostgreSQL and stops it. Files
     are then restored only with --files-into.
 
@@ -105,6 +108,22 @@ class RecoverOptions(KeyOptions, work="run:recover"):
     ] = False
     isolated: Annotated[
         bool, typer.Option("--isolated", help="Create an isolated copy, even if the old server does not answer.")
+    ] = False
+    open_anyway: Annotated[
+        bool,
+        typer.Option(
+            "--open-anyway",
+            help="Open the database even if this machine lacks one of its extensions, or if duplicates prevent the "
+            "rebuild of an index. Each fault is listed.",
+        ),
+    ] = False
+    for_other_machine: Annotated[
+        bool,
+        typer.Option(
+            "--for-other-machine",
+            help="Without --start: another installation will run the folder, such as the old server's container "
+            "image. This machine's PostgreSQL is neither checked nor used.",
+        ),
     ] = False
     tablespace: Annotated[
         list[str] | None,

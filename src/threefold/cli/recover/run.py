@@ -4,26 +4,25 @@ from __future__ import annotations
 
 import shlex
 from contextlib import AbstractContextManager, nullcontext, suppress
-from dataclasses import asdict, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from rich.markup import escape
-from rich.table import Table
 
 from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.bootstrap.drill_identity import system_id
 from threefold.assembly.bootstrap.recovery import protected_server
 from threefold.assembly.bootstrap.takeover_checks import refuse_during_switch, refuse_unless_lost
-from threefold.assembly.local.from_stores.successor import point_at_recovered
+from threefold.assembly.local.from_stores.successor import is_recovered, point_at_recovered
 from threefold.cli.recover import managed
-from threefold.cli.recover.boot import check_place, start_at_boot
+from threefold.cli.recover.admission import why_closed
+from threefold.cli.recover.boot import Boot, check_place, present_boot, start_at_boot
 from threefold.cli.recover.bootstrap import private_server
 from threefold.cli.recover.files import FilesOutcome, files_recovery, hold_sets
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.protection_steps import protection_steps
-from threefold.cli.shared import words
+from threefold.cli.recover.result import facts, sentence, table
 from threefold.cli.shared.output import Terminal
 from threefold.engine.recover.files.file_sets import FilesRequest, Reuse, only_files_remain
 from threefold.engine.recover.folder.destination import read_marker
@@ -32,21 +31,10 @@ from threefold.engine.recover.machine.first_checks import sole_recovery
 from threefold.engine.recover.plan.targets import Latest, parse_target
 from threefold.engine.recover.run import RecoveryRequest, RecoveryResult, ServerOptions
 from threefold.engine.recover.run import recover as recover_now
-from threefold.engine.recover.settings.connections import Connections
 from threefold.kernel.errors import BadInput
 from threefold.kernel.malloc import keep_large_blocks
 from threefold.kernel.progress import Progress
-from threefold.kernel.words import duration, size
-from threefold.postgres.server.postmaster import postmaster_of
 
-_PHASES = {
-    "plan": "find the recovery point",
-    "compare": "compare the old files",
-    "restore": "fetch the snapshot",
-    "wal": "fetch the log",
-    "replay": "replay, start, promote",
-    "files": "fetch the files",
-}
 _UNCONFIRMED = (
     "an upload whose commit was still waiting at the end of the log can have a row without its file, or with an "
     "incomplete one; that commit was never confirmed by the stores"
@@ -78,6 +66,10 @@ def _check_exclusive_options(given: RecoverOptions) -> None:
         raise BadInput("--reuse and --wal-dir exclude each other", hint="remove --wal-dir: pg_wal stays where it is")
     if given.reuse and not (given.into or given.datadir):
         raise BadInput("--reuse requires --into", hint="name the stopped server's folder: --into DIR")
+    if given.for_other_machine and (given.start or given.datadir):
+        raise BadInput("--for-other-machine excludes --start and --datadir", hint="remove one of them")
+    if given.open_anyway and not (given.start or given.datadir):
+        raise BadInput("--open-anyway requires --start", hint="add --start: only that opens the database")
     if given.accept_loss and not given.reuse:
         raise BadInput(
             "--accept-loss requires --reuse", hint="remove it: a recovery into a new folder destroys nothing"
@@ -104,7 +96,7 @@ async def recover(given: RecoverOptions) -> None:
     if not no_files and only_files_remain(folder, target, reuse=given.reuse):
         await _continue_files(given, wanted)
         return
-    port, reused = given.port if given.start else None, given.reuse and _has_database(folder)
+    reused = given.reuse and _has_database(folder)
     check_place(given, folder)
     async with given.open("recover") as parts, files_recovery(parts, wanted, given.from_store) as recover_files:
         if given.only_if_lost:
@@ -134,6 +126,8 @@ async def recover(given: RecoverOptions) -> None:
                 databases=given.only or (),
                 last_check=partial(refuse_unless_lost, parts, folder) if given.only_if_lost else None,
                 files=not no_files,
+                open_anyway=given.open_anyway,
+                for_other_machine=given.for_other_machine,
             )
             if request.files:
                 request = replace(request, before_successor=partial(hold_sets, settings, output.warn, folder))
@@ -146,28 +140,60 @@ async def recover(given: RecoverOptions) -> None:
                 _point_settings_at(given, folder, progress)
             boot = await start_at_boot(given, recovery, parts.clock, progress, reused=reused)
             files = FilesOutcome() if no_files else await recover_files(progress)
+    _print_result(given, recovery, files, boot, is_latest=isinstance(target, Latest), reused=reused)
+    files.raise_failure()
+
+
+def _print_result(
+    given: RecoverOptions,
+    recovery: RecoveryResult,
+    files: FilesOutcome,
+    boot: Boot | None,
+    *,
+    is_latest: bool,
+    reused: bool,
+) -> None:
+    output, settings, port = given.output, given.settings, given.port if given.start else None
     if files.sets:
         recovery = replace(recovery, seconds={**recovery.seconds, "files": files.seconds})
-    if files.sets and isinstance(target, Latest):
+    if files.sets and is_latest:
         output.note(_UNCONFIRMED)
         recovery = replace(recovery, notes=(*recovery.notes, _UNCONFIRMED))
     promote = f"The managed database's copy is read-only until: threefold source promote --port {port or 'PORT'}"
+    has_other_rules = reused and boot and (boot.unit or "").startswith("postgresql@")  # those in /etc/postgresql
+    closed = why_closed(recovery.into) if recovery.server and not has_other_rules else ""
+    reload = f"kill -HUP $(head -1 {shlex.quote(str(recovery.into / 'postmaster.pid'))})"
     steps = [
+        *([f"To admit clients, add a rule for them to pg_hba.conf, and reload:  {escape(reload)}"] if closed else []),
         *(boot.steps() if boot else []),
         *([] if recovery.connections.isolated else _successor_steps(given, recovery, files)),
-        *managed.next_steps(recovery, settings, as_method=as_method),
+        *managed.next_steps(recovery, settings, as_method=given.datadir is not None),
         *([promote] if settings.source else []),
     ]
     output.result(
-        {**facts(recovery), "files": files.facts(), "boot": boot and boot.facts(), "next_steps": _plain(steps)},
+        {
+            **facts(recovery),
+            "admits_no_client": closed or None,
+            "files": files.facts(),
+            "boot": boot and boot.facts(),
+            "next_steps": _plain(steps),
+        },
         table(recovery),
-        sentence(recovery, port),
+        sentence(recovery, port, closed=closed, is_named=is_recovered(settings)),
         *(boot.statements() if boot else []),
+        *_index_lines(recovery),
         *(f"[yellow]Warning:[/] {escape(each)}" for each in recovery.notes if "may be missing" in each),
         *(files.lines() or ["Files outside the database, such as attachments and keys, are not recovered."]),
         *steps,
     )
-    files.raise_failure()
+
+
+def _index_lines(recovery: RecoveryResult) -> list[str]:
+    """Repeat the rebuilt indexes and their faults, which the notes have said during the work."""
+    if recovery.indexes is None:
+        return []
+    lines, rebuilt = [escape(each) for each in recovery.indexes.outcome()], len(recovery.indexes.rebuilt)
+    return [*(f"{each}." for each in lines[:rebuilt]), *(f"[yellow]Warning:[/] {each}" for each in lines[rebuilt:])]
 
 
 def _point_settings_at(given: RecoverOptions, folder: Path, progress: Progress) -> None:
@@ -219,84 +245,22 @@ async def _continue_files(given: RecoverOptions, wanted: FilesRequest) -> None:
         with sole_recovery(folder), output.progress() as progress, present("recover", system_id(parts)):
             progress.note(f"{folder} contains a recovery whose files are unfinished: continuing with them")
             files = await recover_files(progress)
-    steps = protection_steps(given.settings, given.config, files) if given.production else []
+    boot = present_boot(given, folder) if given.production else None
+    steps = [*boot.steps(), *protection_steps(given.settings, given.config, files)] if boot else []
     output.result(
-        {"into": folder, "files_only": True, "files": files.facts(), "next_steps": _plain(steps)},
+        {
+            "into": folder,
+            "files_only": True,
+            "files": files.facts(),
+            "boot": boot and boot.facts(),
+            "next_steps": _plain(steps),
+        },
         f"[bold]{folder}[/] contains the database of the earlier run. It was neither changed nor started.",
+        *(boot.statements() if boot else []),
         *files.lines(),
         *steps,
     )
     files.raise_failure()
-
-
-def facts(done: RecoveryResult) -> dict[str, Any]:
-    running = postmaster_of(done.into) if done.server else None
-    return {
-        "into": done.into,
-        "target": done.target,
-        "snapshot": done.snapshot,
-        "postgresql": done.major,
-        "wal": {"start": done.wal_start, "end": done.wal_end},
-        "timeline": done.promoted.timeline if done.promoted else done.timeline,
-        "recovered_to": done.promoted.at if done.promoted else None,
-        "last_commit": done.last_commit if done.promoted or done.last_commit else None,
-        "bytes_fetched": done.bytes_fetched,
-        "bytes_from": dict(done.bytes_from),
-        "seconds": dict(done.seconds),
-        "pid": running.pid if running else None,
-        "port": done.server.port if done.server else None,
-        "slots": [{**asdict(slot), "statement": slot.statement()} for slot in done.slots],
-        "damaged_pages": list(map(asdict, done.plan.snapshot.damaged_pages)) if done.plan else [],
-        "databases_left_out": list(done.databases_left_out),
-        "owner": done.owner,
-        "tablespaces": {str(oid): folder for oid, folder in done.tablespaces.items()},
-        "notes": list(done.notes),
-        "manager": {"tool": done.manager.lower()} if done.manager else None,
-        **isolation(done.connections),
-    }
-
-
-def isolation(connections: Connections) -> dict[str, Any]:
-    """Whether the result is an isolated copy, why, and which connections to other servers are disabled."""
-    decision = connections.decision
-    return {
-        "isolated": decision.isolated if decision else False,
-        "because": decision.reason if decision else None,
-        "disabled": [asdict(each) for each in connections.disabled],
-        "can_connect": [asdict(each) for each in connections.named],
-    }
-
-
-def table(done: RecoveryResult) -> Table:
-    rows = words.table("phase", "took", title="Recovery")
-    rows.columns[1].justify = "right"
-    for phase, seconds in done.seconds.items():
-        rows.add_row(_PHASES.get(phase, phase), duration(seconds))
-    rows.add_section()
-    rows.add_row("total", duration(sum(done.seconds.values())))
-    return rows
-
-
-def sentence(done: RecoveryResult, port: int | None) -> str:
-    sources = ", ".join(f"{size(count)} from {name}" for name, count in done.bytes_from.items() if count)
-    lines = [f"[bold]{done.into}[/] contains the database ({sources or 'nothing was fetched'})."]
-    if done.promoted:
-        state = f"accepts writes on port {port}" if done.server else "is promoted and stopped, ready for Patroni"
-        lines.append(f"It {state}, timeline {done.promoted.timeline}.")
-        if done.promoted.last_commit:
-            lines.append(f"Its last commit was at {done.promoted.last_commit}.")
-        if done.connections.isolated:
-            see_above = ", as listed above" if done.connections.disabled else ""
-            lines.append(f"It is an isolated copy: its subscriptions, jobs and archiving are disabled{see_above}.")
-            if done.server:
-                lines.append(f"To stop it:  kill -INT $(head -1 {shlex.quote(str(done.into / 'postmaster.pid'))})")
-        elif done.manager:
-            lines.append("It is not protected yet.")
-        else:
-            lines.append("It is not protected yet: point \\[system] dsn at it and start `threefold protect` or `up`.")
-    else:
-        lines.append(f"Its files belong to {done.owner}. PostgreSQL was not started: at its start, it replays the log.")
-    return "\n".join(lines)
 
 
 def _parse_tablespace(text: str) -> tuple[int, Path]:

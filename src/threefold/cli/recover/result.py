@@ -1,0 +1,101 @@
+"""Presents a recovered database: its facts for JSON, the table of its phases, and the sentences about its state."""
+
+from __future__ import annotations
+
+import shlex
+from dataclasses import asdict
+from typing import Any
+
+from rich.markup import escape
+from rich.table import Table
+
+from threefold.cli.shared import words
+from threefold.engine.recover.run import RecoveryResult
+from threefold.engine.recover.settings.connections import Connections
+from threefold.kernel.words import duration, size
+from threefold.postgres.server.postmaster import postmaster_of
+
+_PHASES = {
+    "plan": "find the recovery point",
+    "compare": "compare the old files",
+    "restore": "fetch the snapshot",
+    "wal": "fetch the log",
+    "replay": "replay, start, promote",
+    "files": "fetch the files",
+}
+
+
+def facts(done: RecoveryResult) -> dict[str, Any]:
+    running = postmaster_of(done.into) if done.server else None
+    return {
+        "into": done.into,
+        "target": done.target,
+        "snapshot": done.snapshot,
+        "postgresql": done.major,
+        "wal": {"start": done.wal_start, "end": done.wal_end},
+        "timeline": done.promoted.timeline if done.promoted else done.timeline,
+        "recovered_to": done.promoted.at if done.promoted else None,
+        "last_commit": done.last_commit if done.promoted or done.last_commit else None,
+        "bytes_fetched": done.bytes_fetched,
+        "bytes_from": dict(done.bytes_from),
+        "seconds": dict(done.seconds),
+        "pid": running.pid if running else None,
+        "port": done.server.port if done.server else None,
+        "slots": [{**asdict(slot), "statement": slot.statement()} for slot in done.slots],
+        "damaged_pages": list(map(asdict, done.plan.snapshot.damaged_pages)) if done.plan else [],
+        "databases_left_out": list(done.databases_left_out),
+        "owner": done.owner,
+        "tablespaces": {str(oid): folder for oid, folder in done.tablespaces.items()},
+        "indexes_rebuilt": done.indexes.rebuilt if done.indexes else {},
+        "index_faults": [asdict(each) for each in done.indexes.faults] if done.indexes else [],
+        "notes": list(done.notes),
+        "manager": {"tool": done.manager.lower()} if done.manager else None,
+        **isolation(done.connections),
+    }
+
+
+def isolation(connections: Connections) -> dict[str, Any]:
+    """Whether the result is an isolated copy, why, and which connections to other servers are disabled."""
+    decision = connections.decision
+    return {
+        "isolated": decision.isolated if decision else False,
+        "because": decision.reason if decision else None,
+        "disabled": [asdict(each) for each in connections.disabled],
+        "can_connect": [asdict(each) for each in connections.named],
+    }
+
+
+def table(done: RecoveryResult) -> Table:
+    rows = words.table("phase", "took", title="Recovery")
+    rows.columns[1].justify = "right"
+    for phase, seconds in done.seconds.items():
+        rows.add_row(_PHASES.get(phase, phase), duration(seconds))
+    rows.add_section()
+    rows.add_row("total", duration(sum(done.seconds.values())))
+    return rows
+
+
+def sentence(done: RecoveryResult, port: int | None, *, closed: str, is_named: bool) -> str:
+    """Describe the server. ``closed``: why it admits no client. ``is_named``: [system] dsn already names it."""
+    sources = ", ".join(f"{size(count)} from {name}" for name, count in done.bytes_from.items() if count)
+    lines = [f"[bold]{done.into}[/] contains the database ({sources or 'nothing was fetched'})."]
+    if done.promoted:
+        state = f"accepts writes on port {port}" if done.server else "is promoted and stopped, ready for Patroni"
+        state = f"runs on port {port}" if closed else state
+        lines.append(f"It {state}, timeline {done.promoted.timeline}.")
+        if closed:
+            lines.append(f"[red]It admits no client:[/] {escape(closed)}.")
+        if done.promoted.last_commit:
+            lines.append(f"Its last commit was at {done.promoted.last_commit}.")
+        if done.connections.isolated:
+            see_above = ", as listed above" if done.connections.disabled else ""
+            lines.append(f"It is an isolated copy: its subscriptions, jobs and archiving are disabled{see_above}.")
+            if done.server:
+                lines.append(f"To stop it:  kill -INT $(head -1 {shlex.quote(str(done.into / 'postmaster.pid'))})")
+        elif done.manager or is_named:
+            lines.append("It is not protected yet.")
+        else:
+            lines.append("It is not protected yet: point \\[system] dsn at it and start `threefold protect` or `up`.")
+    else:
+        lines.append(f"Its files belong to {done.owner}. PostgreSQL was not started: at its start, it replays the log.")
+    return "\n".join(lines)
