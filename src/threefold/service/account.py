@@ -46,6 +46,7 @@ def missing_paths(services: Sequence[Service], runtime: Runtime) -> dict[Path, b
     """What has to be created, parents first. The value is True for a folder, False for an empty file."""
     wanted = {runtime.temporary_dir: True, runtime.targets_dir: True}
     wanted |= {path: True for each in services for path in (*each.folders, *each.may_create)}
+    wanted |= {runtime.production_dir: True} if any(each.recovers for each in services) else {}
     wanted |= {path: False for each in services for path in each.files}
     wanted |= {parent: True for path in wanted for parent in path.parents}
     return {path: is_folder for path, is_folder in sorted(wanted.items()) if not os.path.lexists(path)}

@@ -96,7 +96,7 @@ async def hand_over(
                 _install(SYSTEM_UNITS / name, text, undo)
             changed = bool(cluster and not keep_config and _use_recovered_config(cluster, server.data_dir, undo))
             _enable(name, cluster, undo)
-            if changed or not _controls(name, server.data_dir):
+            if changed or not controls(name, server.data_dir):
                 await _restart(name, server.data_dir, clock)
             undo.pop_all()
     except OSError as error:
@@ -150,7 +150,8 @@ async def _started(name: str, folder: Path, clock: Clock) -> Postmaster:
     raise ThreefoldError(f"{name} did not start PostgreSQL")
 
 
-def _controls(name: str, folder: Path) -> bool:
+def controls(name: str, folder: Path) -> bool:
+    """Whether the unit's main process is the server of this folder."""
     running = postmaster_of(folder)
     return running is not None and running.pid == _main_pid(name)
 

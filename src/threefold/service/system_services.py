@@ -247,6 +247,7 @@ def _up(service: Service, system: SystemSettings, settings: Settings) -> Service
         folders=(home.folder, *console.folders),
         disks=tuple(map(home.disk, home.local_stores)),
         starts_postgres=False,
+        recovers=False,  # only into its own folder: the end of this service stops all its processes
     )
 
 
@@ -367,6 +368,7 @@ def _console(service: Service, system: SystemSettings, settings: Settings) -> Se
         files=() if os.path.lexists(audit) else (audit,),
         may_write=(audit, *work_dirs, *places),
         may_create=tuple(path for path, is_created in places.items() if is_created),
+        recovers=True,
         socket_dirs=_SOCKET_DIRS,
         starts_postgres=True,
         watchdog_s=_SLOW_WATCHDOG_S,

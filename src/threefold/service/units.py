@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
+from threefold.assembly.local.own_folders import SERVICE_STATE, production_dir
 from threefold.kernel.errors import BadInput
 from threefold.service.roles import bridge_name
 
@@ -71,6 +72,10 @@ class Runtime:
         return self.state_dir / "tmp"
 
     @property
+    def production_dir(self) -> Path:
+        return production_dir(self.state_dir)
+
+    @property
     def targets_dir(self) -> Path:
         """Each process names its metrics address here, for Prometheus. All users can read it."""
         return Path(f"{self.state_dir}-metrics")
@@ -105,6 +110,7 @@ class Service:
     may_write: tuple[Path, ...] = ()  # only some of its work needs them: not checked
     may_create: tuple[Path, ...] = ()  # folders among those: created, because systemd ignores a missing one
     in_state_dir: Mapping[str, str] = field(default_factory=dict)  # variables that name a folder in the state folder
+    recovers: bool = False  # it may put a production database into `Runtime.production_dir`
     socket_dirs: tuple[Path, ...] = ()  # where its PostgreSQL may create a socket, if they exist
     schedule: Schedule | None = None
     watchdog_s: int = 60
@@ -182,12 +188,14 @@ def _head(service: Service, runtime: Runtime) -> Iterator[str]:
 def _surroundings(service: Service, runtime: Runtime) -> Iterator[str]:
     """Write the user, the variables and the sandbox."""
     own = {*service.folders, *service.files, *service.data_dirs, *service.may_write}
+    own |= {runtime.production_dir} if service.recovers else set()
     writable = sorted({runtime.state_dir, runtime.targets_dir, *own})
     if service.reads_all:
         writable = [runtime.temporary_dir]
     yield from (f"SyslogIdentifier={service.name}", f"User={runtime.user}", "LimitNOFILE=65536")
     environment = {"THREEFOLD_LOG": runtime.log_format, "TMPDIR": runtime.temporary_dir, **service.environment}
     environment |= {name: runtime.state_dir / folder for name, folder in service.in_state_dir.items()}
+    environment |= {SERVICE_STATE: runtime.state_dir} if service.recovers else {}
     environment[_TARGETS] = runtime.targets_dir
     yield from (f"Environment={word(f'{name}={value}')}" for name, value in environment.items())
     for path in service.environment_files:  # a pattern, without quotes

@@ -19,7 +19,8 @@ class Preview:
 
     ``arguments``: of `threefold`, without --json and --config. If they differ when the button is pressed, the preview
     is shown again. ``fields``: what the button sends, such as a relative time as an absolute one. ``facts``: JSON for
-    templates/previews/ACTION.html, which is optional, and for the job. ``refusal``: why it cannot start now.
+    templates/previews/ACTION.html and ACTION-first.html, which are optional, and for the job.
+    ``refusal``: why it cannot start now.
     ``agreed``: what else must be unchanged when the button is pressed. ``consent``: the label of a box that the
     operator must tick, if the action can lose saved work.
     """

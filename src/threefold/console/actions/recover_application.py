@@ -14,6 +14,7 @@ from threefold.assembly.bootstrap.switch_host import why_no_primary_here
 from threefold.assembly.bootstrap.takeover_checks import refuse_during_switch
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.console.actions.action import Action, Fields, Preview
+from threefold.console.actions.production_folder import choose_folder, folder_warnings
 from threefold.console.jobs.record import Job, command_text
 from threefold.console.planned_recovery import plan_recovery, read_target, refusal_facts, target_text, target_words
 from threefold.console.visit import Visit
@@ -21,6 +22,7 @@ from threefold.engine.recover.files.file_sets import FilesRequest, only_files_re
 from threefold.engine.recover.folder.destination import read_marker
 from threefold.engine.recover.folder.temporary_copy import TemporaryCopy
 from threefold.engine.recover.machine.addresses import check_addresses
+from threefold.engine.recover.machine.clusters import cluster_on
 from threefold.engine.recover.machine.first_checks import check_first, was_used
 from threefold.engine.recover.plan.targets import Latest, Target
 from threefold.engine.recover.point.protected_server import FRESH
@@ -28,13 +30,14 @@ from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.loopback import is_loopback
 from threefold.postgres.binaries import account
 
+_NAME = "recover-application"
 _TITLE = "Recover the application"
 _SHUTDOWN_S = 10.0
 _INSTEAD = "for an earlier state, recover a copy or undo the change; to replace this server, stop it first"
 
 
 async def _prepare(visit: Visit, fields: Fields) -> Preview:
-    settings = visit.system.settings
+    settings, asked = visit.system.settings, {"asks_folder": False, "into": fields.get("into", "")}
     try:
         if obstacle := why_no_primary_here():
             raise Refused(obstacle, hint="use `docker compose run --rm recover`, or a console outside a container")
@@ -42,15 +45,17 @@ async def _prepare(visit: Visit, fields: Fields) -> Preview:
         async with visit.system.parts() as parts:
             planned, active = await asyncio.gather(plan_recovery(parts, target), _active_site(parts))
             site = active if is_loopback(active.listen) else settings.sites()[1]
-            into = _folder(visit, site)
+            asked["asks_folder"] = True
+            asked["into"] = str(into := choose_folder(visit, site, fields.get("into", ""), _NAME))
             if not (files_only := only_files_remain(into, target)):
+                _refuse_empty_cluster(site)
                 await _refuse_working_primary(parts)
                 await refuse_during_switch(parts, into)
                 await asyncio.to_thread(_check_place, into, site)
             if read_marker(into) is None:
                 planned.check_room(into)
     except ThreefoldError as error:
-        return Preview(_TITLE, "", [], [], "", refusal=error, facts=refusal_facts(error))
+        return Preview(_TITLE, "", [], [], "", refusal=error, facts=refusal_facts(error) | asked)
     (host, port), to = _address(site), target_text(target)
     arguments = [
         "recover",
@@ -70,14 +75,19 @@ async def _prepare(visit: Visit, fields: Fields) -> Preview:
         happens=[
             *([f"keep the database in `{into}`, which is recovered"] if files_only else [*planned.steps(into), start]),
             *_files_steps(settings, into),
+            "tell you what starts PostgreSQL after a reboot, or the command that sets this up",
         ],
         takes=planned.takes,
         loses=_loses(settings, target, may_lack_work=planned.may_lack_work),
-        warnings=[*planned.warnings, *[warm] * (settings.recovery.standby == "warm")],
+        warnings=[
+            *planned.warnings,
+            *[warm] * (settings.recovery.standby == "warm"),
+            *folder_warnings(settings, site, into),
+        ],
         needs_name=True,
-        fields={"to": to},
+        fields={"to": to, "into": str(into)},
         facts={
-            "into": str(into),
+            **asked,
             "address": site.listen,
             "moved": site != active,
             "to": to,
@@ -92,15 +102,16 @@ async def _active_site(parts: Components) -> Site:
     return next((each for each in sites if [each.name] == switched[-1:]), sites[0])
 
 
-def _folder(visit: Visit, site: Site) -> Path:
-    settings = visit.system.settings
-    default = visit.console.folder / "recovered" / settings.system.name
-    return (site.data_dir or settings.sites()[1].data_dir or default).absolute()
-
-
 def _address(site: Site) -> tuple[str, str]:
     host, _, port = site.listen.rpartition(":")
     return host.strip("[]"), port
+
+
+def _refuse_empty_cluster(site: Site) -> None:
+    """On a new machine, the package's cluster answers at the address of the lost database."""
+    if (cluster := cluster_on(port := _address(site)[1])) and cluster.is_empty:
+        hint = f"stop it and keep it from starting at boot, which deletes nothing: `{cluster.retire_command}`"
+        raise Refused(f"{cluster} has port {port}", hint=hint)
 
 
 async def _refuse_working_primary(parts: Components) -> None:
@@ -119,12 +130,15 @@ def _check_place(into: Path, site: Site) -> None:
     try:
         check_first(into, None)
     except Refused as error:
-        hint = "nothing is overwritten: start the database there if it is intact, or else move the folder away"
+        hint = "nothing is overwritten: start the database there if it is intact, or else name another folder"
         raise Refused(error.message, hint=hint) from None
     try:
         check_addresses({"port": port, "listen_addresses": host}, account())
     except BadInput as error:
-        raise BadInput(error.message, hint=f"free `{site.listen}`, or name another address in the settings") from None
+        hint = f"free `{site.listen}`, or name another address in the settings"
+        if cluster := cluster_on(port):
+            hint += f". To stop {cluster}, and keep it from starting at boot: `{cluster.retire_command}`"
+        raise BadInput(error.message, hint=hint) from None
 
 
 def _files_steps(settings: Settings, into: Path) -> list[str]:
@@ -155,4 +169,4 @@ def _stop_unfinished(job: Job) -> None:
         TemporaryCopy(into.parent, into.name, shutdown_s=_SHUTDOWN_S, data=into).end_processes()
 
 
-ACTIONS = [Action("recover-application", "/points", _prepare, clean_up=_stop_unfinished, group="switch")]
+ACTIONS = [Action(_NAME, "/points", _prepare, clean_up=_stop_unfinished, group="switch")]
