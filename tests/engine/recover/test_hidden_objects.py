@@ -99,6 +99,7 @@ async def test_a_lost_site_comes_back_from_hidden_objects() -> None:
             assert {each.name: each.read_bytes() for each in (here.home / "recovered/docs").iterdir()} == files
 
 
+@pytest.mark.long
 async def test_our_own_stores_have_nothing_to_restore() -> None:
     async with site() as here:
         here.configure(stores={"S3": 'url = "az://container/crm"\nendpoint = "http://127.0.0.1:1"'})

@@ -31,6 +31,7 @@ from tests.support.storage.stored_data import (
 )
 from tests.support.storage.versioned_bucket import (
     ADMINISTRATOR,
+    BUCKET,
     KEY,
     KEY_WITHOUT_VERSIONS,
     VersionedBucket,
@@ -237,6 +238,20 @@ async def test_a_hidden_last_entry_is_noticed(system: System) -> None:
     system.delete(last := max(key for key in before if key.startswith("log/")))
     assert await system.shows_signs()
     assert (await system.unhide()).restored == [last]
+
+
+async def test_unreadable_versions_of_an_attacker_block_nothing(system: System) -> None:
+    system.begin()
+    before, false = system.visible(), [object_keys.slot_key(1, 0), object_keys.segment_key(1, 0)]
+    encrypted = {"Bucket": BUCKET, "SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}
+    for key, body in (before | dict.fromkeys(false, bytes(200))).items():
+        system.bucket.s3.put_object(Key=f"{system.prefix}/{key}", Body=body, **encrypted)
+    done = await system.unhide()
+    assert (done.error, done.hidden, done.unreadable) == (None, false, false)
+    assert system.visible() == before
+    system.put("wal/a name that the listing changes \x1b", b"garbage")
+    system.delete("format")
+    assert (await system.unhide()).restored == ["format"]
 
 
 async def test_a_replaced_passphrase_stays_replaced(system: System) -> None:

@@ -122,8 +122,7 @@ def _secret(given: UnhideOptions) -> Keyring | Opener:
 
 
 def _facts(outcome: StoreOutcome) -> dict[str, Any]:
-    names = ("name", "restored", "restored_bytes", "hidden", "unverified", "failed", "notes", "nothing_to_do")
-    return {name: getattr(outcome, name) for name in names} | {"error": outcome.error and outcome.error.message}
+    return vars(outcome) | {"error": outcome.error and outcome.error.message}
 
 
 def _table(outcomes: Sequence[StoreOutcome], *, dry_run: bool) -> Table:
@@ -138,11 +137,13 @@ def _table(outcomes: Sequence[StoreOutcome], *, dry_run: bool) -> Table:
 
 def _lines(outcomes: Sequence[StoreOutcome], given: UnhideOptions) -> Iterator[str]:
     for each in outcomes:
-        reasons = [each.nothing_to_do, each.error.message if each.error else "", *each.notes]
-        yield from (escape(f"{each.name}: {reason}") for reason in reasons if reason)
+        yield from (escape(f"{each.name}: {reason}") for reason in [each.nothing_to_do, *each.notes] if reason)
         yield from _keys(f"{each.name}: false objects, {'to hide' if given.dry_run else 'now hidden'}:", each.hidden)
         yield from _keys(f"{each.name}: under an unknown master key, and unchanged:", each.unverified)
-        yield from _keys(f"{each.name}: failed:", sorted(each.failed))
+        yield from _keys(f"{each.name}: unreadable; restore any that is archived, and repeat:", each.unreadable)
+        for reason in dict.fromkeys([*each.failed.values(), *([each.error.message] if each.error else [])]):
+            keys = sorted(key for key, why in each.failed.items() if why == reason)
+            yield from _keys(f"[red]{escape(reason)}:[/]", keys) if keys else [f"[red]{escape(reason)}[/]"]
     if any(each.error or each.unverified for each in outcomes):
         return
     if all(each.nothing_to_do for each in outcomes):

@@ -31,6 +31,9 @@ _MAX_PAGE_BYTES: Final = 16 * 2**20
 _MAX_ERROR_BYTES: Final = 65536
 _PAUSES_S: Final = (0.2, 1.0, 3.0)
 _FINAL_STATUSES: Final = frozenset({301, 302, 307, 308, 400, 401, 403, 404, 405, 412, 416, 501})
+_UNREADABLE: Final = frozenset(
+    {"NoSuchVersion", "NoSuchKey", "InvalidObjectState", "InvalidRequest", "InvalidArgument"}
+)
 _NO_LOCKS: Final = "Threefold sets no locks at {}; its soft delete may have kept deleted objects (docs/howto/stores/{})"
 _OTHER_PROVIDERS: Final = {"gs": _NO_LOCKS.format("Google", "google.md"), "az": _NO_LOCKS.format("Azure", "azure.md")}
 
@@ -49,6 +52,16 @@ class RequestFailed(Unavailable, kind="Unavailable"):
         else:
             super().__init__(f"{store} {failure.reason}", hint=failure.hint or "run the command again")
         self.failure = failure
+
+    @property
+    def is_denied(self) -> bool:
+        """Whether a permission is missing. For a read, it can be that of a KMS key which an attacker has chosen."""
+        return self.failure.code == "AccessDenied"
+
+    @property
+    def is_unreadable(self) -> bool:
+        """Whether the version is gone, archived, or encrypted with a key of its writer. An attacker can write these."""
+        return self.failure.code in _UNREADABLE or self.failure.code.startswith("KMS")
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,7 +174,7 @@ class BucketVersions:
             try:
                 await self._put(key, body, {})
             except RequestFailed as error:
-                if error.failure.code != "AccessDenied":
+                if not error.is_denied:
                     raise
                 await self.hide(key)
             else:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Final
 
 from threefold.kernel.errors import Damaged, ThreefoldError, UnknownMasterKey
@@ -31,6 +32,7 @@ class StoreOutcome:
     restored_bytes: int = 0
     hidden: list[str] = field(default_factory=list)  # keys that are not Threefold's, and got a delete marker
     unverified: list[str] = field(default_factory=list)  # keys under a master key that the keyring may lack
+    unreadable: list[str] = field(default_factory=list)  # keys with an unreadable version, and no authentic one
     failed: dict[str, str] = field(default_factory=dict)  # key → reason
     notes: list[str] = field(default_factory=list)
     nothing_to_do: str = ""  # why the store cannot hide objects
@@ -41,7 +43,14 @@ class KeyRepair:
     """The steps for one key, on one store. ``may_lack_keys``: a wrapped key names a master key that is not known."""
 
     def __init__(
-        self, bucket: BucketVersions, keyring: Keyring, progress: Progress, *, dry_run: bool, may_lack_keys: bool
+        self,
+        bucket: BucketVersions,
+        keyring: Keyring,
+        progress: Progress,
+        *,
+        since: datetime | None,
+        dry_run: bool,
+        may_lack_keys: bool,
     ) -> None:
         self.outcome = StoreOutcome(bucket.name)
         self._bucket = bucket
@@ -49,7 +58,9 @@ class KeyRepair:
         self._progress = progress
         self._dry_run = dry_run
         self._may_lack_keys = may_lack_keys
+        self._since = since
         self._failures = 0
+        self._readable: set[str] = set()  # the keys of which a version was read
 
     @property
     def is_complete(self) -> bool:
@@ -57,7 +68,7 @@ class KeyRepair:
         return not self._failures and not self.outcome.unverified
 
     async def each(self, histories: Iterable[History], step: Callable[[History], Awaitable[object]]) -> None:
-        """Run ``step`` for several keys at once. A failed key is recorded. Raises RequestFailed after too many."""
+        """Run ``step`` for several keys in parallel, and record failures. Raises RequestFailed after too many."""
         waiting = iter(histories)
 
         async def work() -> None:
@@ -89,11 +100,14 @@ class KeyRepair:
             await self.hide(history)
 
     async def first_authentic(self, versions: Iterable[Version]) -> Authentic | None:
-        unverified = ""
+        """The first of these versions of one key that passes its verification."""
+        unverified = unreadable = ""
         for version in versions:
             if version.size > (_MAX_MANIFEST_BYTES if version.key.startswith(manifest.PREFIX) else _MAX_BYTES):
                 continue
-            body = await self._bucket.read(version)
+            if (body := await self.read(version)) is None:
+                unreadable = version.key
+                continue
             try:
                 await asyncio.to_thread(verify, version.key, body, self._keyring)
             except UnknownMasterKey:
@@ -104,13 +118,30 @@ class KeyRepair:
                 return Authentic(version, body)
         if unverified and self._may_lack_keys and unverified not in self.outcome.unverified:
             self.outcome.unverified.append(unverified)
+        if unreadable and unreadable not in self._readable and unreadable not in self.outcome.unreadable:
+            self.outcome.unreadable.append(unreadable)
         return None
+
+    async def read(self, version: Version, *, length: int | None = None) -> bytes | None:
+        """The bytes of a version; None if its writer has made it unreadable. Raises RequestFailed.
+
+        A denied read counts as that only if the key has a readable version, or the version is from ``since`` on.
+        """
+        try:
+            body = await self._bucket.read(version, length=length)
+        except RequestFailed as error:
+            is_late = self._since is not None and version.at >= self._since
+            if error.is_unreadable or (error.is_denied and (is_late or version.key in self._readable)):
+                return None
+            raise
+        self._readable.add(version.key)
+        return body
 
     async def show(self, found: Authentic, history: History) -> None:
         """Copy a version to the top, unless the current one has the same bytes."""
         current, body = history[-1], found.body
         may_be_equal = not current.is_marker and current.size == len(body)
-        if current == found.version or (may_be_equal and await self._bucket.read(current) == body):
+        if current == found.version or (may_be_equal and await self.read(current) == body):
             return
         if not self._dry_run:
             await self._bucket.put_on_top(current.key, body, replaces=not current.is_marker)

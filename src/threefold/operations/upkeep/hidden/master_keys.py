@@ -6,7 +6,8 @@ With the keys of another system no version would be authentic, and every object 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final
@@ -20,7 +21,7 @@ from threefold.operations.upkeep.hidden.rules import contents, from_moment
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.objects import HEADER_BYTES, claimed_log
 from threefold.storage.quorum.store_status import Format
-from threefold.storage.stores.versions import BucketVersions, History, Version
+from threefold.storage.stores.versions import BucketVersions, History, RequestFailed, Version
 
 _MAX_BYTES: Final = 2**20
 _MAX_FAILURES_AFTER_SUCCESS: Final = 32  # each takes a third of a second, and an attacker can add any number
@@ -38,16 +39,14 @@ class Identity:
 async def read_identity(bucket: BucketVersions, since: datetime | None) -> Identity:
     """Raises NoVersions, Unavailable."""
     found = Identity()
-    for version in _small_versions([await bucket.history(object_keys.FORMAT)], since):
-        if (form := format_in(await bucket.read(version))) is not None:
-            found.formats.append(form)
-    for version in _small_versions((await bucket.folder(f"{object_keys.WRAPPED}/")).histories, since):
-        body = await bucket.read(version)
-        try:
-            wrapped_keys.describe(body)
-        except Damaged:
-            continue
-        found.wrapped.setdefault(body, version)
+    histories = [await bucket.history(object_keys.FORMAT), *(await bucket.folder(f"{object_keys.WRAPPED}/")).histories]
+    async for version, body in _readable(bucket, _small_versions(histories, since)):
+        if version.key == object_keys.FORMAT:
+            found.formats += filter(None, [format_in(body)])
+        else:
+            with suppress(Damaged):
+                wrapped_keys.describe(body)
+                found.wrapped.setdefault(body, version)
     return found
 
 
@@ -108,12 +107,28 @@ async def require_one_log(bucket: BucketVersions, identity: Identity, keyring: K
     for epoch in (await bucket.folder(f"{object_keys.LOG}/")).folders:
         histories.append(await bucket.history(f"{epoch}{0:012x}"))
     logs = set()
-    for version in (each for history in histories for each in contents(from_moment(history, since))):
-        start = await bucket.read(version, length=HEADER_BYTES)
+    versions = [each for history in histories for each in contents(from_moment(history, since))]
+    async for _, start in _readable(bucket, versions, HEADER_BYTES):
         if header_in(start, keyring) is not None:
             logs.add(claimed_log(start))
         if len(logs) > 1:
             raise Refused(f"{bucket.name} has versions of two logs under one prefix", hint=_SINCE_HINT)
+
+
+async def _readable(
+    bucket: BucketVersions, versions: Sequence[Version], length: int | None = None
+) -> AsyncIterator[tuple[Version, bytes]]:
+    """Read the versions, and skip those that their writer has made unreadable. Raises if that is all of them."""
+    refusals = []
+    for version in versions:
+        try:
+            yield version, await bucket.read(version, length=length)
+        except RequestFailed as error:
+            if not error.is_unreadable and not error.is_denied:
+                raise
+            refusals.append(error)
+    if refusals and len(refusals) == len(versions):
+        raise refusals[0]
 
 
 def _small_versions(histories: Sequence[History], since: datetime | None) -> list[Version]:

@@ -64,7 +64,7 @@ class StorePass:
         self._since = since
         self._dry_run = dry_run
         lacking = _may_lack_keys(identity, keyring, since)
-        self._keys = KeyRepair(bucket, keyring, progress, dry_run=dry_run, may_lack_keys=lacking)
+        self._keys = KeyRepair(bucket, keyring, progress, since=since, dry_run=dry_run, may_lack_keys=lacking)
         self._prunes = rules.Prunes()
         self._cover = rules.SegmentCover()
         self._needed_packs: set[str] = set()
@@ -72,7 +72,7 @@ class StorePass:
         self._logs: set[int] = set()  # of authentic objects
         self._started = 0  # the highest epoch with an authentic object
         self._slot_zeros = 0
-        self._doubtful_slots: list[str] = []  # written or deleted, and without an authentic version
+        self._has_doubtful_slot = False  # one that was written or deleted, and has no authentic version
 
     async def run(self) -> StoreOutcome:
         """A failure of the store is in the outcome, and is not raised."""
@@ -98,11 +98,11 @@ class StorePass:
             outcome.nothing_to_do = reason.message
         except RequestFailed as error:
             outcome.error = outcome.error or error
-        for keys in (outcome.restored, outcome.hidden, outcome.unverified):
+        for keys in (outcome.restored, outcome.hidden, outcome.unverified, outcome.unreadable):
             keys.sort()
-        if self._doubtful_slots and (outcome.restored or outcome.hidden):
+        if self._has_doubtful_slot and (outcome.restored or outcome.hidden):
             outcome.notes.append(
-                f"{min(self._doubtful_slots)!a} has no authentic version: it is false, or its entry has expired; "
+                "a slot of the log has no authentic version: it is false, or its entry has expired; "
                 "compare the end of the log in `threefold list` with the time of the attack"
             )
         return outcome
@@ -184,7 +184,7 @@ class StorePass:
         key, start = history[0].key, b""
         pruned = await self._is_pruned(history)
         if pruned or is_untouched(history):
-            start = await self._bucket.read(contents(history)[0], length=HEADER_BYTES)
+            start = await self._keys.read(contents(history)[0], length=HEADER_BYTES) or b""
         if pruned:
             await self._keys.keep_deleted(history)
         elif segment_header(key, start, self._keyring) is None:
@@ -225,7 +225,7 @@ class StorePass:
         """Repair a slot. Where the entries are trimmed, only a seal comes back (invariant 4)."""
         if not trimmed:
             found = await self._keys.repair(history)
-            self._doubtful_slots += [] if found else [history[0].key]
+            self._has_doubtful_slot |= found is None
         elif found := await self._keys.first_authentic(each for each in contents(history) if each.size == SEAL_BYTES):
             await self._keys.show(found, history)
         else:
