@@ -102,9 +102,14 @@ async def test_the_errors_name_what_the_stores_hold(place: Path) -> None:
         assert not (place / "dr").exists()
 
         text = config.read_text()
-        for by_hand in (text.replace('"shop"', '"crm"').replace("master.key", "lost"), text[text.index("[[store]]") :]):
+        wrong_name = text.replace('"shop"', '"crm"')
+        for by_hand, code in (
+            (wrong_name, 1),
+            (wrong_name.replace("master.key", "x"), 1),
+            (text[text.index("[[store]]") :], 2),
+        ):
             config.write_text(by_hand)
-            wrong = await here.run("list", "--config", config, code=2, **secrets)
+            wrong = await here.run("list", "--config", config, code=code, **secrets)
             assert "the stores have the system shop" in wrong["error"]
             assert "--from-stores --name shop" in wrong["hint"]
 
@@ -124,6 +129,7 @@ async def test_a_drill_from_the_sheet_uses_nothing_of_this_machine(place: Path) 
             keys = keys_by_position(*here.stores) | {"THREEFOLD_SYSTEM__NAME": "other"}
             assert "passphrase is required" in (await here.run("drill", "run", *init[3:], code=2, **keys))["error"]
             done = await here.run("drill", "run", *init[3:], THREEFOLD_PASSPHRASE=PASSPHRASE, **keys)
+            await here.run("drill", "list", "--fetch", "--config", old / "threefold.toml")
             await here.run("drill", "verify", "--config", old / "threefold.toml")
         report = Path(done["report"]["folder"])
         assert report.is_relative_to(place / "drills")

@@ -21,6 +21,7 @@ from threefold.assembly.bootstrap.referenced_sets import referenced_sets
 from threefold.assembly.bootstrap.source import source_config
 from threefold.assembly.settings.drill import DEFAULT_PLAN, DrillPlan
 from threefold.assembly.settings.sections import Settings
+from threefold.assembly.settings.storable import without_access_keys
 from threefold.engine.source.config import SourceConfig
 from threefold.engine.source.promotion import Promotion, promote
 from threefold.kernel.clock import Clock
@@ -82,7 +83,7 @@ def drill_setup(parts: Components, plan: DrillPlan, prices: Prices, *, from_stor
         watch=disaster_watch(parts),
         tariff=Tariff(prices, providers),
         scope=replace(scope, file_sets=tuple(each.name for each in sets), from_stores=from_stores),
-        terms=_terms(plan),
+        terms=_terms(plan, settings),
         application=ApplicationCheck(
             database=plan.database or database or "postgres",
             database_is_set=plan.database is not None,
@@ -140,7 +141,7 @@ def disaster_watch(parts: Components) -> DisasterWatch:
     return DisasterWatch(stores, keyring, clock, journal, sites=sites, system=system, incident=incident)
 
 
-def _terms(plan: DrillPlan) -> Terms:
+def _terms(plan: DrillPlan, settings: Settings) -> Terms:
     return Terms(
         name=plan.name,
         scenario=plan.scenario,
@@ -153,8 +154,8 @@ def _terms(plan: DrillPlan) -> Terms:
         owner=plan.owner,
         resolve_days=plan.resolve_days,
         source="" if plan.rto is None and plan.rpo is None else f"the drill plan {plan.name} in the settings",
-        command=without_credentials(plan.command or ""),
-        url=without_credentials(plan.url or ""),
+        command=without_access_keys(without_credentials(plan.command or ""), settings),
+        url=without_access_keys(without_credentials(plan.url or ""), settings),
     )
 
 

@@ -32,9 +32,9 @@ from threefold.storage.quorum.store_status import read_store_statuses
 
 OWN_SECRETS: Final = ("postgres.password", "threefold.password", "crm.password", "records.token")
 _START_POLL_S: Final = 0.2  # of the leader's status in memory, for the first looks
-_START_POLLS: Final = 100
+_START_S: Final = 20.0
 _POLL_S: Final = 2.0
-_RETRY_S: Final = (2.0, 300.0)
+_MAX_RETRY_S: Final = 120.0
 _WARN_AFTER: Final = 3  # failures in a row
 _PRIMARY_TIMEOUT_S: Final = 5.0
 _CERTIFICATE_END: Final = "-----END CERTIFICATE-----"
@@ -49,33 +49,44 @@ class SettingsKeeper:
         self._feed = feed
         self._file = file
         self._handled: str | None = None  # the file's text for which nothing is left to do
+        self._failed: str | None = None  # the text of the last attempt, if that failed
+        self._failures = 0
+        self._retry_at = 0.0
         self._secrets: set[str] = set()  # also those that the settings no longer name: they may still be valid
 
     async def run(self) -> None:
         """Run until cancelled."""
-        clock, failures, polls = self._parts.clock, 0, 0
+        clock = self._parts.clock
         await after_starts(clock)
+        started = clock.monotonic()
         while True:
-            pause_s, polls = _POLL_S, polls + 1
             if self._streams():
-                try:
-                    await self.store_if_changed()
-                    failures = 0
-                except ThreefoldError as error:
-                    pause_s, failures = min(_RETRY_S[0] * 2 ** min(failures, 10), _RETRY_S[1]), failures + 1
-                    if failures == _WARN_AFTER:
-                        log_event("the stores lack the current threefold.toml", level="warning", reason=error.message)
+                await self._try()
             elif not self._feed.leads(clock.monotonic()):
                 self._handled = None  # another leader may store its own
-            await clock.sleep(_START_POLL_S if polls < _START_POLLS and not (self._handled or failures) else pause_s)
+            is_starting = self._handled is None and clock.monotonic() < started + _START_S
+            await clock.sleep(_START_POLL_S if is_starting else _POLL_S)
+
+    async def _try(self) -> None:
+        """After a failure, try again when the file has changed, or after a pause that grows."""
+        now, text = self._parts.clock.monotonic(), None
+        try:
+            text = text_file.read_text(self._file)
+            if text != self._failed or now >= self._retry_at:
+                await self.store_if_changed(text)
+                self._failed, self._failures = None, 0
+        except ThreefoldError as error:
+            self._failed, self._failures = text, self._failures + 1
+            self._retry_at = now + min(2.0 ** min(self._failures, 10), _MAX_RETRY_S)
+            if self._failures == _WARN_AFTER:
+                log_event("the stores lack the current threefold.toml", level="warning", reason=error.message)
 
     def _streams(self) -> bool:
         status = self._feed.status
         return self._feed.leads(self._parts.clock.monotonic()) and status is not None and status.state == "streaming"
 
-    async def store_if_changed(self) -> None:
-        """Store the settings unless the stores have them. Raises ThreefoldError."""
-        text = text_file.read_text(self._file)
+    async def store_if_changed(self, text: str) -> None:
+        """Store the settings of this text of the file, unless the stores have them. Raises ThreefoldError."""
         if text == self._handled:
             return
         if self._handled is not None:

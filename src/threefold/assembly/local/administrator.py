@@ -38,6 +38,7 @@ from threefold.kernel.sql_text import identifier
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import login_dsn
 from threefold.postgres.server_errors import one_line
+from threefold.postgres.text_loader import with_text
 
 _SOCKET_DIR: Final = "/var/run/postgresql"  # only PostgreSQL's user can write there, unlike /tmp
 _THIS_HOST: Final = frozenset({"", "localhost", "127.0.0.1", "::1"})
@@ -347,7 +348,8 @@ def _socket_folder(port: str) -> str:
 
 
 def _open(parameters: dict[str, str]) -> _Connection:
-    return psycopg.connect(login_dsn(checked_conninfo("", **parameters)), autocommit=True, row_factory=dict_row)
+    dsn = login_dsn(checked_conninfo("", **parameters))
+    return with_text(psycopg.connect(dsn, autocommit=True, row_factory=dict_row))
 
 
 async def _rows(connection: _Connection, query: str | sql.Composed, *values: object) -> list[dict[str, Any]]:

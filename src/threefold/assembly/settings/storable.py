@@ -46,6 +46,12 @@ def storable_tables(text: str, settings: Settings, secrets: Collection[str]) -> 
     return dict(_without_secrets(tables, "", spellings))
 
 
+def without_access_keys(text: str, settings: Settings) -> str:
+    """Return the text, or `WITHHELD` if it contains an access key. Raises BadInput, Refused."""
+    spellings = {spelling for secret in secrets_of(settings) for spelling in _spellings(secret)}
+    return WITHHELD if _has_secret(text, spellings) else text
+
+
 def secrets_of(settings: Settings) -> set[str]:
     """Read the access keys of the stores and buckets, and those of the environment. Raises BadInput, Refused."""
     found = {value for name, value in os.environ.items() if _SECRET_VARIABLES.fullmatch(name)}

@@ -10,6 +10,7 @@ from rich.markup import escape
 
 from threefold.assembly.local.shutdown import servers, stop, stop_copies, stop_up
 from threefold.assembly.local.up_lock import is_free, read_holder
+from threefold.assembly.settings import IF_LOST
 from threefold.cli.down.options import DownOptions
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
@@ -22,7 +23,9 @@ def down(given: DownOptions) -> None:
     output = given.output
     home = given.folder.resolve()
     if not (home / "threefold.toml").exists() and not (home / "run").is_dir():
-        raise BadInput(f"there is no threefold.toml in {given.folder}", hint="name the folder: threefold down DIR")
+        raise BadInput(
+            f"there is no threefold.toml in {given.folder}", hint=f"name the folder: threefold down DIR; {IF_LOST}"
+        )
     for option, is_given in {"admin": given.admin, "drop-slot": given.drop_slot, "drop-role": given.drop_role}.items():
         if is_given and not given.release:
             raise BadInput(f"--{option} requires --release", hint="add --release")

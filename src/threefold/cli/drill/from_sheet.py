@@ -42,6 +42,7 @@ async def folder_from_stores(given: RunOptions) -> AsyncIterator[tuple[Settings,
                 raise Unavailable("a drill needs two stores, and only one was read", hint="give another with --store")
             if held := [each for each in made.held if each.concerns_drill]:
                 given.output.note("\n".join(held_lines(held, "Not used in this drill (see --trust-settings):")))
+            given.output.note("afterwards, `threefold drill list --fetch` copies the report into the system's folder")
             drill = made.settings.drill.model_copy(update={"reports": Path.cwd() / "drills", "work_dir": None})
             yield made.settings.model_copy(update={"drill": drill}), _origin(made)
 

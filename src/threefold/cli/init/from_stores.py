@@ -36,6 +36,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.wrapped_keys import Opener
+from threefold.operations.upkeep.hidden.signs import naming_hidden_systems
 
 _FOR_NEW_SYSTEMS = ("database", "files", "application", "role", "max_wait")
 _FOR_ALERTS = ("alert_webhook", "alert_email", "smtp_server", "smtp_user", "heartbeat")
@@ -101,8 +102,9 @@ async def make_folder(
     """Find the system, read it, and write its folder. Raises ThreefoldError."""
     if request.name is not None and not NAME.fullmatch(request.name):
         raise BadInput(f"invalid --name: {request.name!r}", hint="omit it, and the systems in the stores are listed")
-    name, stores = await choose_system(stores, request.name, dialogue)
-    reading = await read_system(stores, name, lambda: _opener(request, name), SystemClock())
+    async with naming_hidden_systems([each.config() for each in stores if not each.lacks_key]):
+        name, stores = await choose_system(stores, request.name, dialogue)
+        reading = await read_system(stores, name, lambda: _opener(request, name), SystemClock())
     members = members_of(stores, reading)
     for warning in reading.warnings:
         output.warn(escape(warning))
@@ -141,9 +143,7 @@ def _next_commands(made: Made, folder: str) -> list[str]:
     commands = later_commands(made.settings, folder, made.reading.facts.superuser, *only)
     if made.owns_primary:
         lost = [each.name for each in made.members if not each.is_usable]
-        if not only:
-            return [commands[0] + "".join(f" --new-store {name}" for name in lost)]
-        return ["threefold storage serve --help   # one disk is too few for `up`: docs/reference/stored-settings.md"]
+        return [commands[0] + "".join(f" --new-store {name}" for name in lost)]
     if any(store.folder for store in made.settings.store):
         serve = (
             f"threefold up {shlex.quote(folder)} --stores-only   # in another terminal, until the recovery has ended"

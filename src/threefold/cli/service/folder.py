@@ -12,6 +12,7 @@ from threefold.assembly.local.file_agents import NONE, agent_names, local_agents
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.shutdown import servers
 from threefold.assembly.local.stack import PROTECT
+from threefold.assembly.settings import IF_LOST
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.service.install import install_services
 from threefold.cli.service.options import InstallOptions
@@ -40,7 +41,9 @@ def folder_named(text: str) -> Path | str:
         linked = (name for name, file in systems.items() if file.resolve() == config.resolve())
         return next(linked, config.parent.resolve())
     if "/" in text or os.path.isdir(text):  # noqa: PTH112 - `Path.is_dir` raises PermissionError
-        raise BadInput(f"there is no {NAME} in {text}", hint="name the folder that `threefold init` has created")
+        raise BadInput(
+            f"there is no {NAME} in {text}", hint=f"name the folder that `threefold init` has created; {IF_LOST}"
+        )
     installed = (unit.folder for unit in installed_units(SYSTEM_UNITS) if unit.system == text and unit.folder)
     return next((folder for folder in installed if os.path.lexists(folder / NAME)), text)
 

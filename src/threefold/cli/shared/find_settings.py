@@ -79,7 +79,8 @@ def refuse_if_system_not_named(file: Path) -> None:
     except BadInput:
         return
     if names:
-        raise BadInput(f"{file} not found", hint=f"add --system NAME; the systems of this host: {_some_of(names)}")
+        hint = f"add --system NAME; the systems of this host: {_some_of(names)}"
+        raise BadInput(f"{file} not found", hint=f"{hint}; {IF_LOST}")
 
 
 def _some_of(names: list[str]) -> str:

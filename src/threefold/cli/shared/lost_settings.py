@@ -49,11 +49,13 @@ async def naming_other_systems(settings: Settings) -> AsyncIterator[None]:
         yield
     except (NotFound, Unavailable) as error:
         with suppress(ThreefoldError, TimeoutError):
-            error = await _wrong_name(settings) or error
-        raise error from None
+            if better := await _wrong_name(settings):
+                error.message, error.hint = better.message, better.hint  # its kind and its exit code stay
+        raise
 
 
 async def _wrong_name(settings: Settings) -> BadInput | None:
+    """Say which systems the stores have, if none has that of these settings. Raises ThreefoldError, TimeoutError."""
     configs, name = _prefixes(settings), settings.system.name
     asks = [asyncio.wait_for(has_system(each, name), _ASK_TIMEOUT_S) for each in configs]
     answers = await asyncio.gather(*asks, return_exceptions=True)

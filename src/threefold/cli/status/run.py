@@ -13,6 +13,7 @@ from threefold.assembly.local.up_lock import is_free
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.shared.common import ask_opener, execute
 from threefold.cli.shared.find_settings import all_systems
+from threefold.cli.shared.lost_settings import naming_other_systems
 from threefold.cli.status import check, view
 from threefold.cli.status.accept_loss import accept_loss
 from threefold.cli.status.all_systems import systems_lines
@@ -44,7 +45,7 @@ async def _status(given: StatusOptions) -> None:
             stopped = not any(store.answers for store in found.stores) and up_is_stopped(settings)
             output.result({}, *view.protection_lines(found, settings.folder if stopped else None))
 
-    async with open_for_status(settings, given.opener, ask_opener) as parts:
+    async with naming_other_systems(settings), open_for_status(settings, given.opener, ask_opener) as parts:
         whole = await read_status(parts, used_s=time.process_time(), note=output.note, early=show)
     output.result(status_json(whole), *view.other_lines(whole))
 

@@ -12,6 +12,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
+from threefold.engine.files.holes import FileNamer, space_of
 from threefold.engine.files.referenced_set import ReferencedSet
 from threefold.engine.files.references import Folder, check_references
 from threefold.engine.files.restore import restore_files
@@ -52,8 +53,8 @@ async def load_of(sets: Sequence[ReferencedSet]) -> FileLoad:
         try:
             async with open_catalogue(each.stores) as catalogue:
                 stored += sum(catalogue.objects().values())
-                chosen = iter(catalogue.select(catalogue.moment_at(None)))
-                while sizes := [one.version.size for one in islice(chosen, _VERSIONS_AT_ONCE)]:
+                chosen, namer = iter(catalogue.select(catalogue.moment_at(None))), FileNamer(each.stores.keyring)
+                while sizes := [space_of(one.version, namer) for one in islice(chosen, _VERSIONS_AT_ONCE)]:
                     count, total = count + len(sizes), total + sum(sizes)
                     await each.stores.clock.sleep(0)  # the drill keeps watching for a disaster
         except NotFound:

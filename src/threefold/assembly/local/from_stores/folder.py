@@ -26,6 +26,7 @@ from threefold.assembly.settings.sections import Settings, Store, load
 from threefold.assembly.settings.storable import WITHHELD
 from threefold.assembly.settings.toml_tables import OFF, Tables, to_text
 from threefold.kernel import keyfile
+from threefold.kernel.majority import QUORUM
 from threefold.kernel.toml_text import parse_toml
 
 _PASSWORD: Final = f"secrets/{REPLICATION_USER}.password"
@@ -58,16 +59,17 @@ def draft_of(
     own = {name: value for name, value in stored.own_secrets.items() if name in OWN_SECRETS}
     files = {_PASSWORD: secrets.token_urlsafe(24)} | {f"secrets/{name}": value for name, value in own.items()}
     files["keys/master.key"] = keyfile.encode(reading.keyring).strip()
-    owns_primary = bool(own) and all(each.given.store.folder for each in members if each.given)
+    disks = [each for each in members if each.is_usable and each.given and each.given.store.folder]
+    owns_primary = bool(own) and len(disks) == sum(each.is_usable for each in members) >= QUORUM
     rest = copy.deepcopy({name: each for name, each in stored.tables.items() if name not in {"keys", "store"}})
     tables = {"system": {}, "keys": {"master": "file:keys/master.key"}, "store": []} | rest
     _describe_system(tables, reading, owns_primary=owns_primary)
-    has_disks = owns_primary or any(each.given.store.folder for each in members if each.given)
-    ports = iter(store_ports(port) * 2 if has_disks and not served else ())
+    ports = iter(store_ports(port) * 2 if disks and not served else ())
     for member in members:
-        is_disk = member.given.store.folder is not None if member.given else owns_primary
-        table = _disk_table(member, next(ports, 0), files) if is_disk and (member.is_usable or owns_primary) else None
-        tables["store"].append(table or store_table(member, stored.certificates, files))
+        if owns_primary or member in disks:
+            tables["store"].append(_disk_table(member, next(ports, 0), files))
+        else:
+            tables["store"].append(store_table(member, stored.certificates, files))
     held = review(tables, folder, own)
     return Draft(tables, [*held, *_invalid_sections(tables, held)], files, owns_primary)
 

@@ -26,6 +26,7 @@ _OLD_PLACE: Final = "names a place on the old machines"
 _UNKNOWN: Final = "is unknown to this version"
 
 _WEB: Final = "listen public_url tls_certificate tls_key behind_proxy"
+_BUCKET: Final = "endpoint region access_key_id secret_access_key ca_file allow_http"
 _MAIL: Final = "email email_from smtp_server smtp_tls smtp_ca_file smtp_user smtp_password oauth"
 # By table: the keys that are used unseen. folder.py replaces [keys], [[store]], and the dsn and password of [system].
 HARMLESS: Final = {
@@ -50,7 +51,7 @@ HARMLESS: Final = {
 # By table: groups of keys that are switched off together, and why.
 GROUPS: Final = {
     "system": {"data_dir": _OLD_PLACE, "listen": _OLD_PLACE, "guard_dir": _OLD_PLACE},
-    "files": {"references": "runs a query", "recovery_path": _OLD_PLACE},
+    "files": {"references": "runs a query", "recovery_path": _OLD_PLACE, _BUCKET: _SENDS},
     "recovery": {"standby data_dir listen dsn": "describes the second site", "binaries": _RUNS},
     "failover": {"policy": "needs the second site", "spool_dir": _OLD_PLACE},
     "cost": {"prices": _OLD_PLACE},
@@ -195,7 +196,7 @@ _OWN_VARIABLES: Final = r"THREEFOLD_(PASSPHRASE|SHARE_FILES)|S[0-9]_(KEY|SECRET)
 def _is_of_preset(query: str) -> bool:
     """Whether it is the query of an application's preset, for a schema with a plain name."""
     patterns = (
-        re.escape(files.references.strip()).replace(re.escape("{schema}"), r"\w+")
+        re.escape(files.references.strip()).replace(re.escape("{schema}"), r'"?\w+"?')
         for preset in presets().values()
         for files in preset.files
         if files.references
