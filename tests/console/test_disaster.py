@@ -114,9 +114,9 @@ async def test_a_console_on_another_machine_recovers_the_application() -> None:
             await _until_offered(running)
             form = (await running.get(f"/actions/{ACTION}")).hidden_fields
             assert (await request(running.url(f"/actions/{ACTION}"), form | {"name": "other"})).status == 422
-            result = await running.ended(await running.start(ACTION, into=str(here.home / "chosen")))
+            result = await running.ended(await running.start(ACTION))
         assert (config.parent / "uploads/offer.pdf").read_bytes() == b"an offer"
-        assert not (here.home / "chosen").exists()
+        assert "threefold up starts this PostgreSQL" in result.text
 
         commands = [shlex.split(html.unescape(each)) for each in re.findall('"command">(threefold .*?)<', result.html)]
         assert [each[1] for each in commands] == ["keys", "protect", "snapshot", "crm", "recover"], result.text
@@ -130,6 +130,36 @@ async def test_a_console_on_another_machine_recovers_the_application() -> None:
         found = await asyncio.to_thread(ada.get, f"/api/v1/accounts/{saved.json()['id']}")
         assert found.json()["name"] == "The last customer"
         assert (await asyncio.to_thread(ada.post, "/api/v1/accounts", {"name": "The next one"})).status == 201
+
+
+async def test_production_goes_where_the_operator_says_but_never_into_threefolds_folder() -> None:
+    async with site() as here:
+        await here.protect()
+        await here.done("snapshot")
+        for process in here.processes:
+            process.kill()
+        here.destroy_primary()
+        outside = folder("tf-production-")
+        (outside / "link").symlink_to(here.home)
+        here.servers.append(server := Server(here.primary.server.binaries, outside / "data", here.primary.server.port))
+        async with console(here, env={"THREEFOLD_RECOVERY__DATA_DIR": str(outside / "link/standby")}) as running:
+            await _until_offered(running)
+            form = (await running.get(f"/actions/{ACTION}")).hidden_fields
+            assert form["into"] == str(here.home.with_name("crm-database"))
+            for into, reason in (
+                (here.home / "data", "Threefold's own folder"),
+                (outside / "link/data", "Threefold's own folder"),
+                ("/var/lib/threefold/crm", "Threefold's own folder"),
+                ("/etc/crm", "the operating system's folder"),
+                ("data", "Invalid folder"),
+                (outside / "a\0b", "Invalid folder"),
+                (outside / ("long" * 100), "File name too long"),
+            ):
+                refused = await request(running.url(f"/actions/{ACTION}"), form | {"name": "crm", "into": str(into)})
+                assert (refused.status, reason in refused.text) == (409, True), refused.text
+            result = await running.ended(await running.start(ACTION, into=str(server.data_dir)))
+            assert "Nothing starts this PostgreSQL after a reboot" in result.text
+        assert await Cluster(server, outside).sql("SELECT pg_is_in_recovery()") == [(False,)]  # without the console
 
 
 @pytest.mark.extra

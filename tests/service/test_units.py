@@ -130,6 +130,8 @@ def test_the_folders_for_a_recovery_in_the_console_are_created(systems: Systems,
     writable = set(systems.values("console@crm", "ReadWritePaths"))
     assert {f"-{systems.folder}/{name}" for name in created} <= writable
     assert f"-{systems.folder}" not in writable
+    production = systems.state.with_name(f"recovered-by-{systems.state.name}")
+    assert (production in new, f"-{production}" in writable) == (True, True)
 
 
 @pytest.mark.parametrize(("host", "is_created"), [("127.0.0.1", True), ("db", False)])

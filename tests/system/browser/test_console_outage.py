@@ -90,6 +90,11 @@ async def test_the_recovery_of_a_lost_site_leads_and_says_what_may_be_missing(br
             await _sees(person, "may be missing: [system] max_wait")
             await _sees(person, "Any work that was saved while the stores were not reached")
             await _check(person, "recover-application-doubt")
+            for into, shown in ((here.home / "data", "own folder"), (f"{here.home}-new", f"into {here.home}-new.")):
+                await person.page.get_by_label("Folder for the production database").fill(str(into))
+                await person.press("Use this folder")
+                await _sees(person, shown)
+                await _check(person, f"recover-application-{'refused' if shown == 'own folder' else 'folder'}")
         for path in ("/points/axis", "/actions/recover"):
             assert "may be missing: [system] max_wait" in (await running.get(path)).text
 
