@@ -108,10 +108,14 @@ def create_partial(folder: int, partial: bytes) -> int:
     """Create an empty file, in the place of what an interrupted run has left. Returns its descriptor."""
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
     try:
-        return os.open(partial, flags, 0o600, dir_fd=folder)
+        descriptor = os.open(partial, flags, 0o600, dir_fd=folder)
     except FileExistsError:
         os.unlink(partial, dir_fd=folder)
-        return os.open(partial, flags, 0o600, dir_fd=folder)
+        descriptor = os.open(partial, flags, 0o600, dir_fd=folder)
+    if os.geteuid():
+        with suppress(OSError):  # the folder's default ACL can take away the owner's right to write
+            os.fchmod(descriptor, 0o600)
+    return descriptor
 
 
 def publish(folder: int, partial: bytes, name: bytes, *, overwrite: bool) -> None:

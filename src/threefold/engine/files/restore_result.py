@@ -96,7 +96,7 @@ class Restored:
         return not self.failed.count and not self.conflicts.count
 
     def notes(self, *, has_option: bool = False) -> list[str]:
-        """Sentences on extra files, owners and attributes. ``has_option``: the command takes ``--owners``."""
+        """Describe the extra files, owners and attributes. ``has_option``: the command takes ``--owners``."""
         notes = [f"{plural(each.count, 'file')} {_EXTRA[why]}: {each.names()}" for why, each in self.extra.items()]
         if self.wrong_owners:
             notes.append(

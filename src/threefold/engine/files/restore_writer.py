@@ -343,7 +343,7 @@ class Writer:
 
 
 def _discard_partial(folders: Folders, path: bytes) -> None:
-    """Its space is free at once, although another thread may have it open."""
+    """Delete a partial file. It is emptied first, which frees its space while another thread has it open."""
     with suppress(OSError):
         folder, name = folders.entry(path)
         with suppress(OSError), disk.opened_file(folder, disk.partial_name(name), os.O_WRONLY) as (descriptor, _):

@@ -1,6 +1,6 @@
-"""Finds out whether a path is a container's volume, whose owners are numbers of the container's image.
+"""Decides whether a path is a container's volume. The owners in a volume are numbers of the container's image.
 
-The host's names for these numbers are accidents, so such files keep their numbers on another machine. No function
+The host's names for these numbers are unrelated, so such files keep their numbers on another machine. No function
 raises an error: without /proc, only the path is judged.
 """
 
@@ -70,7 +70,7 @@ def is_shared(path: Path, own: Sequence[Mount], other: Sequence[Mount]) -> bool:
 
 
 def _runs_in_container() -> bool:
-    """A container with systemd is a machine, whose accounts are those of its applications."""
+    """Whether this is a container without systemd. One with systemd has the accounts of its applications."""
     return any(map(os.path.exists, _CONTAINER_MARKS)) and not os.path.exists(_SYSTEMD_MARK)  # noqa: PTH110 - never raises
 
 
