@@ -9,11 +9,12 @@ and prune. The seed also chooses the WAL segment size, a warm or cold standby, a
 data folder, outside it or behind links. The test records the state before each drop and move, at snapshots and restore
 points, while idle, and during open transactions.
 
-Recoveries are up to eight runs of `recover`, one `eject` with its README's commands, and a fail-over; half of them
-find the old server's folders. Targets are times, LSNs, restore points (also repeated names), the end, and what `list`
-offers. The server is started by `--start`, by `pg_ctl` or `postgres` without a `chown`, or in three ways that imitate
-Patroni 4.1 with its own `postgresql.conf` and limits: as a standby that is promoted immediately, as a custom bootstrap
-without signal files and recovery settings, and with `keep_existing_recovery_conf` and `hot_standby = off`.
+Recoveries are up to eight runs of `recover`, one on another machine, one `eject` with its README's commands, and a
+fail-over. The other machine has only the passphrase and two stores, and as root it sorts text differently. Half of the
+others find the old server's folders. Targets are times, LSNs, restore points (also repeated names), the end, and what
+`list` offers. The server is started by `--start`, by `pg_ctl` or `postgres` without a `chown`, or in three ways that
+imitate Patroni 4.1 with its own `postgresql.conf` and limits: as a standby that is promoted immediately, as a custom
+bootstrap without signal files and recovery settings, and with `keep_existing_recovery_conf` and `hot_standby = off`.
 
 A third of the recoveries are killed at random. The folder must then refuse to start, unless it is complete and right,
 and the same command must finish it.

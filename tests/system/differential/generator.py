@@ -31,8 +31,9 @@ LIMITS = {
     "max_worker_processes": 8,
     "max_wal_senders": 10,
 }
-# Prepared and open transactions write only here, so that their locks hold up no other step.
-LEDGER = "CREATE TABLE IF NOT EXISTS ledger (entry text PRIMARY KEY)"
+# Prepared and open transactions write only here, so that their locks hold up no other step, and no REINDEX.
+LEDGER = 'CREATE TABLE IF NOT EXISTS ledger (entry text COLLATE "C" PRIMARY KEY)'
+_TO_THE_END = (Way.OTHER_MACHINE, Way.EJECT, Way.FAILOVER)
 
 _ACTIONS = 22
 _RECOVERIES = 8
@@ -278,18 +279,17 @@ def generate(seed: int) -> History:
     lost, ejected = rng.sample(STORES, 2)
     trials = tuple(_trials(rng, model.steps))
     layout, segment_mib, warm = rng.choice(list(Layout)), rng.choice((1, 1, 16)), rng.random() < 0.6
-    trials = tuple(
-        replace(each, reuse=each.way not in {Way.EJECT, Way.FAILOVER} and rng.random() < 0.4) for each in trials
-    )
+    trials = tuple(replace(each, reuse=each.way not in _TO_THE_END and rng.random() < 0.4) for each in trials)
     return History(seed, layout, segment_mib, warm, lost, ejected, tuple(model.steps), trials)
 
 
 def _trials(rng: Random, steps: list[Step]) -> Iterator[Trial]:
     """The fail-over is last, because it writes to the stores."""
-    ways = [way for way in Way if way not in {Way.EJECT, Way.FAILOVER}]
+    ways = [way for way in Way if way not in _TO_THE_END]
     for (target, step), way in zip(_moments(rng, steps), cycle(rng.sample(ways, len(ways)))):
         kill = Kill(rng.randrange(4), round(rng.random() ** 3 * 0.3, 3)) if rng.random() < 0.35 else None
         yield Trial(way, target, step, rng.random() < 0.5, kill, rng.random() < 0.25)
+    yield Trial(Way.OTHER_MACHINE, Target.END, len(steps) - 1, old_folders=False)
     for way in (Way.EJECT, Way.FAILOVER):
         yield Trial(way, Target.END, len(steps) - 1, rng.random() < 0.5)
 

@@ -68,6 +68,7 @@ class Way(StrEnum):
     PATRONI = "Patroni"
     PATRONI_BOOTSTRAP = "Patroni's bootstrap"
     PATRONI_KEEPING = "Patroni's bootstrap with keep_existing_recovery_conf"
+    OTHER_MACHINE = "another machine"
     EJECT = "eject"
     FAILOVER = "failover"
 

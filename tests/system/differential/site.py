@@ -7,6 +7,7 @@ import os
 import shlex
 import shutil
 import signal
+import sys
 from base64 import b64encode
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -18,10 +19,13 @@ import psycopg
 
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, folder
+from tests.support.postgres.other_locale import LOGINS, locale_folder
 from tests.support.processes import Process, TimedOut, until
 from tests.system.differential.generator import LIMITS, STORES
 from tests.system.differential.history import History, Layout
 from tests.system.differential.postgres import Postgres, Wrong, send, stop_servers
+from threefold.kernel.keys import Keyring
+from threefold.kernel.wrapped_keys import Passphrase, wrap
 from threefold.postgres.binaries import account
 from threefold.storage.vault.server_record import grant_rules
 
@@ -29,6 +33,8 @@ _THIS_BUILD = "from threefold.cli.main import run; run()"
 _OTHER_BUILD = "import os, sys; os.execv(sys.argv[1], sys.argv[1:])"
 _STORED = "settings stored"
 _SECRET = "secret-of-the-differential-test"
+_PASSPHRASE = "the passphrase of the differential test"
+_IN_NAMESPACE = 'mount --bind "$0" /usr/lib/locale && exec "$@"'
 _ROLE = (
     f"CREATE ROLE threefold LOGIN REPLICATION PASSWORD '{_SECRET}' IN ROLE pg_monitor",
     grant_rules("threefold"),
@@ -41,6 +47,7 @@ dsn = "host=127.0.0.1 port={primary.port} user=threefold dbname=postgres"
 password = "env:SECRET"
 [keys]
 master = "file:master.key"
+wrapped = "file:wrapped.key"
 [recovery]
 site = "cloud"
 standby = "{kind}"
@@ -79,6 +86,7 @@ class Site:
         self.settings = self.primary.data if history.layout is Layout.PLAIN else self.old / "etc"
         self._processes: list[Process] = []
         self._running: dict[str, Process] = {}
+        self._addresses: dict[str, str] = {}
 
     @staticmethod
     def folder(path: Path) -> Path:
@@ -106,6 +114,26 @@ class Site:
             raise failure(process, arguments)
         return process.output
 
+    async def recover_on_other_machine(self, server: Postgres) -> None:
+        """Recovers with the passphrase and two stores alone. As root, the machine also sorts differently."""
+        machine, left = server.data.parent, [name for name in STORES if name != self.history.lost_store]
+        own = {"S1_KEY": "test", "S2_KEY": "test", "S1_SECRET": _SECRET, "S2_SECRET": _SECRET}
+        program = [self._program] if self._program else [sys.executable, "-m", "threefold"]
+        if os.geteuid() == 0:
+            program = ["/usr/bin/unshare", "-m", "/bin/sh", "-c", _IN_NAMESPACE, locale_folder(machine), *program]
+        stores = [part for name in left for part in ("--store", self._addresses[name])]
+        into = ["--into", server.data, "--start", "--port", str(server.port), "--production"]
+        for arguments, environment in (
+            (["init", machine / "dr", "--from-stores", *stores], {**own, "THREEFOLD_PASSPHRASE": _PASSPHRASE}),
+            (["recover", "--config", machine / "dr/threefold.toml", *into], {}),
+        ):
+            log = self.logs / f"{len(self._processes):02}-{arguments[0]}.log"
+            self._processes.append(process := Process(["-c", _OTHER_BUILD, *program, *arguments], log, environment))
+            if await process.ended():
+                raise failure(process, arguments)
+        if os.geteuid() == 0 and "rebuilt for this machine" not in process.output:
+            raise Wrong(f"no index was rebuilt on the other machine: {process.output[-600:]}")
+
     async def result(self, *arguments: str | Path) -> dict[str, Any]:
         return events(await self.output(*arguments, "--json"), "result")[-1]
 
@@ -118,11 +146,16 @@ class Site:
         sections = [_SETTINGS.format(primary=self.primary, standby=self.standby, kind=kind)]
         sections += [_STORE.format(name=name, port=port) for name, port in ports.items()]
         (self.home / "threefold.toml").write_text("".join(sections))
-        (self.home / "master.key").touch(0o600)
-        (self.home / "master.key").write_bytes(b64encode(os.urandom(32)))
+        master = os.urandom(32)
+        wrapped = wrap(Keyring(master), Passphrase(_PASSPHRASE), salt=bytes(16))
+        for name, content in {"master.key": b64encode(master), "wrapped.key": wrapped}.items():
+            (self.home / name).touch(0o600)
+            (self.home / name).write_bytes(content)
+        self._addresses = {name: f"s3://crm-dr/t?endpoint=http://127.0.0.1:{port}" for name, port in ports.items()}
         await self._create_primary()
         await self.start_primary()
-        await self.primary.sql(*_ROLE, "ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (threefold)'")
+        await self.primary.sql(*_ROLE, f"CREATE TABLE users AS {LOGINS}; CREATE UNIQUE INDEX ON users (login)")
+        await self.primary.sql("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (threefold)'")
         for name in STORES:
             await self._running[name].wait_for_output("serving")
         await self.primary.sql("SELECT pg_reload_conf()")

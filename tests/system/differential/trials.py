@@ -77,6 +77,9 @@ class Trials:
     async def _run(self, trial: Trial, server: Postgres) -> None:
         if trial.way is Way.EJECT:
             (server, own), mark = await self._eject(server), self._marks[trial.step]
+        elif trial.way is Way.OTHER_MACHINE:
+            await self._site.recover_on_other_machine(server)
+            mark, own = self._marks[trial.step], frozenset()
         elif trial.way is Way.FAILOVER:
             server, mark, own = self._site.standby, self._marks[trial.step], await self._fail_over()
         else:
