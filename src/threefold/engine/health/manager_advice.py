@@ -179,7 +179,7 @@ def add_hook() -> str:
 
 def is_verbatim(advice: str) -> bool:
     """Whether the text has a command or YAML, which must be printed without wrapping."""
-    return re.search(r"patronictl |^(?:spec|postgresql):$|^  - ", advice, re.MULTILINE) is not None
+    return re.search(r"patronictl |^apt-get |^(?:spec|postgresql):$|^  - ", advice, re.MULTILINE) is not None
 
 
 def _lists_ours(settings: Mapping[str, str]) -> bool:
