@@ -59,7 +59,7 @@ def unhide(given: UnhideOptions) -> None:
             return await work.run(keyring, progress, dry_run=given.dry_run)
 
     outcomes = execute(run(), output)
-    outcomes += [StoreOutcome(name, nothing_to_do="a folder keeps no versions") for name in stores.disks]
+    outcomes += [StoreOutcome(name, nothing_to_do="it is a folder, which keeps no versions") for name in stores.disks]
     for each in outcomes:
         if each.name in stores.unlocked and each.error is not None and not each.failed:
             each.nothing_to_do, each.error = f"it has no locks, and {each.error.message}", None
@@ -82,6 +82,9 @@ def _from_addresses(given: UnhideOptions) -> _Stores:
     if given.name is not None and not NAME.fullmatch(given.name):
         raise BadInput(f"invalid --name: {given.name!r}", hint="omit it, and the systems in the stores are listed")
     stores = given_stores(given.store or [], dialogue_of_process())
+    if all(each.lacks_key for each in stores):
+        hint = "give s3://BUCKET/PREFIX as on the recovery sheet, and set S1_KEY, S1_SECRET and so on"
+        raise BadInput("no --store is a bucket with an access key, or a store's folder", hint=hint)
     roots = [each.config() for each in stores if each.store.folder is None]
     name = execute(_system(roots, given.name), given.output)
     configs = [of_system(each, name) for each in roots]

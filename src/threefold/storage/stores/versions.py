@@ -22,6 +22,7 @@ from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.clients import signed_requests
 from threefold.storage.stores.failures import Failure, of_status
 from threefold.storage.stores.hints import NO_STORE
+from threefold.storage.stores.object_version import History, Version
 from threefold.storage.stores.s3_lock import S3Locks
 
 T = TypeVar("T")
@@ -62,22 +63,6 @@ class RequestFailed(Unavailable, kind="Unavailable"):
     def is_unreadable(self) -> bool:
         """Whether the version is gone, archived, or encrypted with a key of its writer. An attacker can write these."""
         return self.failure.code in _UNREADABLE or self.failure.code.startswith("KMS")
-
-
-@dataclass(frozen=True, slots=True)
-class Version:
-    """One version of an object, or a delete marker. ``at``: when it was written, by the store's clock."""
-
-    key: str
-    id: str
-    at: datetime
-    size: int = 0
-    is_marker: bool = False
-    is_current: bool = False
-
-
-# The versions of one key, the oldest first. The last one is the current one.
-History = tuple[Version, ...]
 
 
 @dataclass(slots=True)

@@ -1,4 +1,4 @@
-"""Verifies that a version was written with the master key, for this object key. Pure.
+"""Verifies that a version was written with the master key, for this object key.
 
 Three kinds of object are plain text, and can only be checked for their form: ``format``, the claims of epochs, and
 wrapped keys of version 1.

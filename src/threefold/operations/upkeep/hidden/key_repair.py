@@ -14,7 +14,8 @@ from threefold.kernel.progress import Progress
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.operations.upkeep.hidden.authenticity import verify
 from threefold.operations.upkeep.hidden.rules import Authentic, contents
-from threefold.storage.stores.versions import BucketVersions, History, RequestFailed, Version
+from threefold.storage.stores.object_version import History, Version
+from threefold.storage.stores.versions import BucketVersions, RequestFailed
 from threefold.storage.vault import manifest
 
 _MAX_CONCURRENT_KEYS: Final = 6

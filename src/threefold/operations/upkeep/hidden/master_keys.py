@@ -21,7 +21,8 @@ from threefold.operations.upkeep.hidden.rules import contents, from_moment
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.objects import HEADER_BYTES, claimed_log
 from threefold.storage.quorum.store_status import Format
-from threefold.storage.stores.versions import BucketVersions, History, RequestFailed, Version
+from threefold.storage.stores.object_version import History, Version
+from threefold.storage.stores.versions import BucketVersions, RequestFailed
 
 _MAX_BYTES: Final = 2**20
 _MAX_FAILURES_AFTER_SUCCESS: Final = 32  # each takes a third of a second, and an attacker can add any number

@@ -25,7 +25,7 @@ from threefold.kernel.keys import Keyring
 from threefold.storage.quorum.objects import Header
 from threefold.storage.quorum.obsolete_keys import obsolete_keys_in
 from threefold.storage.quorum.parts import part_of
-from threefold.storage.stores.versions import History, Version
+from threefold.storage.stores.object_version import History, Version
 
 MAX_UNUSED_EPOCHS: Final = 100  # a reader passes so many claims without a log in a moment
 _MAX_PRUNE: Final = timedelta(days=1)  # then the next prune removes the intent of a killed one

@@ -18,7 +18,8 @@ from threefold.kernel.wrapped_keys import describe
 from threefold.operations.upkeep.hidden.rules import contents, is_untouched
 from threefold.storage.quorum import object_keys
 from threefold.storage.stores.address import StoreConfig
-from threefold.storage.stores.versions import BucketVersions, History
+from threefold.storage.stores.object_version import History
+from threefold.storage.stores.versions import BucketVersions
 from threefold.storage.vault import manifest
 
 LAST_RUN: Final = "probe/unhidden"  # written by each complete `threefold store unhide`; earlier changes are settled

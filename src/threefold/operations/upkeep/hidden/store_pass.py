@@ -28,7 +28,8 @@ from threefold.operations.upkeep.hidden.signs import LAST_RUN
 from threefold.storage.files import object_keys as file_keys
 from threefold.storage.quorum import degraded, intake, object_keys
 from threefold.storage.quorum.objects import HEADER_BYTES, SEAL_BYTES, ObjectKind, claimed_log
-from threefold.storage.stores.versions import BucketVersions, History, NoVersions, RequestFailed, Version
+from threefold.storage.stores.object_version import History, Version
+from threefold.storage.stores.versions import BucketVersions, NoVersions, RequestFailed
 from threefold.storage.vault import delete_intents, manifest, pack
 
 _VERSIONING_TEST: Final = "probe/versioning"
