@@ -89,6 +89,8 @@ async def test_a_lost_site_comes_back_from_hidden_objects() -> None:
 
             urls = [f"s3://{BUCKET}/crm/{name}?endpoint={bucket.endpoint}" for name in LOCKED]
             stores = [word for url in urls for word in ("--store", url)]
+            refused = await on_new_machine(here, "init", here.home / "dr", "--from-stores", *stores)
+            assert "threefold store unhide --name crm" in refused["hint"], refused
             done = await on_new_machine(here, "store", "unhide", *stores)
             assert [each["hidden"] for each in done["stores"]] == [["epochs/ffffffff", "log/00000002/000000000000"]] * 2
             made = await on_new_machine(here, "init", here.home / "dr", "--from-stores", *stores)

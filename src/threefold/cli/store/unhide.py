@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from functools import partial
 from typing import Any, Final
 
@@ -125,7 +125,8 @@ def _secret(given: UnhideOptions) -> Keyring | Opener:
 
 
 def _facts(outcome: StoreOutcome) -> dict[str, Any]:
-    return vars(outcome) | {"error": outcome.error and outcome.error.message}
+    facts = {each.name: getattr(outcome, each.name) for each in fields(outcome)}
+    return facts | {"error": outcome.error and outcome.error.message}
 
 
 def _table(outcomes: Sequence[StoreOutcome], *, dry_run: bool) -> Table:
