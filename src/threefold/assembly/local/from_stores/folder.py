@@ -92,7 +92,7 @@ def _describe_system(tables: Tables, reading: Reading, *, owns_primary: bool) ->
 
 
 def _plain_dsn(dsn: str) -> str:
-    parameters = {}
+    parameters: Tables = {}
     with suppress(psycopg.Error):
         parameters = {name: value for name, value in conninfo_to_dict(dsn).items() if name in _DSN_KEYWORDS}
     defaults = {"host": "127.0.0.1", "port": "5432", "dbname": "postgres"} if not parameters else {}
