@@ -24,7 +24,7 @@ from threefold.assembly.settings.sections import Settings, Store
 from threefold.engine.recover.machine.needs import Need, machine_needs
 from threefold.engine.snapshot.server_record import record_server
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.version import RELEASE
+from threefold.kernel.version import version
 from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.sql import read_only_session
 from threefold.storage.vault.chunk_store import Vault
@@ -36,7 +36,8 @@ _PRIMARY_TIMEOUT_S: Final = 10.0
 _IN_IMAGE: Final = "docker compose run --rm --no-deps threefold-recover"
 _FREE_PORT: Final = Need(
     "A free port 5432. Debian and Ubuntu would create an empty server on it, unless you first type",
-    "apt install postgresql-common && echo create_main_cluster = false >> /etc/postgresql-common/createcluster.conf",
+    "apt-get install -y postgresql-common && "
+    "echo create_main_cluster = false >> /etc/postgresql-common/createcluster.conf",
 )
 _UNKNOWN_SERVER: Final = Need("PostgreSQL of the primary's major version; `threefold list` shows it")
 
@@ -96,7 +97,7 @@ def sheet_of(settings: Settings, facts: ServerFacts, now: datetime) -> Sheet:
         needs=tuple(needs_of(settings, facts)),
         commands=(
             f"{first} --from-stores --name {settings.system.name}{arguments}",
-            *later_commands(settings, "dr", facts.superuser),
+            *(each.replace(" --start ", " \\\n  --start ") for each in later_commands(settings, "dr", facts.superuser)),
         ),
         has_locks=bool(settings.locked_stores),
     )
@@ -112,7 +113,7 @@ def needs_of(settings: Settings, facts: ServerFacts) -> list[Need]:
     if in_image():
         compose = Need("Docker Compose, the application's compose file and its .env (docs/howto/docker-compose.md)")
         return [compose, *(Need(f"in the images: {each.what}") for each in facts.needs)]
-    own = Need(f"Linux with systemd, Python 3.11 or newer, and Threefold {RELEASE} or newer")
+    own = Need(f"Linux with systemd, Python 3.11 or newer, and Threefold {version()} or newer")
     installs = any(each.command for each in facts.needs) and _port_of(settings) == "5432"
     return [own, *([_FREE_PORT] if installs else []), *facts.needs]
 
@@ -155,7 +156,8 @@ def _described(settings: Settings, store: Store) -> SheetStore:
     if disk := disk_of(settings, store):
         return SheetStore(store.name, str(disk), "a disk of the protected machine; it needs no key", has_key=False)
     address = " at ".join(filter(None, (store.url, store.endpoint or store.region)))
-    notes = [" and ".join(variables_of(store.name)) if store.secret_access_key else "the machine's own identity"]
+    key = f"its access key ({', '.join(variables_of(store.name))})"
+    notes = [key if store.secret_access_key else "an identity that the new machine can use"]
     notes += [f"its certificate authority as the file {store.name}.pem"] if store.ca_file else []
     return SheetStore(store.name, address, "; ".join(notes), has_key=True)
 

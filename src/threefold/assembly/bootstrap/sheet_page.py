@@ -22,8 +22,8 @@ p, ul, ol { margin: .3rem 0; }
 ul, ol { padding-left: 1.3rem; }
 ol > li { margin-bottom: .45rem; }
 small, header p { color: #46515f; }
-pre, code { font: .85rem/1.4 "DejaVu Sans Mono", ui-monospace, monospace; font-variant-ligatures: none; }
-pre { margin: .2rem 0; padding: .35rem .5rem; border: 1px solid #aab3be; white-space: pre-wrap; word-break: break-all; }
+pre, code { font: .85em/1.4 "DejaVu Sans Mono", ui-monospace, monospace; font-variant-ligatures: none; }
+pre { margin: .2rem 0; padding: .35rem .5rem; border: 1px solid #aab3be; white-space: pre-wrap; }
 table { width: 100%; border-collapse: collapse; table-layout: fixed; }
 th, td { padding: .3rem .5rem .3rem 0; text-align: left; vertical-align: bottom; }
 th { font-size: .85rem; }
@@ -90,7 +90,7 @@ Written on {sheet.date}.</p></header>
 {_disks_warning(sheet)}<h2>2. Prepare a machine, as root</h2>
 <ul>
 {"".join(map(_need, sheet.needs))}</ul>
-<h2>3. Type these commands, as root</h2>
+<h2>3. Type these commands, as root (<code>sudo -i</code>)</h2>
 <ol>
 {"".join(map(_step, sheet.commands))}</ol>
 <p>A command that fails says what to do, and can be repeated.{_AFTER_ATTACK if sheet.has_locks else ""}</p>

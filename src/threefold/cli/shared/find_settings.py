@@ -10,7 +10,6 @@ from typing import Final
 
 import typer
 
-from threefold.assembly.settings import IF_LOST
 from threefold.kernel.errors import BadInput
 
 NAME: Final = "threefold.toml"
@@ -47,8 +46,7 @@ def all_systems(*, with_crm_only: bool = False) -> dict[str, Path]:
     if not files:
         raise BadInput(
             f"{systems_folder()} has no system",
-            hint="put each system's settings there as NAME.toml, or set THREEFOLD_SYSTEMS_DIR to another folder; "
-            + IF_LOST,
+            hint=_or_lost("put each system's settings there as NAME.toml, or set THREEFOLD_SYSTEMS_DIR"),
         )
     for variable in os.environ:
         if variable.upper() in {"THREEFOLD_SYSTEM__NAME", "THREEFOLD_SYSTEM__DSN"}:
@@ -66,7 +64,7 @@ def system_file(name: str) -> Path:
     hint = f"did you mean {near[0]}?" if near else f"its systems: {_some_of(list(files))}"
     raise BadInput(
         f"{systems_folder()} has no system {name!r}",
-        hint=hint if files else f"put its settings there as NAME.toml, or set THREEFOLD_SYSTEMS_DIR; {IF_LOST}",
+        hint=hint if files else _or_lost("put its settings there as NAME.toml, or set THREEFOLD_SYSTEMS_DIR"),
     )
 
 
@@ -80,7 +78,14 @@ def refuse_if_system_not_named(file: Path) -> None:
         return
     if names:
         hint = f"add --system NAME; the systems of this host: {_some_of(names)}"
-        raise BadInput(f"{file} not found", hint=f"{hint}; {IF_LOST}")
+        raise BadInput(f"{file} not found", hint=_or_lost(hint))
+
+
+def _or_lost(hint: str) -> str:
+    """Add the way back for a user whose settings are lost."""
+    from threefold.assembly.settings import IF_LOST  # noqa: PLC0415 - the help does not need it
+
+    return f"{hint}; {IF_LOST}"
 
 
 def _some_of(names: list[str]) -> str:
