@@ -76,7 +76,7 @@ async def on_new_machine(here: Site, *arguments: str | Path) -> dict[str, Any]:
     return last
 
 
-@pytest.mark.long
+@pytest.mark.extra
 async def test_a_lost_site_comes_back_from_hidden_objects() -> None:
     with versioned_bucket() as bucket:
         async with site() as here:
