@@ -40,7 +40,7 @@ def _stored_bytes(stores: Any) -> int:
 @pytest.fixture
 def root(tmp_path: Path) -> Path:
     root = tmp_path / "root"
-    write_files(root, {"plain": b"1", "in/shared": os.urandom(50_000), "in/plain": b"", "large": bytes(2**20 + 1)})
+    write_files(root, {"plain": b"1", "in/shared": os.urandom(50_000), "in/plain": b"2", "large": bytes(2**20 + 1)})
     for name in ("in/shared", "large"):
         os.setxattr(root / name, ACCESS, acl(4001))
     for each in (root, root / "in"):

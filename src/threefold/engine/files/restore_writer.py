@@ -21,7 +21,7 @@ from itertools import chain, zip_longest
 from pathlib import Path
 from typing import Final
 
-from threefold.engine.files import holes
+from threefold.engine.files import holes, xattrs
 from threefold.engine.files import restore_disk as disk
 from threefold.engine.files.mounts import mounts_of
 from threefold.engine.files.owners import Attributes, Owners
@@ -31,11 +31,13 @@ from threefold.engine.files.restore_list import Piece, Placing, Read, WorkList
 from threefold.engine.files.restore_result import Restored
 from threefold.engine.files.restore_room import Room
 from threefold.kernel.errors import Damaged
+from threefold.storage.files.attributes import DEFAULT_ACL
 from threefold.storage.files.objects import Place
 from threefold.storage.files.version import Kind, Version
 from threefold.storage.vault.chunker import CHUNK_BYTES
 
 _NO_ROOM: Final = {errno.ENOSPC: "the disk has no room left for it", errno.EDQUOT: "the quota has no room left for it"}
+_MAX_REMEMBERED_FOLDERS: Final = 100_000
 _REFUSED: Final = "cannot write it: "
 _OCCUPIED: Final = "something else has this name, and was kept"
 
@@ -79,6 +81,7 @@ class Writer:
         self._new_folder = b"\0"  # with a final slash: it was just created, so nothing below it exists
         self._failed_folder = b"\0", ""  # with a final slash, and the reason: it could not be created
         self._lacking: dict[bytes, int] = {}  # the number of chunks, for each large file that is being written
+        self._inherits: dict[bytes, bool] = {}  # whether a folder may have a default ACL
         self._lock = threading.Lock()
 
     def prepare(self, versions: Iterable[tuple[bytes, Version]]) -> list[Piece]:
@@ -294,7 +297,7 @@ class Writer:
             try:
                 if self._write_data(descriptor, piece, data) < piece.length:
                     os.ftruncate(descriptor, piece.length)
-                self._attributes.apply(descriptor, piece.attributes, self.set_path(piece.path))
+                self._attributes.apply(descriptor, self._for_new_file(folder, piece), self.set_path(piece.path))
             finally:
                 os.close(descriptor)
         else:
@@ -312,6 +315,17 @@ class Writer:
         with self._lock:
             self.result.written += 1
             self._lacking.pop(piece.path, None)
+
+    def _for_new_file(self, folder: int, piece: Piece) -> Attributes:
+        """The attributes to set. Only a file that has inherited an ACL needs a system call to have none."""
+        if piece.extended != b"":
+            return piece.attributes
+        parent = piece.path.rpartition(b"/")[0]
+        if (inherits := self._inherits.get(parent)) is None:
+            if len(self._inherits) >= _MAX_REMEMBERED_FOLDERS:
+                self._inherits.clear()
+            inherits = self._inherits[parent] = not parent or DEFAULT_ACL in xattrs.names_of(folder)
+        return piece.attributes if inherits else Attributes(piece.mode, piece.uid, piece.gid, piece.mtime_ns)
 
     def _write_data(self, descriptor: int, piece: Piece, data: bytes) -> int:
         if self.room.is_short(descriptor, data):
