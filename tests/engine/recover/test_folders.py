@@ -159,3 +159,10 @@ async def test_a_start_without_the_recovery_settings_follows_timelines_and_raise
         assert await Cluster(server, home).sql("SELECT count(*) FROM customer") == [(11,)]
     finally:
         server.kill()
+
+
+def test_no_tablespace_goes_into_a_container_whose_data_folder_is_a_volume(tmp_path, monkeypatch):
+    data = tmp_path / "data"
+    monkeypatch.setattr(f"{Destination.__module__}.ends_with_container", lambda path: not path.is_relative_to(data))
+    with pytest.raises(BadInput, match="data-tablespaces/7 is in no volume"):
+        Destination(data, {7: tmp_path / "data-tablespaces/7"}).check()

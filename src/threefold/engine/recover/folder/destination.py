@@ -25,6 +25,7 @@ from typing import Any, Final
 
 import psutil
 
+from threefold.engine.files.volumes import ends_with_container
 from threefold.engine.recover.conf_files.overrides import PROMOTED, REPLAYING
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.folders import sync_folder
@@ -209,9 +210,16 @@ class Destination:
                     f"{root} is named for two parts of the database",
                     hint="give each tablespace and the WAL a folder of its own, outside the data folder",
                 )
+            if root != self.into:
+                self.require_lasting(root, "mount a volume there, or name one with --tablespace OID=DIR or --wal-dir")
             existing = existing_parent(root)
             if not os.access(existing, os.W_OK | os.X_OK):
                 raise BadInput(f"{existing} cannot be written", hint="check its permissions, or name another folder")
+
+    def require_lasting(self, folder: Path, hint: str) -> None:
+        """Raises BadInput if the data folder is a container's volume, and ``folder`` would end with the container."""
+        if ends_with_container(folder) and not ends_with_container(self.into):
+            raise BadInput(f"{folder} is in no volume, so its files would be lost with this container", hint=hint)
 
     def mark(self, record: Mapping[str, Any]) -> None:
         """Replace the marker, durably."""

@@ -129,6 +129,9 @@ class Replacement:
                 f"cannot set aside the files that the stores lack: {parent} cannot be written",
                 hint=f"create the folder {self._aside.parents[1]} for this user; nothing was changed",
             )
+        if others:
+            hint = "mount a volume there, for the files that the stores lack; nothing was changed"
+            self.destination.require_lasting(self._aside.parents[1], hint)
         needed, device = dict(self.destination.space_needed(self.manifest, 0)), parent.stat().st_dev
         for each in files:
             taken, file = each.status.st_blocks * 512, self._wanted.get(each.path)
