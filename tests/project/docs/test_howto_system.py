@@ -93,8 +93,6 @@ async def _recover(system: System) -> None:
         "2026-11-22T10:15:00Z": f'"{now.output.strip()}"',
         "db1.example": f"127.0.0.1 -p {system.home.primary_port}",
     }
-    await system.guide("docs/howto/recover.md").rest()
-    await system.remove("srv/crm")
     guide = system.guide("docs/howto/recover-an-earlier-moment.md", **primary)
     await guide.to("threefold recover --to")
     await guide.run()
