@@ -1,4 +1,4 @@
-"""Presents a recovered database: its facts for JSON, the table of its phases, and the sentences about its state."""
+"""Formats the result of a recovery: the JSON fields, the table of phases, and the summary."""
 
 from __future__ import annotations
 

@@ -170,6 +170,8 @@ def _print_result(
         *managed.next_steps(recovery, settings, as_method=given.datadir is not None),
         *([promote] if settings.source else []),
     ]
+    if boot and boot.by == "systemd":  # the protection has to start at boot, too
+        steps = [f"{each} --service" if each.endswith("--admin postgres") else each for each in steps]
     output.result(
         {
             **facts(recovery),

@@ -1,7 +1,7 @@
 """Proposes and checks the folder into which the console recovers a production database.
 
 The folder is never one of Threefold's own, except the data folder of a database that `threefold up` runs. A console can
-run as root, so it also refuses the operating system's folders and hidden ones, whose files other programs obey.
+run as root, so it also refuses the operating system's folders and hidden ones, from which other programs read settings.
 """
 
 from __future__ import annotations

@@ -116,6 +116,11 @@
   document.addEventListener("click", (event) => {
     if (!event.ctrlKey && !event.metaKey) event.target.closest('a.button[href*="/actions/"]')?.classList.add("opening");
   });
+  // The confirmation sends what the field shows, so a changed value leads to a new preview and not to the old action.
+  document.addEventListener("input", ({ target }) => {
+    const confirmed = target.matches("[data-confirmed]") && document.querySelector(".confirm")?.elements[target.name];
+    if (confirmed) confirmed.value = target.value;
+  });
   addEventListener("pageshow", () => document.querySelectorAll(".opening").forEach((each) => each.classList.remove("opening")));
 
   start(document);

@@ -1,6 +1,6 @@
 """Reads the clusters of Debian's postgresql-common, which can hold the port or the folder that a recovery needs.
 
-`apt install postgresql-N` creates the cluster N/main on port 5432, and starts it at once and at each boot. The files
+`apt install postgresql-N` creates the cluster N/main on port 5432, and starts it, also at each boot. The files
 are read as PgCommon.pm reads them. The commands that this module proposes delete nothing.
 """
 
