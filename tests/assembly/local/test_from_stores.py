@@ -117,8 +117,16 @@ def test_a_store_is_known_by_its_address_or_else_by_its_id() -> None:
             ("b", None),
             ("c", "secret-1"),
         ]
+    for other in (_reading(ids="cz"), _reading(ids="c")):  # it has been replaced, or it does not answer
+        assert [each.name for each in _members(other, "cx") if each.given] == ["c"]
     with pytest.raises(Refused, match="may have been replaced"):
-        _members(_reading(ids="cz"), "cx")
+        _members(_reading(ids="z"), "x")
+
+
+def test_a_completed_replacement_leaves_three_stores() -> None:
+    new = {"name": "d", "url": "s3://d", "replaces": "b"}
+    reading = _reading({"store": [*STORES, new]}, membership=Membership(2, ("a", "c", "d"), "b", "d"))
+    assert [each.table for each in _members(reading)] == [STORES[0], STORES[2], {"name": "d", "url": "s3://d"}]
 
 
 def test_the_log_of_an_earlier_release_names_its_stores_after_a_replacement() -> None:

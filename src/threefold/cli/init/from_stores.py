@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 import textwrap
 from collections.abc import Iterator, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -106,6 +106,11 @@ async def make_folder(
         name, stores = await choose_system(stores, request.name, dialogue)
         reading = await read_system(stores, name, lambda: _opener(request, name), SystemClock())
     members = members_of(stores, reading)
+    used = [each.given for each in members]
+    left_out = [
+        f"{each.address} is left out: it is not, or no longer, a store of {name}" for each in stores if each not in used
+    ]
+    reading = replace(reading, warnings=(*reading.warnings, *left_out))
     for warning in reading.warnings:
         output.warn(escape(warning))
     draft = draft_of(folder, reading, members, port=request.port, served=request.for_drill)

@@ -14,6 +14,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
+from urllib.parse import unquote
 
 from threefold.assembly.bootstrap.no_credentials import variables_of
 from threefold.assembly.local.create import BUCKET, STORES, free_ports
@@ -71,6 +72,22 @@ class GivenStore:
         return replace(self, store=self.store.model_copy(update=values))
 
 
+class _AboutStore(Dialogue):
+    """Asks about a store by its address, because a name by position may not be its real one."""
+
+    def __init__(self, dialogue: Dialogue, name: str, text: str, *, is_named: bool) -> None:
+        endpoint = "".join(f" at {unquote(each)}" for each in re.findall(r"[?&]endpoint=([^&]+)", text))
+        self._dialogue, self._name, self._has_endpoint = dialogue, name, bool(endpoint)
+        self._heading = f"Store {f'{name}, ' if is_named else ''}{text.partition('?')[0]}{endpoint}"
+
+    def ask(self, question: str, *, secret: bool = False) -> str:
+        if self._heading:
+            self._dialogue.say(self._heading)
+            self._heading = ""
+        question = question.replace("this machine's identity", "none") if self._has_endpoint else question
+        return self._dialogue.ask(f"  {question.removeprefix(f'{self._name}: ')}", secret=secret)
+
+
 def given_stores(texts: Sequence[str], dialogue: Dialogue) -> list[GivenStore]:
     """Read the stores and their keys. A terminal is asked for what is missing. Raises BadInput."""
     texts = [text.strip() for text in texts] or _asked(dialogue)
@@ -107,7 +124,7 @@ def _default_names(named: Sequence[str]) -> list[str]:
 def _given(name: str, text: str, dialogue: Dialogue, *, is_named: bool) -> GivenStore:
     if "://" not in text:
         return _disk(name, text)
-    bucket = bucket_of(name, text, dialogue)
+    bucket = bucket_of(name, text, _AboutStore(dialogue, name, text, is_named=is_named))
     store = bucket.store
 
     def value(reference: str | None) -> str | None:

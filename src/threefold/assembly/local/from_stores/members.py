@@ -42,7 +42,7 @@ class Member:
 
 
 def members_of(given: Sequence[GivenStore], reading: Reading) -> list[Member]:
-    """Raises BadInput or Refused for an address that is no store of the system."""
+    """List the system's stores. A given store that is none of them is left out. Raises BadInput, Refused."""
     _check_formats(given, reading.formats)
     tables, incarnations = _tables(given, reading), reading.settings.incarnations
 
@@ -51,7 +51,9 @@ def members_of(given: Sequence[GivenStore], reading: Reading) -> list[Member]:
         return found is not None and found.incarnation == incarnations.get(table["name"])
 
     def may_be(each: GivenStore, table: Tables) -> bool:
-        return each.name not in reading.formats or table["name"] not in incarnations
+        """Whether nothing speaks against it: its address is unknown, or the store answers and its id is unknown."""
+        is_open = each.name in reading.answering and table["name"] not in incarnations
+        return not each.is_named and (is_open or str(table.get("url")).startswith(UNKNOWN_BUCKET))
 
     rules: list[Callable[[GivenStore, Tables], bool]] = [
         lambda each, table: each.is_named and each.name == table["name"],
@@ -67,11 +69,11 @@ def members_of(given: Sequence[GivenStore], reading: Reading) -> list[Member]:
             free = [table["name"] for table in tables if table["name"] not in chosen and rule(each, table)]
             if free and each not in chosen.values():
                 chosen[free[0]] = each
-    if other := next((each for each in given if each not in chosen.values()), None):
+    if not any(each.name in reading.answering for each in chosen.values()):
         raise Refused(
-            f"{other.address} is not among the system's stores ({', '.join(table['name'] for table in tables)}); it "
-            "may have been replaced",
-            hint="leave it out; if it is one of them, add its name to the URL, such as &name=S2",
+            f"no store that answers is among the system's ({', '.join(table['name'] for table in tables)}); they may "
+            "have been replaced",
+            hint="give those of the newest recovery sheet; for a store at a new address, add its name: URL&name=S2",
         )
     answering = {name for name, each in chosen.items() if each.name in reading.answering}
     return [Member(table, chosen.get(table["name"]), table["name"] in answering) for table in tables]
@@ -105,6 +107,11 @@ def _tables(given: Sequence[GivenStore], reading: Reading) -> list[Tables]:
     """The stored [[store]] tables, or tables with only a name where the settings are missing or older than the log."""
     stored = {each["name"]: each for each in reading.settings.tables.get("store", ())}
     now = reading.membership
+    if now.generation and not now.is_joint:  # a replacement is complete, and the file may still describe it
+        stored.pop(now.leaving, None)
+        stored |= {
+            name: {k: v for k, v in stored[name].items() if k != "replaces"} for name in stored.keys() & now.stores
+        }
     if stored and stored.keys() >= set(now.stores):
         return list(stored.values())
     if now.generation:
