@@ -7,12 +7,17 @@ from typing import Literal
 
 from threefold.assembly.local.home import Home
 from threefold.assembly.settings.sections import Settings
+from threefold.service.roles import Role
+from threefold.service.unit_folder import SYSTEM_UNITS, installed_units
 
 
 def run_by(settings: Settings, folder: Path) -> Literal["up", "standby"] | None:
-    """The command that starts this folder's server. The agent of a warm standby starts only that of the active site."""
+    """The command that starts this folder's server. The primary's site has a standby agent only for a fail-back."""
     home = Home(settings.folder, settings)
-    sites = [settings.path(each).resolve() for each in (settings.system.data_dir, settings.recovery.data_dir) if each]
+    units = installed_units(SYSTEM_UNITS)
+    has_agent = any(unit.role is Role.STANDBY and unit.system == settings.system.name for unit in units)
+    folders = (settings.recovery.data_dir, settings.system.data_dir if has_agent else None)
+    sites = [settings.path(each).resolve() for each in folders if each]
     if home.owns_primary and folder.resolve() == home.primary.resolve():
         return "up"
     return "standby" if settings.recovery.standby == "warm" and folder.resolve() in sites else None

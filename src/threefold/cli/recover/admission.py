@@ -56,7 +56,7 @@ def may_admit(hba: str, settings: Mapping[str, str]) -> bool:
         return True
     listed = setting_list(settings.get("listen_addresses", "localhost"))
     sources = [each for name in listed for each in (_LOOPBACK.get(name, [name]) if _is_local(name) else [None])]
-    ways = [("socket", None)] * bool(settings.get("unix_socket_directories", "default"))
+    ways: list[tuple[str, str | None]] = [("socket", None)] * bool(settings.get("unix_socket_directories", "default"))
     ways += [(way, source) for source in sources for way in ("plain", *["tls"] * _has_tls(settings))]
     return any(_admits([rule for rule in rules if rule[0] in _KINDS[way]], source, settings) for way, source in ways)
 

@@ -35,7 +35,8 @@ from threefold.service.unit_folder import SYSTEM_UNITS
 _NOTHING: Final = "Nothing starts this PostgreSQL after a reboot"
 _BY_THREEFOLD: Final = {
     "up": "`threefold up` starts this PostgreSQL, and with --service also after a reboot.",
-    "standby": "After a reboot, this site's standby agent starts PostgreSQL if the site is the active one.",
+    "standby": "This is the folder of `threefold standby`. After a reboot, its service (`threefold service install`) "
+    "starts PostgreSQL if this site is the active one.",
 }
 
 
