@@ -1,0 +1,45 @@
+"""What `recover --production` says about a server for which it installs no service."""
+
+from __future__ import annotations
+
+import shlex
+import subprocess
+
+import pytest
+
+from tests.support.sites.protect_process import site
+from threefold.postgres.server.process import Server
+from threefold.service.systemctl import systemd_runs
+
+pytestmark = pytest.mark.long
+
+
+async def test_the_output_names_the_start_at_boot_and_a_server_that_admits_no_client() -> None:
+    async with site() as here:
+        await here.protect()
+        old = here.primary.server
+        (old.data_dir / "pg_hba.conf").write_text("local all all md5\nhostssl all all all md5\n")
+        await here.done("snapshot")
+        here.destroy_primary()
+        here.servers.append(server := Server(old.binaries, here.home / "new", old.port))
+        options = ["--into", server.data_dir, "--start", "--port", str(old.port), "--production"]
+        closed = here.run("recover", *options, "--set=unix_socket_directories=")
+        assert await closed.ended() == 0, closed.output
+        assert "It admits no client: no rule in" in closed.output
+        assert "accepts writes" not in closed.output
+        assert "which the system can empty" in closed.output
+        await server.stop()
+
+        done = await here.done(
+            "recover", *options, "--reuse", "--accept-loss", f"--set=unix_socket_directories={server.data_dir}"
+        )
+        assert (done["admits_no_client"], done["boot"]["by"]) == (None, None)
+        command = shlex.split(done["boot"]["command"])
+        assert done["next_steps"][0].endswith(f":  {done['boot']['command']}")
+        if not systemd_runs():
+            await server.stop()
+            subprocess.run(command, check=True, stdout=subprocess.DEVNULL, cwd="/", **server.account.popen())
+            assert server.ready()
+
+        shown = await here.done("service", "install-database", server.data_dir, "--dry-run")
+        assert f"/postgres -D {server.data_dir}\n" in shown["text"]
