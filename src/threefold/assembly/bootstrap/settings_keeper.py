@@ -151,7 +151,7 @@ def _certificates(settings: Settings) -> dict[str, str]:
 
 
 def _own_secrets(settings: Settings, access_keys: set[str]) -> dict[str, str]:
-    """Read the passwords of a database that `threefold up` runs. No administrator could set them anew."""
+    """Read the passwords of a database that `threefold up` runs. No administrator could set new ones."""
     found = {}
     for name in OWN_SECRETS if settings.path(Path("secrets", OWN_SECRETS[0])).exists() else ():
         with suppress(ThreefoldError):

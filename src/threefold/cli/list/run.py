@@ -30,8 +30,9 @@ from threefold.storage.vault.revisions import original
 async def list_points(given: ListOptions) -> None:
     async with given.open("list") as parts:
         points, names = await asyncio.gather(recovery_points_of(parts, given.output.note), _file_sets(parts))
-    if points.extent is None and not points.catalogue.summaries:
-        raise NotFound("the stores have no log and no snapshot yet", hint="start `threefold protect` or `threefold up`")
+        if points.extent is None and not points.catalogue.summaries:  # in the block, which names other systems
+            hint = "start `threefold protect` or `threefold up`"
+            raise NotFound("the stores have no log and no snapshot yet", hint=hint)
     may_lack = [*points.declared, *filter(None, [points.doubt])]
     given.output.result(
         points_json(points) | {"until": points.until, "file_sets": names, "may_lack": may_lack},

@@ -29,7 +29,7 @@ async def first_login(
     if not is_recovered(home.settings) and APPLICATION_NAME in await _standbys(primary, access, administrator):
         raise Refused(
             "another DRaaS server protects the database of [system] dsn, so its site is alive; nothing was changed",
-            hint="this folder can list, recover a copy and run drills beside it. To replace that server, stop it "
+            hint="this folder can list, recover a copy and run drills meanwhile. To replace that server, stop it "
             "first; if its machine has just failed, try again in a minute",
         )
     if access.error is None:
@@ -37,7 +37,7 @@ async def first_login(
     if administrator is None:
         raise Refused(
             f"the role {primary.role} cannot log in: its password is not in the stores ({access.error.message})",
-            hint=f"this sets it anew: threefold up {folder} --admin postgres",
+            hint=f"to set a new one: threefold up {folder} --admin postgres",
         )
     for role in dict.fromkeys((primary.role, *_OTHER_ROLES)):
         if await administrator.renew_password(ExistingPrimary(make_conninfo(primary.dsn, user=role))):
