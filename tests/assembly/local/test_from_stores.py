@@ -155,9 +155,10 @@ def test_a_recovery_changes_the_dsn_until_up_has_run(tmp_path: Path, listen: str
 def test_the_sheet_has_no_secret_and_its_stores_can_be_typed(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.delenv("THREEFOLD_IMAGE", raising=False)
     settings, _ = _folder(tmp_path, _reading())
-    page = write_sheet(settings, ServerFacts(), SystemClock().now()).read_text()
+    page = write_sheet(settings, ServerFacts(listens_everywhere=True), SystemClock().now()).read_text()
     assert not any(each in page for each in ("key-1", "secret-1", settings.secret("file:secrets/threefold.password")))
-    init, _, _ = sheet_commands(page)
+    init, recover, _ = sheet_commands(page)
+    assert recover[-2:] == ["--set", "listen_addresses=*"]
     monkeypatch.setenv("C_KEY", "key-of-c")
     monkeypatch.setenv("C_SECRET", "secret-of-c")
     given = given_stores(init[7::2][1:], Dialogue())  # without the first store

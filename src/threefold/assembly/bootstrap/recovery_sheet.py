@@ -24,6 +24,7 @@ from threefold.assembly.settings.sections import Settings, Store
 from threefold.engine.recover.machine.needs import Need, machine_needs
 from threefold.engine.snapshot.server_record import record_server
 from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.sql_text import setting_list
 from threefold.kernel.version import version
 from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.sql import read_only_session
@@ -34,6 +35,9 @@ SHEET: Final = Path("recovery-sheet.html")
 _APPLICATION: Final = "threefold sheet"
 _PRIMARY_TIMEOUT_S: Final = 10.0
 _IN_IMAGE: Final = "docker compose run --rm --no-deps threefold-recover"
+_ANY_ADDRESS: Final = frozenset({"*", "0.0.0.0", "::"})  # noqa: S104 - values of PostgreSQL's setting
+_PACKAGE_LISTS: Final = Need("On Debian or Ubuntu, the current lists of packages", "apt-get update")
+_APPLICATION_FIRST: Final = Need("The application, installed but stopped: its user must exist to own its files")
 _FREE_PORT: Final = Need(
     "A free port 5432. Debian and Ubuntu would create an empty server on it, unless you first type",
     "apt-get install -y postgresql-common && "
@@ -48,6 +52,12 @@ class ServerFacts:
 
     needs: tuple[Need, ...] = (_UNKNOWN_SERVER,)
     superuser: str = "postgres"
+    listens_everywhere: bool = False
+
+    @classmethod
+    def of(cls, record: ServerRecord, major: int, superuser: str) -> ServerFacts:
+        addresses = setting_list(record.value("listen_addresses") or "")
+        return cls(tuple(machine_needs(record, major)), superuser or "postgres", not _ANY_ADDRESS.isdisjoint(addresses))
 
 
 async def superuser_of(dsn: str) -> str:
@@ -62,7 +72,7 @@ async def facts_of_primary(dsn: str) -> ServerFacts | None:
         async with asyncio.timeout(_PRIMARY_TIMEOUT_S):
             async with read_only_session(await primary_dsn(dsn), application_name=_APPLICATION) as sql:
                 (row,) = await sql.rows("SELECT current_setting('server_version_num')::int / 10000 AS major")
-            return ServerFacts(tuple(machine_needs(await record_server(dsn), row["major"])), await superuser_of(dsn))
+            return ServerFacts.of(await record_server(dsn), row["major"], await superuser_of(dsn))
     return None
 
 
@@ -71,7 +81,7 @@ async def facts_of_snapshot(vault: Vault, superuser: str) -> ServerFacts:
     with suppress(ThreefoldError):
         for summary in (await vault.catalogue()).summaries[-1:]:
             record = (await vault.any_revision(summary.id)).server or ServerRecord()
-            return ServerFacts(tuple(machine_needs(record, summary.major)), superuser or "postgres")
+            return ServerFacts.of(record, summary.major, superuser)
     return ServerFacts(superuser=superuser or "postgres")
 
 
@@ -97,7 +107,7 @@ def sheet_of(settings: Settings, facts: ServerFacts, now: datetime) -> Sheet:
         needs=tuple(needs_of(settings, facts)),
         commands=(
             f"{first} --from-stores --name {settings.system.name}{arguments}",
-            *(each.replace(" --start ", " \\\n  --start ") for each in later_commands(settings, "dr", facts.superuser)),
+            *(each.replace(" --start ", " \\\n  --start ") for each in later_commands(settings, "dr", facts)),
         ),
         has_locks=bool(settings.locked_stores),
     )
@@ -113,9 +123,13 @@ def needs_of(settings: Settings, facts: ServerFacts) -> list[Need]:
     if in_image():
         compose = Need("Docker Compose, the application's compose file and its .env (docs/howto/docker-compose.md)")
         return [compose, *(Need(f"in the images: {each.what}") for each in facts.needs)]
-    own = Need(f"Linux with systemd, Python 3.11 or newer, and Threefold {version()} or newer")
-    installs = any(each.command for each in facts.needs) and _port_of(settings) == "5432"
-    return [own, *([_FREE_PORT] if installs else []), *facts.needs]
+    own = Need(
+        f"Linux with systemd, Python 3.11 or newer, and Threefold {version()} or newer. In its sources: "
+        "python3 -m venv /opt/threefold && /opt/threefold/bin/pip install . && PATH=/opt/threefold/bin:$PATH"
+    )
+    first = [_PACKAGE_LISTS, *([_FREE_PORT] if _port_of(settings) == "5432" else [])]
+    installs = any(each.command for each in facts.needs)
+    return [own, *(first if installs else []), *facts.needs, *([_APPLICATION_FIRST] if settings.files else [])]
 
 
 def _port_of(settings: Settings) -> str:
@@ -123,7 +137,7 @@ def _port_of(settings: Settings) -> str:
     return str(conninfo_to_dict(settings.system.dsn).get("port") or "").partition(",")[0] or "5432"
 
 
-def later_commands(settings: Settings, folder: str, superuser: str, *options: str) -> list[str]:
+def later_commands(settings: Settings, folder: str, facts: ServerFacts, *options: str) -> list[str]:
     """The commands that follow `init --from-stores` for this folder. ``options``: further ones of `recover`."""
     if settings.system.data_dir == Path("primary") and all(disk_of(settings, each) for each in settings.store):
         return [shlex.join(["threefold", "up", folder, "--recover"])]
@@ -131,10 +145,12 @@ def later_commands(settings: Settings, folder: str, superuser: str, *options: st
         recover = ["recover", "--into", "/var/lib/postgresql/data", "--production", "--for-other-machine", *options]
         return [f"{_IN_IMAGE} {shlex.join(recover)}", "docker compose up --detach db threefold threefold-guard"]
     port = _port_of(settings)
+    if facts.listens_everywhere:  # otherwise an application on another host stays locked out
+        options = ("--set", "listen_addresses=*", *options)
     place = ["--config", f"{folder}/threefold.toml", "--into", f"/var/lib/postgresql/{settings.system.name}"]
     return [
         shlex.join(["threefold", "recover", *place, "--start", "--port", port, "--production", *options]),
-        shlex.join(["threefold", "up", folder, "--admin", superuser, "--service"]),
+        shlex.join(["threefold", "up", folder, "--admin", facts.superuser, "--service"]),
     ]
 
 

@@ -145,7 +145,7 @@ def _accepted(offered: Sequence[Held], request: Request, dialogue: Dialogue, out
 def _next_commands(made: Made, folder: str) -> list[str]:
     answering = [each.name for each in made.members if each.answers]
     only = ["--from", *answering] if len(answering) < QUORUM else []
-    commands = later_commands(made.settings, folder, made.reading.facts.superuser, *only)
+    commands = later_commands(made.settings, folder, made.reading.facts, *only)
     if made.owns_primary:
         lost = [each.name for each in made.members if not each.is_usable]
         return [commands[0] + "".join(f" --new-store {name}" for name in lost)]

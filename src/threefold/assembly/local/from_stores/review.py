@@ -51,7 +51,11 @@ HARMLESS: Final = {
 # By table: groups of keys that are switched off together, and why.
 GROUPS: Final = {
     "system": {"data_dir": _OLD_PLACE, "listen": _OLD_PLACE, "guard_dir": _OLD_PLACE},
-    "files": {"references": "runs a query", "recovery_path": _OLD_PLACE, _BUCKET: _SENDS},
+    "files": {
+        "references": "runs a query for drills; a recovery does not need it",
+        "recovery_path": _OLD_PLACE,
+        _BUCKET: _SENDS,
+    },
     "recovery": {"standby data_dir listen dsn": "describes the second site", "binaries": _RUNS},
     "failover": {"policy": "needs the second site", "spool_dir": _OLD_PLACE},
     "cost": {"prices": _OLD_PLACE},
