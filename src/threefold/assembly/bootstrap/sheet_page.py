@@ -27,9 +27,9 @@ pre { margin: .2rem 0; padding: .35rem .5rem; border: 1px solid #aab3be; white-s
 table { width: 100%; border-collapse: collapse; table-layout: fixed; }
 th, td { padding: .3rem .5rem .3rem 0; text-align: left; vertical-align: bottom; }
 th { font-size: .85rem; }
-td.blank { height: 2.6rem; border-bottom: 1px solid #1b2430; }
-@page { margin: 14mm; }
-@media print { html { font-size: 9.5pt; } body { max-width: none; padding: 0; } }
+td.blank { height: 3rem; border-bottom: 1px solid #1b2430; }
+@page { margin: 12mm; }
+@media print { html { font-size: 8.5pt; } body { max-width: none; padding: 0; } }
 """
 _STEPS: Final = {
     "init": "Get the settings from the stores. It asks for each store's key, and for the passphrase. Two stores are "
