@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
-from threefold.assembly.local.own_folders import SERVICE_STATE, production_dir
+from threefold.assembly.local.service_state import SERVICE_STATE, production_dir
 from threefold.kernel.errors import BadInput
 from threefold.service.roles import bridge_name
 

@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Final
 
 from threefold.assembly.local.home import Home
-from threefold.assembly.local.own_folders import own_parent, production_dir, service_state_dir
+from threefold.assembly.local.own_folders import own_parent
+from threefold.assembly.local.service_state import production_dir, service_state_dir
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.console.visit import Visit
 from threefold.engine.recover.folder.destination import existing_parent, read_marker
