@@ -26,6 +26,7 @@ import psutil
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.postgres.binaries import Account, Binaries, account
+from threefold.postgres.server.postmaster import postmaster_of
 from threefold.postgres.server.stale_locks import remove_if_stale
 from threefold.postgres.wal.layout import SEGMENT_BYTES_DEFAULT, check_segment_size
 
@@ -257,16 +258,8 @@ class Server:
         """The postmaster's process id, also where another process started it. None: no server runs on this folder."""
         if self._process is not None and self._process.poll() is None:
             return self._process.pid
-        lines = self._pid_file()
-        if not lines or not lines[0].strip().isdigit():
-            return None
-        try:
-            # The file outlives a killed server, and process ids are reused. A postmaster's working directory is its
-            # data folder.
-            process = psutil.Process(int(lines[0]))
-            return process.pid if Path(process.cwd()) == self.data_dir.resolve() else None
-        except (psutil.Error, OSError):
-            return None
+        running = postmaster_of(self.data_dir)
+        return running.pid if running else None
 
     def status(self) -> str | None:
         """``starting``, ``ready``, ``standby`` (runs, accepts no connections yet), ``stopping``; None: not running."""

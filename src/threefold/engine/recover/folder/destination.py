@@ -23,13 +23,12 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-import psutil
-
 from threefold.engine.files.volumes import ends_with_container
 from threefold.engine.recover.conf_files.overrides import PROMOTED, REPLAYING
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.folders import sync_folder
 from threefold.postgres.binaries import Account
+from threefold.postgres.server.postmaster import postmaster_of
 from threefold.postgres.server.process import chown_tree
 from threefold.storage.vault.manifest import Manifest, Tablespace
 
@@ -316,13 +315,10 @@ def _listed(folder: Path) -> Iterator[Path]:
 
 def refuse_running(data_dir: Path) -> None:
     """Raises Refused where a PostgreSQL runs on the folder."""
-    try:
-        pid = int((data_dir / "postmaster.pid").read_text().split("\n", 1)[0])
-        running = Path(psutil.Process(pid).cwd()) == data_dir.resolve()
-    except (OSError, ValueError, psutil.Error):
-        return
-    if running:
-        raise Refused(f"PostgreSQL is running in {data_dir}, process {pid}", hint=f"stop it: pg_ctl stop -D {data_dir}")
+    if running := postmaster_of(data_dir):
+        raise Refused(
+            f"PostgreSQL is running in {data_dir}, process {running.pid}", hint=f"stop it: pg_ctl stop -D {data_dir}"
+        )
 
 
 def write_durably(path: Path, text: str) -> None:

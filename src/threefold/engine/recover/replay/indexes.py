@@ -155,9 +155,9 @@ class IndexRebuild:
         query = text_indexes.affected_indexes(resorted, changed, other_processor=self.machine.other_processor)
         indexes = await self._rows(database, query)
         total = sum(each["size"] for each in indexes)
-        self.progress.step(
-            "reindex", f"rebuilding {plural(len(indexes), 'index', 'indexes')} of {database}", total=total
-        )
+        if indexes:
+            text = f"rebuilding {plural(len(indexes), 'index', 'indexes')} of {database}"
+            self.progress.step("reindex", text, total=total)
         for batch in _batches(indexes):
             await self._rebuild_batch(database, {each["oid"]: each["name"] for each in batch})
             self.progress.advance(sum(each["size"] for each in batch))
