@@ -49,27 +49,45 @@ async def test_large_special_and_open_files_are_named_until_they_are_stored(
     assert await _unstored(stores) == {}
 
 
-def _settings(folder: Path, master: str) -> Any:
-    store = SimpleNamespace(name="S1", access_key_id="env:ID", secret_access_key="file:secrets/S1[1].key")
+def _settings(folder: Path) -> Any:
+    store = SimpleNamespace(
+        name="S1", url="s3://dr", access_key_id="env:ID", secret_access_key="file:secrets/S1[1].key"
+    )
     return SimpleNamespace(
-        folder=folder, store=[store], keys=SimpleNamespace(master=master), system=SimpleNamespace(name="shop"),
-        path=folder.joinpath, secret=lambda _: KEY,
+        folder=folder, store=[store], keys=SimpleNamespace(master="file:keys/master.key"),
+        system=SimpleNamespace(name="shop"), path=folder.joinpath, secret=lambda _: KEY,
     )  # fmt: skip
 
 
 @pytest.mark.parametrize(
-    ("master", "left_out"),
-    [("file:keys/master.key", ["d[r]"]), ("env:KEY", ["d[r]/secrets", "d[r]/threefold.env", "linked.key"])],
+    ("folders", "left_out"),
+    [("keys storage run log", ["d[r]"]), ("keys storage log", ["d[r]/secrets/S1[1].key", "d[r]/threefold.env"])],
+    ids=["the folder of init", "the application's folder"],
 )
-async def test_no_key_of_a_store_is_stored(tmp_path: Path, master: str, left_out: list[str]) -> None:
-    stores, settings, files = memory_set(), _settings(tmp_path / "d[r]", master), SimpleNamespace(exclude=())
-    own = {"d[r]/threefold.env": b"ID=1", "d[r]/secrets/other": b"2", "d[r]/uploads/a": b"3", "linked.key": b"4"}
+async def test_no_key_of_a_store_is_stored(tmp_path: Path, folders: str, left_out: list[str]) -> None:
+    stores, settings, files = memory_set(), _settings(tmp_path / "d[r]"), SimpleNamespace(exclude=())
+    own = {"d[r]/threefold.env": b"ID=1", "d[r]/secrets/other": b"2", "d[r]/storage/a": b"3", "linked.key": b"4"}
     write_files(tmp_path, own | {".env": f"APP=1\nS3={KEY}\n".encode(), "offer": b"5"})
+    for name in folders.split():
+        (tmp_path / "d[r]" / name).mkdir(exist_ok=True)
     (tmp_path / "d[r]/secrets/S1[1].key").symlink_to(tmp_path / "linked.key")
     secret, exclude = withheld(settings, files, tmp_path), all_excluded(settings, files, tmp_path)
     source = Folder(tmp_path, exclude, withheld=secret, store_keys=store_keys(settings))
     await store_folder(stores, tmp_path, source=source)
-    assert set(await stored_contents(stores)) == {"offer", *(["d[r]/uploads/a"] if master == "env:KEY" else [])}
+    assert set(await stored_contents(stores)) == {
+        "offer",
+        *([] if "run" in folders else ["d[r]/storage/a", "d[r]/secrets/other"]),
+    }
     named = await _unstored(stores)
     assert named.pop(".env") == "it contains the secret key of store S1"
     assert set(named) == {*left_out, "linked.key"}
+
+
+@pytest.mark.parametrize(("url", "found"), [("s3://dr", {KEY.encode(): "S1"}), ("gs://dr", {})])
+def test_a_key_in_the_environment_counts_only_for_its_kind_of_store(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, url: str, found: dict[bytes, str]
+) -> None:
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", KEY)
+    settings = _settings(tmp_path)
+    settings.store[0].url, settings.store[0].secret_access_key = url, None
+    assert store_keys(settings) == found

@@ -18,9 +18,13 @@ from threefold.engine.files.source import excluding
 from threefold.kernel.errors import ThreefoldError
 
 _KEY_OF_INIT: Final = "file:keys/master.key"
-_SECRET_FOLDERS: Final = ("secrets", "keys")
-# Where the providers' default credential chains find a key.
-_KEY_VARIABLES: Final = ("AWS_SECRET_ACCESS_KEY", "AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_ACCESS_KEY")
+_SECRET_FOLDERS: Final = ("secrets", "keys", "storage")
+_FOLDERS_OF_INIT: Final = (*_SECRET_FOLDERS, "run", "log")
+# Where the default credential chain of each kind of store finds a key.
+_KEY_VARIABLES: Final = {
+    "s3": ("AWS_SECRET_ACCESS_KEY",),
+    "az": ("AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_ACCESS_KEY"),
+}
 _FILE_VARIABLES: Final = ("GOOGLE_APPLICATION_CREDENTIALS", "GOOGLE_SERVICE_ACCOUNT")
 _MIN_KEY_BYTES: Final = 16  # a shorter key can be part of any text
 
@@ -43,8 +47,8 @@ def store_keys(settings: Settings) -> dict[bytes, str]:
     found: dict[bytes, str] = {}
     for store in settings.store:
         with suppress(ThreefoldError):
-            reference = store.secret_access_key
-            keys = [settings.secret(reference)] if reference else [os.environ.get(each, "") for each in _KEY_VARIABLES]
+            reference, variables = store.secret_access_key, _KEY_VARIABLES.get(store.url.partition(":")[0], ())
+            keys = [settings.secret(reference)] if reference else [os.environ.get(each, "") for each in variables]
             # Of a service account's JSON, the longest line has the private key.
             lines = (max(os.fsencode(each).split(b"\n"), key=len).strip() for each in keys)
             found |= {each: store.name for each in lines if len(each) >= _MIN_KEY_BYTES}
@@ -52,17 +56,18 @@ def store_keys(settings: Settings) -> dict[bytes, str]:
 
 
 def _own_paths(settings: Settings) -> Iterator[Path]:
-    """Settings that a person wrote can share their folder with the application, so only `init`'s is left out whole."""
+    """The files with keys, and the whole folder of the settings if `init` has made it.
+
+    Any other folder can be the application's, with its own ``secrets/`` or ``storage/``.
+    """
     folder = settings.folder.absolute()
     keys = (each for store in settings.store for each in (store.access_key_id, store.secret_access_key))
     references = (each for each in (*keys, settings.keys.master) if each and each.startswith("file:"))
-    named = [settings.path(Path(each.removeprefix("file:"))).absolute() for each in references]
-    yield from named
-    yield from (folder / name for name in _SECRET_FOLDERS if any(folder / name in each.parents for each in named))
+    yield from (settings.path(Path(each.removeprefix("file:"))).absolute() for each in references)
     yield from (folder / "threefold.env", Path(f"/etc/threefold/{settings.system.name}.env"))
-    if settings.keys.master == _KEY_OF_INIT:
-        yield from (folder, *(folder / name for name in (*_SECRET_FOLDERS, "storage")))
-    if any(store.secret_access_key is None for store in settings.store):
+    if settings.keys.master == _KEY_OF_INIT and all(os.path.lexists(folder / each) for each in _FOLDERS_OF_INIT):
+        yield from (folder, *(folder / name for name in _SECRET_FOLDERS))
+    if any(store.secret_access_key is None and store.url.startswith("gs:") for store in settings.store):
         yield from (Path(os.environ[each]).absolute() for each in _FILE_VARIABLES if os.environ.get(each))
 
 
