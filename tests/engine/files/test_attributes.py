@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.support.storage.attributes import ACCESS, DEFAULT, access_in, acl
-from tests.support.storage.files import keeping, memory_set, store_folder, write_files
+from tests.support.storage.files import keeping, memory_set, store_folder, stored_contents, write_files
 from tests.support.storage.written_versions import FOLDER, WrittenSet
 from threefold.engine.files import folder, keeper, volumes
 from threefold.engine.files.folder import Folder
@@ -78,6 +78,15 @@ async def test_a_target_without_acls_is_named_and_the_group_does_not_get_the_mas
     assert "lacks the ACL (operation not supported)" in done.notes()[0]
 
 
+async def test_files_are_stored_where_attributes_cannot_be_listed(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refused(*_: object, **__: object) -> None:
+        raise OSError(errno.EACCES, "Permission denied")
+
+    monkeypatch.setattr(os, "listxattr", refused)
+    await store_folder(stores := memory_set(), root)
+    assert len(await stored_contents(stores)) == 4
+
+
 async def test_an_upgrade_adds_attributes_and_reads_no_other_file(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     stores = memory_set()
     monkeypatch.setattr("threefold.engine.files.observer._DOUBT_NS", -(10**18))
@@ -106,6 +115,9 @@ async def test_a_held_back_feature_is_named_and_the_attributes_follow(
     async with keeping(stores, root, gate=gate, waits=False, scan_s=3600) as running:
         done = await _restore(stores, early := root.with_name("early"))
         assert ((early / "in/shared").stat().st_mode & 0o777, done.without_attributes.count) == (0o600, 2)
+        access = access_in(root)
+        await _restore(stores, root, existing=Existing.ADOPT, trusted_before_ns=0)
+        assert access_in(root) == access, "a file lost the ACL that the stores lack"
         before = _stored_bytes(stores)
         reasons.clear()
         await running.until(lambda: _stored_bytes(stores) > before and running.keeper.idle, "the next scan")

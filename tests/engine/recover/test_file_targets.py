@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+import ctypes
 import json
 import os
 import random
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from tests.support.storage.files import memory_set, store_folder, write_files
 from tests.support.storage.written_versions import FOLDER, WrittenSet, found_in
-from threefold.cli.recover.files import FilesOutcome
-from threefold.engine.files import restore_room
+from threefold.cli.recover.files import FilesOutcome, _with_settings
+from threefold.engine.files import restore_disk, restore_room, sweep
 from threefold.engine.files.hold import Hold, check_hold, restored_to, write_hold
 from threefold.engine.recover.files import file_sets
 from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet, recover_files
@@ -55,8 +57,8 @@ def _disk(megabytes: int) -> tuple[str, ...]:
     return "-t", "tmpfs", "-o", f"size={megabytes}m", "disk"
 
 
-async def _recover(stores: SetStores, tmp_path: Path) -> RecoveredSet:
-    request = FilesRequest(tmp_path / "data", production=True)
+async def _recover(stores: SetStores, tmp_path: Path, **options: Any) -> RecoveredSet:
+    request = FilesRequest(tmp_path / "data", production=True, **options)
     (found,) = await recover_files(
         request, [stores.name], stores=stores.stores, keyring=stores.keyring, clock=stores.clock, progress=NoProgress()
     )
@@ -92,6 +94,76 @@ async def test_a_mounted_file_in_a_read_only_folder_is_written_in_place(
     assert (await _recover(written.stores, tmp_path)).complete
     assert ((tmp_path / "on the host").read_bytes(), key.stat().st_mode & 0o777) == (content, 0o640)
     assert [each.read_bytes() for each in tmp_path.glob("data.replaced/*/files/docs/key")] == [present]
+
+
+async def test_a_mounted_file_with_other_content_fails_each_run_until_it_is_emptied(
+    tmp_path: Path, mount: Mount, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(file_sets, "ends_with_container", lambda _: True)
+    written = WrittenSet(source=str(key := tmp_path / "live/key"))
+    await written.store({b"": b"stored"})
+    write_files(tmp_path, {"on the host": b"fresh", "live/key": b""})
+    mount(key, "--bind", tmp_path / "on the host")
+    for _ in range(2):
+        assert ((await _recover(written.stores, tmp_path)).complete, key.read_bytes()) == (False, b"fresh")
+    os.truncate(key, 0)
+    assert ((await _recover(written.stores, tmp_path)).complete, key.read_bytes()) == (True, b"stored")
+
+
+async def test_a_file_that_is_written_while_it_is_set_aside_stays(
+    tmp_path: Path, mount: Mount, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    written = WrittenSet(source=str(live := tmp_path / "live"))
+    await written.store({b"": FOLDER, b"a": b"stored"})
+    mount(live, *_disk(1))
+    write_files(live, {"a": b"1"})
+    monkeypatch.setattr(sweep, "sync_file_system", lambda _: write_files(live, {"a": b"written since"}))
+    assert not (await _recover(written.stores, tmp_path)).complete
+    assert (live / "a").read_bytes() == b"written since"
+
+
+async def test_a_disk_inside_the_set_takes_its_files_and_is_synced(
+    tmp_path: Path, mount: Mount, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    written, content = WrittenSet(source=str(live := tmp_path / "live")), os.urandom(2 * MIB)
+    await written.store({b"": FOLDER, b"uploads": FOLDER, b"uploads/a": content})
+    mount(live, *_disk(1))
+    (live / "uploads").mkdir()
+    mount(live / "uploads", *_disk(3))
+    assert (await _recover(written.stores, tmp_path)).complete
+    assert (live / "uploads/a").read_bytes() == content
+    synced: list[int] = []
+    library = SimpleNamespace(syncfs=lambda descriptor: synced.append(os.fstat(descriptor).st_dev))
+    monkeypatch.setattr(ctypes, "CDLL", lambda *_, **__: library)
+    restore_disk.sync_file_system(live)
+    assert set(synced) == {live.stat().st_dev, (live / "uploads").stat().st_dev}
+
+
+@pytest.mark.usefixtures("mount")
+@pytest.mark.parametrize("others", [{}, {"passwd": b"of this machine"}])
+async def test_a_folder_with_the_settings_is_written_only_if_it_has_nothing_else(
+    tmp_path: Path, others: dict[str, bytes]
+) -> None:
+    written = WrittenSet(source=str(live := tmp_path / "live"))
+    await written.store({b"": FOLDER, b"passwd": b"stored"})
+    write_files(live, {"dr/threefold.toml": b"", **others})
+    found = await _recover(written.stores, tmp_path, settings=live / "dr")
+    assert (live / "passwd").read_bytes() == others.get("passwd", b"stored")
+    if others:
+        hold = Hold("docs", str(live), 1, str(tmp_path / "data"), aside=str(found.into))
+        assert "then: cp -aT" in hold.refusal(live / "dr/hold").hint, "the command moves the settings away"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.usefixtures("mount")
+async def test_the_settings_of_this_machine_decide_the_owners(tmp_path: Path) -> None:
+    written = WrittenSet(source=str(live := tmp_path / "live"))
+    await written.store({b"": FOLDER, b"a": b"1"}, user=b"root", uid=4242)
+    table = SimpleNamespace(name="docs", path=str(live), is_bucket=False, owners="number")
+    settings: Any = SimpleNamespace(files=[table], folder=tmp_path / "dr", path=Path)
+    owners = _with_settings(FilesRequest(tmp_path / "data"), settings).configured_owners
+    await _recover(written.stores, tmp_path, configured_owners=owners)
+    assert (live / "a").stat().st_uid == 4242
 
 
 async def test_a_read_only_mount_is_left_alone(tmp_path: Path, mount: Mount) -> None:

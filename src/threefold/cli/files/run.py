@@ -91,11 +91,12 @@ async def restore(given: RestoreOptions) -> None:
         else:
             root, under = given.into.absolute() / (os.fsdecode(path.rpartition(b"/")[2]) or name), path
             target = root
+        configured = next((each.owners for each in parts.settings.files if each.name == name), None)
         with output.progress() as progress:
             done = await restore_files(
                 catalogue.stores, catalogue, chosen, root, progress, under=under, follow=given.in_place,
                 existing=Existing.ADOPT if given.owners else Existing.KEEP, trusted_before_ns=0,
-                owners=given.owners, all_must_fit=False,
+                owners=given.owners or configured, all_must_fit=False,
             )  # fmt: skip
         moment, prefix = catalogue.moment_at(at), f"{shown(path)}/" if path else ""
         unstored = unstored_lines(each for each in catalogue.unstored(moment) if f"{each.path}/".startswith(prefix))

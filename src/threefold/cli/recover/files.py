@@ -191,13 +191,14 @@ def _update_holds(settings: Settings, data_dir: Path, sets: Sequence[RecoveredSe
 
 
 def _with_settings(request: FilesRequest, settings: Settings) -> FilesRequest:
-    """The stores lack Threefold's own secrets, so --reuse must leave them where they are."""
+    """Add what the settings say about the sets. --reuse leaves Threefold's secrets, which the stores lack, in place."""
     paths, reuse = _paths(settings), request.reuse
     if reuse:
         folders = (each for each in settings.files if each.name in reuse.exclude and not each.is_bucket)
         exclude = {each.name: all_excluded(settings, each, Path(paths[each.name])) for each in folders}
         reuse = replace(reuse, exclude={**reuse.exclude, **exclude})
-    return replace(request, configured=paths, settings=settings.folder, reuse=reuse)
+    owners = {each.name: each.owners for each in settings.files}
+    return replace(request, configured=paths, configured_owners=owners, settings=settings.folder, reuse=reuse)
 
 
 def _paths(settings: Settings) -> dict[str, str]:

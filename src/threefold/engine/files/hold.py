@@ -20,7 +20,7 @@ from itertools import count, islice
 from pathlib import Path
 from typing import Final
 
-from threefold.engine.files.mounts import has_mount
+from threefold.engine.files.mounts import mounted_within
 from threefold.kernel.errors import Refused
 from threefold.kernel.folders import sync_folder
 
@@ -65,18 +65,21 @@ class Hold:
             )
         return Refused(
             f"{self.path} is not stored until it has the recovered files of {self.name}",
-            hint=f"stop the application, then: {self._command()} ({keep})",
+            hint=f"stop the application, then: {self._command(file.parent)} ({keep})",
         )
 
-    def _command(self) -> str:
-        """The shell command that puts the recovered files at the path, and keeps what is there."""
+    def _command(self, settings: Path) -> str:
+        """The shell command that puts the recovered files at the path, and keeps what is there.
+
+        ``settings``: their folder, which must stay in its place, as the database must.
+        """
         real = Path(os.path.realpath(self.path))  # a link at the path stays, because it may lead to another disk
         path, aside = shlex.quote(str(real)), shlex.quote(self.aside)
         if not os.path.lexists(real):
             parent = "" if os.path.lexists(real.parent) else f"mkdir -p {shlex.quote(str(real.parent))} && "
             return f"{parent}mv -T {aside} {path}"
-        holds_recovery = any(Path(os.path.realpath(each)).is_relative_to(real) for each in (self.aside, self.data_dir))
-        if not (holds_recovery or has_mount(real)):
+        staying = (Path(os.path.realpath(each)) for each in (self.aside, self.data_dir, settings))
+        if not (any(each.is_relative_to(real) for each in staying) or mounted_within(real)):
             return f"mv -T {path} {_free_name(real)} && mv -T {aside} {path}"
         if os.path.isdir(real):  # noqa: PTH112 - never raises
             return f"cp -aT --backup=numbered {aside} {path}"

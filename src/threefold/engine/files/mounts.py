@@ -55,10 +55,10 @@ def is_mount_point(path: Path) -> bool:
     return any(each.place == real for each in own_mounts())
 
 
-def has_mount(path: Path) -> bool:
-    """Whether something is mounted at or below this path. Links are followed."""
+def mounted_within(path: Path) -> list[Path]:
+    """The places at or below this path where something is mounted. Links are followed."""
     real = Path(os.path.realpath(path))
-    return any(each.place.is_relative_to(real) for each in own_mounts())
+    return [each.place for each in own_mounts() if each.place.is_relative_to(real)]
 
 
 def mounts_of(path: Path, table: bytes | None = None) -> dict[Path, tuple[bytes, str]]:

@@ -19,7 +19,7 @@ from threefold.storage.files.attributes import Account
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.version import Flag, Kind, Version, shown
 
-_OMITTED: Final = attributes.pack({attributes.LEFT_OUT: b"all"})
+_OMITTED: Final = attributes.pack({attributes.LEFT_OUT: b"its ACLs and attributes"})
 
 
 class OwnerRule(StrEnum):

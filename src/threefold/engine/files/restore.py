@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from threefold.engine.files.holes import FileNamer
+from threefold.engine.files.mounts import mounted_within
 from threefold.engine.files.owners import OwnerRule, Owners, default_rule
 from threefold.engine.files.restore_disk import is_temporary, opened_parent, sync_file_system
 from threefold.engine.files.restore_list import Piece, Read, WorkList
@@ -216,7 +217,8 @@ class _Restore:
         return found
 
     async def fetch(self, target: Path) -> None:
-        await self.in_thread(self._writer.room.plan, self._work, _on_its_disk(target))
+        if not any(target in each.parents for each in mounted_within(target)):  # one disk
+            await self.in_thread(self._writer.room.plan, self._work, _on_its_disk(target))
         total, reads = await self.in_thread(self._work.take_needed)
         if total and os.statvfs(_on_its_disk(target)).f_flag & os.ST_RDONLY:
             raise OSError(errno.EROFS, os.strerror(errno.EROFS))

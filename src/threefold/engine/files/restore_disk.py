@@ -19,6 +19,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, Self
 
+from threefold.engine.files.mounts import mounted_within
+
 _FOLDER: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 _EXISTING_FILE: Final = os.O_NOFOLLOW | os.O_NONBLOCK  # opening a FIFO would block
 NOT_ALLOWED: Final = {errno.EPERM, errno.EINVAL, errno.EOPNOTSUPP}  # EINVAL: an id outside the user namespace
@@ -167,15 +169,21 @@ def names_in(folder: int) -> Iterator[bytes]:
 
 
 def sync_file_system(path: Path) -> None:
-    """Write the file system that has ``path`` to its disk (syncfs(2)). One call replaces an fsync of each file."""
+    """Write the file system that has ``path``, and those mounted at or below it, to their disks (syncfs(2)).
+
+    One call replaces an fsync of each file.
+    """
     syncfs = getattr(ctypes.CDLL(None, use_errno=True), "syncfs", None)
     folder = path if path.is_dir() and not path.is_symlink() else path.parent
-    if syncfs is None or not os.access(folder, os.R_OK):
+    mounted = () if path.is_symlink() else mounted_within(path)
+    places = [folder, *(each for each in mounted if os.path.isdir(each) or os.path.isfile(each))]  # noqa: PTH112, PTH113 - never raise
+    if syncfs is None or not all(os.access(each, os.R_OK) for each in places):
         os.sync()
         return
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        if syncfs(descriptor):
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    finally:
-        os.close(descriptor)
+    for place in dict.fromkeys(places):
+        descriptor = os.open(place, os.O_RDONLY | os.O_NONBLOCK)
+        try:
+            if syncfs(descriptor):
+                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        finally:
+            os.close(descriptor)

@@ -89,6 +89,7 @@ class Restored:
     renumbered: list[Renumbering] = field(default_factory=list)
     without_attributes: Listing = field(default_factory=Listing)
     no_room: int = 0
+    kept_mounted: int = 0  # how many of the ``conflicts`` are mounted files
     unwritable: int = 0  # how many of the ``failed`` the target has refused for another reason
 
     @property

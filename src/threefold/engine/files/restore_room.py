@@ -17,7 +17,7 @@ from threefold.engine.files.holes import data_ranges
 from threefold.engine.files.restore_list import WorkList
 from threefold.kernel.words import size
 
-_RESERVE_BYTES: Final = 64 * 2**20  # or a twentieth of the free space, if that is less
+_RESERVE_BYTES: Final = 2**30  # PostgreSQL's default max_wal_size; or a twentieth of the free space, if that is less
 
 
 def free_bytes(place: int | Path) -> int | None:

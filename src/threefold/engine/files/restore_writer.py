@@ -33,7 +33,7 @@ from threefold.engine.files.restore_room import Room
 from threefold.kernel.errors import Damaged
 from threefold.storage.files.attributes import DEFAULT_ACL
 from threefold.storage.files.objects import Place
-from threefold.storage.files.version import Kind, Version
+from threefold.storage.files.version import Flag, Kind, Version
 from threefold.storage.vault.chunker import CHUNK_BYTES
 
 _NO_ROOM: Final = {errno.ENOSPC: "the disk has no room left for it", errno.EDQUOT: "the quota has no room left for it"}
@@ -180,6 +180,7 @@ class Writer:
         if path in self._mounted:
             if self._begin_in_place(folders, path, version, replaces=replaces):
                 return Placing.IN_PLACE
+            self.result.kept_mounted += 1
         elif replaces:
             return Placing.OVERWRITE
         self.result.conflicts.add(self.set_path(path), "a file with other content has this name, and was kept")
@@ -215,6 +216,8 @@ class Writer:
         with suppress(PermissionError), disk.opened_file(*folders.entry(path), os.O_RDONLY) as (descriptor, opened):
             if not trusted and self._differing(descriptor, version):
                 return False
+            if version.flags & Flag.ATTRIBUTES_OMITTED and xattrs.names_of(descriptor):
+                return True  # it has what the stores lack, and a change of its mode would change its ACL
             if self._existing.adopts and not (as_wanted and has_extended(descriptor, wanted)):
                 if opened.st_nlink > 1:  # its other name may be outside the target
                     return not self._existing.replaces

@@ -21,7 +21,14 @@ from typing import Final, NamedTuple
 
 from threefold.engine.files.holes import copy_content
 from threefold.engine.files.mounts import is_mount_point
-from threefold.engine.files.restore_disk import Folders, is_temporary, opened_file, opened_parent, sync_file_system
+from threefold.engine.files.restore_disk import (
+    Folders,
+    is_temporary,
+    opened_file,
+    opened_parent,
+    status_of,
+    sync_file_system,
+)
 from threefold.storage.files.version import Kind, Version, sort_key
 
 ENTRIES_AT_ONCE: Final = 400  # comparing them blocks the event loop
@@ -128,11 +135,16 @@ def remove_surplus(root: Path, surplus: Surplus, aside: Path) -> None:
         def entry(path: bytes) -> tuple[int, bytes]:
             return folders.entry(name + b"/" + path if path else name)
 
-        copied = [path for path in surplus.only_here if not _move(*entry(path), root, path, aside)]
+        copied = {}
+        for path in surplus.only_here:
+            before = _state(*entry(path))
+            if not _move(*entry(path), root, path, aside):
+                copied[path] = before
         if surplus.only_here:
             sync_file_system(aside)
-        for path in copied:
-            _delete(*entry(path), root / os.fsdecode(path))
+        for path, before in copied.items():
+            if _state(*entry(path)) == before:  # otherwise the application has written what the copy lacks
+                _delete(*entry(path), root / os.fsdecode(path))
         for each in reversed(surplus.stored):
             folder, last = entry(each.path)
             if each.kind is not Kind.FOLDER:
@@ -140,6 +152,12 @@ def remove_surplus(root: Path, surplus: Surplus, aside: Path) -> None:
             elif each.path:
                 with suppress(OSError):  # it still has excluded files
                     os.rmdir(last, dir_fd=folder)
+
+
+def _state(folder: int, name: bytes) -> tuple[int, int, int] | None:
+    """What changes when a file is written or replaced. Its ctime also changes when another name of it is deleted."""
+    found = status_of(folder, name)
+    return (found.st_ino, found.st_size, found.st_mtime_ns) if found else None
 
 
 def _move(folder: int, name: bytes, root: Path, path: bytes, aside: Path) -> bool:

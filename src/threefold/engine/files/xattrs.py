@@ -9,6 +9,7 @@ from typing import Final
 from threefold.storage.files import attributes
 
 _ABSENT: Final = {errno.ENODATA, errno.EOPNOTSUPP, errno.ENOSYS}
+_REFUSED: Final = {errno.EACCES, errno.EINVAL, errno.EPERM}  # network and FUSE file systems give each of these
 SUPPORTED: Final = hasattr(os, "listxattr")  # only on Linux
 
 
@@ -19,7 +20,7 @@ def names_of(entry: int | bytes) -> list[bytes]:
     except OSError as error:
         if error.errno == errno.E2BIG:  # the kernel lists at most 64 kB of names
             return list(attributes.ACLS)
-        if error.errno not in _ABSENT | {errno.EINVAL, errno.EPERM}:  # as some network and FUSE file systems answer
+        if error.errno not in _ABSENT | _REFUSED:
             raise
         return []
     return sorted(filter(attributes.is_stored, map(os.fsencode, names))) if names else []
@@ -34,7 +35,7 @@ def read(entry: int | bytes) -> dict[bytes, bytes]:
         except OSError as error:
             if error.errno in _ABSENT:
                 continue
-            if name in attributes.ACLS or error.errno not in {errno.EACCES, errno.EPERM, errno.E2BIG}:
+            if name in attributes.ACLS or error.errno not in _REFUSED | {errno.E2BIG}:
                 raise
             left_out.append(name)
             continue

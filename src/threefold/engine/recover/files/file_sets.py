@@ -19,7 +19,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.engine.files.mounts import has_mount
+from threefold.engine.files.mounts import mounted_within
 from threefold.engine.files.restore import Existing, Restored, restore_files
 from threefold.engine.files.retired import began_us, retired_sets
 from threefold.engine.files.source import excluding
@@ -71,6 +71,7 @@ class FilesRequest:
     configured: Mapping[str, str] = field(default_factory=dict)
     reuse: Reuse | None = None
     owners: str | None = None  # "name" or "number"; None: chosen for each set
+    configured_owners: Mapping[str, str | None] = field(default_factory=dict)  # the setting of each set
     settings: Path | None = None  # their folder
 
     @property
@@ -118,9 +119,14 @@ class RecoveredSet:
 
     @property
     def written(self) -> bool:
-        """After an interruption, a conflict is a file that the application has written since."""
-        done = self.restored
-        return self.error is None and (done is None or done.complete or (self.resumed and not done.failed.count))
+        """Whether nothing is left to write.
+
+        After an interruption, a conflict is a file that the application has written since. That does not hold for a
+        mounted file, which can have its earlier content, or a part of the stored one.
+        """
+        if self.error or (done := self.restored) is None:
+            return self.error is None
+        return done.complete or (self.resumed and not done.failed.count and not done.kept_mounted)
 
 
 def only_files_remain(data_dir: Path, target: Target, *, reuse: bool = False) -> bool:
@@ -237,11 +243,11 @@ class _FilesRecovery:
         raise Refused(" and ".join(obstacles), hint="move it away, or name another folder with --files-into")
 
     def _must_stay(self, path: Path) -> bool:
-        """Whether an original path cannot be exchanged for another one, so that the files have to go into it."""
+        """Whether the files go into an original path that has content, because it cannot be moved away."""
         if path.parent == self._request.folder or not os.access(path, os.W_OK):
             return False
         own = inside(path, self._own_folders())
-        return b"." not in own and (bool(own) or has_mount(path) or is_volume(path))
+        return b"." not in own and bool(_has_only(path, own) or mounted_within(path) or is_volume(path))
 
     def _can_keep_aside(self) -> bool:
         """In a container, the data folder can be a volume whose parent is read-only, or is deleted at the exit."""
@@ -311,7 +317,7 @@ class _FilesRecovery:
             self._progress,
             existing=existing,
             trusted_before_ns=microseconds(self._now) * 1000 if found.name in self._compared else 0,
-            owners=self._request.owners,
+            owners=self._request.owners or self._request.configured_owners.get(found.name),
             all_must_fit=False,
         )
         found.notes += [*found.restored.notes(has_option=True), *(_exposure(found.into) if new_parent else ())]
@@ -333,6 +339,12 @@ class _FilesRecovery:
     def _save(self, record: Mapping[str, Any] | None) -> None:
         with disk_errors(self._request.data_dir):
             Destination(self._request.data_dir, {}).amend_marker(files=record)
+
+
+def _has_only(folder: Path, own: Sequence[bytes]) -> bool:
+    """Whether each entry of a folder leads to one of these paths. /etc can have the settings, among much else."""
+    names = {os.fsdecode(each.partition(b"/")[0]) for each in own}
+    return bool(names) and all(each.name in names for each in folder.iterdir())
 
 
 def _exposure(path: Path) -> list[str]:

@@ -46,7 +46,8 @@ async def set_aside_differing(
 
     def judge(batch: Sequence[tuple[Entry, Version | None]]) -> None:
         for entry, wanted in batch:
-            if _has_content(root, entry, wanted, namer) if wanted else keep_others:
+            stays = _has_content(root, entry, wanted, namer) if wanted else keep_others
+            if stays:
                 continue
             if entry.kind is Kind.FOLDER:
                 surplus.stored.append(entry)
