@@ -88,6 +88,19 @@ async def test_all_journals_read_a_switch_from_order_to_end() -> None:
     assert (seen.site, seen.made_active, seen.dsn) == ("eu", 1, "host=eu")
 
 
+async def test_a_recovery_replaces_the_address_of_earlier_switches_only() -> None:
+    env = Env()
+    writer = env.journal()
+    stores = {each.name: each for each in env.connections_of(0)}
+    recovered = SwitchJournal(stores, KEYRING, CLOCK, primary_site="eu", after_switch=1)
+    for site, expected in (("eu", None), ("third", "host=third")):
+        switch = await _order(writer, site)
+        for kind in STEPS:
+            switch = await writer.propose(switch, kind, dsn=f"host={site}")
+        active = await recovered.active()
+        assert (active.site, active.dsn) == (site, expected)
+
+
 async def test_one_of_two_concurrent_orders_succeeds() -> None:
     for seed in range(20):
         env = Env(seed)

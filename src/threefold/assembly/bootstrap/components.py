@@ -252,7 +252,13 @@ def journal_of(parts: Components, *, by: str = "") -> SwitchJournal:
     """The journal of this system's switches. Before the first switch, the primary's site is active."""
     primary, _ = parts.settings.sites()
     return SwitchJournal(
-        parts.stores, parts.keyring, parts.clock, primary_site=primary.name, by=by, membership=parts.membership
+        parts.stores,
+        parts.keyring,
+        parts.clock,
+        primary_site=primary.name,
+        by=by,
+        membership=parts.membership,
+        after_switch=parts.settings.system.after_switch,
     )
 
 
@@ -272,8 +278,7 @@ def active_site_reader(parts: Components, overdue: StaleSwitchMonitor | None = N
         last_promoted = next((each for each in reversed(switches.all) if each.took_over), None)
         newest = switches.newest
         site = last_promoted.target if last_promoted else next(iter(sites))
-        is_current = last_promoted is not None and last_promoted.number > settings.system.after_switch
-        dsn = (last_promoted.dsn if last_promoted and is_current else None) or sites.get(site)
+        dsn = switches.active(site).dsn or sites.get(site)
         # Between ``promoting`` and ``serving`` no PostgreSQL takes writes, so there is nothing to protect.
         promoting = last_promoted is not None and last_promoted.last.kind is StepKind.PROMOTING
         return ActiveSite(

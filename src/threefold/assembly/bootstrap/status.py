@@ -455,8 +455,8 @@ class _Queries:
         If the journal is unreadable, that of the leader's site. None if neither is known.
         """
         last_switch = next((each for each in reversed(sites.switches.all) if each.took_over), None)
-        if last_switch is not None and last_switch.dsn:
-            return last_switch.dsn
+        if dsn := sites.switches.active("").dsn:
+            return dsn
         site = last_switch.target if last_switch else leader.site if leader and sites.active is None else ""
         return next((each.dsn for each in self._settings.sites() if each.name == site), None) if site else None
 

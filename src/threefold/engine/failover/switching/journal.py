@@ -52,10 +52,12 @@ class SwitchJournal:
         by: str = "",
         timeout_s: float = TIMEOUT_S,
         membership: Membership = INITIAL_MEMBERSHIP,
+        after_switch: int = 0,
     ) -> None:
         """``primary_site``: the site that is active before the first switch. ``by``: the author of proposed steps.
 
         ``timeout_s``: the time limit of one operation in seconds. ``membership``: the membership of ``stores``.
+        ``after_switch``: see `Switches`.
         """
         self._deciders = DecisionStores(tuple(stores), keyring, membership.generation)
         self._membership = membership
@@ -67,6 +69,7 @@ class SwitchJournal:
         self.primary_site = primary_site
         self._by = by
         self._timeout_s = timeout_s
+        self._after_switch = after_switch
         self._known = Switches()
 
     async def read(self) -> Switches:
@@ -76,7 +79,7 @@ class SwitchJournal:
         """
         found = await self._run(read_switches(self._deciders, self._known))
         self._known = found
-        return found
+        return replace(found, after_switch=self._after_switch)
 
     async def seems_newest(self, number: int) -> bool:
         """Whether two stores have no order after switch ``number``. It takes two requests, and `read` nine.

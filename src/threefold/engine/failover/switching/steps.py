@@ -167,6 +167,7 @@ class Switches:
     """All switches, the oldest first, as read from a quorum of stores."""
 
     all: tuple[Switch, ...] = ()
+    after_switch: int = 0  # a recovery has replaced the primaries of the switches up to this number
 
     @property
     def newest(self) -> Switch | None:
@@ -188,7 +189,7 @@ class Switches:
             switch_number=newest.number if newest else 0,
             step=newest.last.kind.value if newest else "",
             under_way=newest.under_way if newest else False,
-            dsn=won.dsn if won else None,
+            dsn=won.dsn if won and won.number > self.after_switch else None,
             switch=newest,
             made_active=won.number if won else 0,
         )
