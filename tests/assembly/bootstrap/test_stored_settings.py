@@ -107,6 +107,15 @@ async def test_no_spelling_of_an_access_key_is_stored(keep: Any, spelling: str) 
     assert not any(each in json.dumps(stored.tables) for each in (SECRET, KEY_ID, "of-the-key"))
 
 
+async def test_the_passwords_of_an_existing_database_are_not_stored(keep: Any, tmp_path: Path) -> None:
+    (tmp_path / "secrets").mkdir()
+    (tmp_path / "secrets/postgres.password").touch(mode=0o600)
+    (tmp_path / "secrets/postgres.password").write_text("of the superuser")
+    assert (await keep(TEXT)).own_secrets == {}
+    own = await keep(TEXT.replace("[keys]", 'data_dir = "primary"\n[keys]'))
+    assert own.own_secrets == {"postgres.password": "of the superuser"}
+
+
 async def _three_versions(stores: dict[str, Any]) -> list[str]:
     for number in (1, 2, 3):
         await put_settings(stores, KEYRING, SystemClock(), StoredSettings("shop", {"n": number}, number=number))

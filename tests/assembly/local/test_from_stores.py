@@ -5,24 +5,28 @@ from __future__ import annotations
 import tomllib
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from tests.support.sites.lost_site import sheet_commands
+from tests.support.storage.memory import MemoryStore
 from threefold.assembly.bootstrap.components import open_stores
-from threefold.assembly.bootstrap.recovery_sheet import ServerFacts, write_sheet
+from threefold.assembly.bootstrap.recovery_sheet import ServerFacts, has_sheet, write_sheet
 from threefold.assembly.bootstrap.stored_settings import StoredSettings
 from threefold.assembly.local.from_stores.folder import draft_of, write_folder
 from threefold.assembly.local.from_stores.given import given_stores
 from threefold.assembly.local.from_stores.members import members_of
-from threefold.assembly.local.from_stores.reading import Promotion, Reading
+from threefold.assembly.local.from_stores.reading import Promotion, Reading, _promotion
 from threefold.assembly.local.from_stores.review import GROUPS, HARMLESS, WHOLE_SECTIONS
 from threefold.assembly.local.from_stores.successor import point_at_recovered, remove_mark
 from threefold.assembly.local.init_database.dialogue import Dialogue
 from threefold.assembly.settings.drill import DrillPlan
 from threefold.assembly.settings.sections import Settings, load, section_of
 from threefold.assembly.settings.toml_tables import to_text, with_keys_switched_on
+from threefold.cli.store import hidden_objects
 from threefold.engine.health.applications import Application, presets
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused
@@ -142,6 +146,22 @@ def test_after_a_fail_over_the_last_active_site_comes_back(tmp_path: Path) -> No
     assert (settings.system.after_switch, settings.files[0].path) == (3, "/srv/second")
 
 
+@pytest.mark.parametrize("has_switched", [False, True])
+async def test_an_unread_journal_of_switches_is_named(has_switched: bool) -> None:
+    store, warnings = MemoryStore(), []
+    store.objects |= {"switches/00000001/00": b"x"} if has_switched else {}
+    assert await _promotion({"S1": store}, Keyring(b"k" * 32), SystemClock(), warnings) is None
+    assert len(warnings) == has_switched
+
+
+async def test_a_new_folder_without_locks_looks_for_hidden_objects(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(hidden_objects, "hiding_stores", AsyncMock(return_value=["a"]))
+    settings, _ = _folder(tmp_path, _reading())
+    given: Any = SimpleNamespace(settings=settings, config=tmp_path / "dr/threefold.toml", output=Mock())
+    await hidden_objects.watching_for_hidden_objects(AsyncMock(), given)
+    assert "the last commits can be missing" in given.output.warn.call_args.args[0]
+
+
 @pytest.mark.parametrize(("listen", "host"), [("*", "127.0.0.1"), ("10.0.0.5", "10.0.0.5"), ("", "/run/pg")])
 def test_a_recovery_changes_the_dsn_until_up_has_run(tmp_path: Path, listen: str, host: str) -> None:
     settings, _ = _folder(tmp_path, _reading())
@@ -157,6 +177,8 @@ def test_the_sheet_has_no_secret_and_its_stores_can_be_typed(tmp_path: Path, mon
     settings, _ = _folder(tmp_path, _reading())
     page = write_sheet(settings, ServerFacts(listens_everywhere=True), SystemClock().now()).read_text()
     assert not any(each in page for each in ("key-1", "secret-1", settings.secret("file:secrets/threefold.password")))
+    other = settings.model_copy(update={"system": settings.system.model_copy(update={"name": "sho"})})
+    assert (has_sheet(settings), has_sheet(other)) == (True, False)
     init, recover, _ = sheet_commands(page)
     assert recover[-2:] == ["--set", "listen_addresses=*"]
     monkeypatch.setenv("C_KEY", "key-of-c")

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import base64
 import json
+import os
+import shlex
 import shutil
 import signal
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -14,8 +18,10 @@ from tests.support.command_line import place
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, cluster
 from tests.support.processes import VERB, Process
+from tests.support.service.command import write_certificate
 from tests.support.sites.lost_site import PASSPHRASE, keys_by_position, machine, sheet_commands, store_options
 from tests.support.sites.upgrading import earlier_build
+from tests.support.storage import store_servers
 from tests.support.waiting import Polls
 from threefold.assembly.settings.sections import load
 from threefold.postgres.server.process import Server
@@ -119,6 +125,69 @@ async def test_the_errors_name_what_the_stores_hold(place: Path) -> None:
         assert "what they hold is unknown" in (await here.from_stores("other", third, code=1))["error"]
 
 
+def _by_hand(name: str, port: int, endpoints: dict[str, str | None]) -> str:
+    """Settings without `threefold init`, with every secret in the environment. The store far has a certificate."""
+    text = f'[system]\nname = "{name}"\ndsn = "postgresql://{SUPERUSER}@127.0.0.1:{port}/postgres"\n'
+    text += 'password = "env:DATABASE"\n[keys]\nmaster = "file:master.key"\n'
+    for store, endpoint in endpoints.items():
+        text += f'[[store]]\nname = "{store}"\nurl = "s3://crm-dr/t"\nendpoint = "{endpoint}"\n'
+        text += f'access_key_id = "env:{store.upper()}_KEY"\nsecret_access_key = "env:{store.upper()}_SECRET"\n'
+        text += 'ca_file = "s1.pem"\n' * (store == "far")
+    return text
+
+
+@pytest.fixture
+def far(place: Path) -> Iterator[store_servers.Server]:
+    write_certificate(place)
+    with store_servers.own((place / "s1.pem", place / "s1.key")) as server:
+        yield server
+
+
+@pytest.mark.extra
+async def test_two_systems_with_settings_by_hand_come_back_after_a_rotation(
+    place: Path, far: store_servers.Server
+) -> None:
+    async with cluster(18) as primary, machine(place, stores=2) as here:
+        endpoints = {each.name: f"http://127.0.0.1:{each.port}" for each in here.stores}
+        keys = keys_by_position(*here.stores) | {"FAR_KEY": "key", "FAR_SECRET": "used on loopback only"}
+        (place / "master.key").touch(mode=0o600)
+        (place / "master.key").write_bytes(base64.b64encode(os.urandom(32)))
+
+        async def protect(name: str) -> None:
+            process = here.start("protect", "--config", f"{name}.toml", environment=keys | {"DATABASE": PASSWORD})
+            await process.wait_for_output("threefold.toml stored")
+            process.signal(signal.SIGTERM)
+            await process.ended()
+
+        for name in ("blog", "shop"):
+            text = _by_hand(name, primary.server.port, endpoints | {"far": far.config.endpoint})
+            (place / f"{name}.toml").write_text(text)
+            await protect(name)
+        shop = ("--config", "shop.toml")
+        await here.run("keys", "split", "--to", place, *shop, **keys)
+        shares = [word for each in sorted(place.glob("*.share"))[1:] for word in ("--share-file", each)]
+        await here.run("keys", "rotate", "--key", *shares, *shop, **keys)
+        rotated = await here.run("keys", "rotate", "--activate", *shop, **keys)
+        await protect("shop")
+        init = shlex.split((await here.run("keys", "sheet", *shop, **keys))["commands"][0].replace("\\\n", ""))[1:]
+        (place / "s1.pem").rename(place / "far.pem")
+        (place / "master.key").unlink()
+
+        unnamed = await here.run(*init[:3], *init[5:], *shares, code=2, **keys)
+        assert "the systems blog, shop" in unnamed["error"]
+        made = await here.run(*init[:5], *init[7:], *shares, **keys)  # without S1
+        assert (made["stored_settings"]["version"], made["warnings"]) == (2, [])
+        (place / "far.pem").unlink()
+        proof = await here.run("keys", "export", "--to", "again.key", "--config", "dr/threefold.toml")
+        assert proof["in_force"] == rotated["in_force"]
+        await here.run("list", "--config", "dr/threefold.toml")
+
+        other = await here.run(*init[:4], "blog", *init[5:9], code=2, **keys)
+        assert "has the settings of shop, not of blog" in other["error"]
+        mistyped = await here.run(*init[:5], "--store", init[8].replace("/t?", "/x?"), code=2, **keys)
+        assert "does not have shop" in mistyped["error"]
+
+
 @pytest.mark.extra
 async def test_a_drill_from_the_sheet_uses_nothing_of_this_machine(place: Path) -> None:
     async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary, machine(place) as here:
@@ -166,6 +235,8 @@ async def test_the_log_of_a_released_build_gives_a_folder(place: Path, release: 
                 break
         await primary.sql("CREATE TABLE notes AS SELECT 1 AS id")
         assert await (snapshot := released("snapshot")).ended() == 0, snapshot.output
+        if has_drills := (place / release / "src/threefold/cli/drill").exists():
+            assert await (drill := released("drill", "run")).ended() == 0, drill.output
         for each in servers:
             each.signal(signal.SIGTERM)
             await each.ended()
@@ -176,6 +247,9 @@ async def test_the_log_of_a_released_build_gives_a_folder(place: Path, release: 
         made = await here.from_stores("dr", here.stores[2], here.stores[1])
         assert (made["name"], made["stored_settings"]) == ("shop", None)
         assert [each["path"] for each in made["files"]] == [str(uploads)] * has_files
+        if has_drills:
+            await here.run("drill", "list", "--fetch")
+            await here.run("drill", "verify")
         recovered = replace(primary, server=Server(primary.server.binaries, place / "data", free_port()))
         try:
             await here.run("recover", "--into", "data", "--start", "--port", str(recovered.server.port), "--production")
@@ -192,7 +266,10 @@ async def test_the_included_crm_comes_back_from_two_disks(place: Path) -> None:
     async with machine(place, stores=0) as here:
         await here.run("init", "crm", "--port", str(free_port(9)), THREEFOLD_PASSPHRASE=PASSPHRASE)
         async with here.up("crm", until="Everything is running"):
-            init, _ = sheet_commands((place / "crm/recovery-sheet.html").read_text())
+            init, _ = sheet_commands(page := (place / "crm/recovery-sheet.html").read_text())
+            refused = await here.run("drill", "run", *init[3:], code=2, THREEFOLD_PASSPHRASE=PASSPHRASE)
+            assert "give its URL instead" in refused["hint"]
+            assert "a disk that is in use" in page
         assert init[-1] == str(place / "crm/storage/S3")
         for name, disk in (("S3", "a"), ("S1", "b")):
             (place / "crm/storage" / name).rename(place / disk)

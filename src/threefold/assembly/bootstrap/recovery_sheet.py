@@ -18,7 +18,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from threefold.assembly.bootstrap.components import Components, primary_of
 from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET, store_argument, variables_of
-from threefold.assembly.bootstrap.sheet_page import Sheet, SheetStore, to_html
+from threefold.assembly.bootstrap.sheet_page import Sheet, SheetStore, title_of, to_html
 from threefold.assembly.bootstrap.stored_settings import read_newest
 from threefold.assembly.settings.sections import Settings, Store
 from threefold.engine.recover.machine.needs import Need, machine_needs
@@ -180,6 +180,13 @@ def _described(settings: Settings, store: Store) -> SheetStore:
 
 def _path(settings: Settings, path: str) -> str:
     return path if "://" in path else str(settings.path(Path(path)))
+
+
+def has_sheet(settings: Settings) -> bool:
+    """Whether the folder has the sheet of this system. Several systems can share a folder."""
+    with suppress(OSError, UnicodeDecodeError):
+        return f">{title_of(settings.system.name)}<" in settings.path(SHEET).read_text(encoding="utf-8")
+    return False
 
 
 def write_sheet(settings: Settings, facts: ServerFacts, now: datetime, to: Path | None = None) -> Path:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.assembly.bootstrap.components import Components, primary_of
-from threefold.assembly.bootstrap.recovery_sheet import SHEET, facts_of_primary, superuser_of, write_sheet
+from threefold.assembly.bootstrap.recovery_sheet import facts_of_primary, has_sheet, superuser_of, write_sheet
 from threefold.assembly.bootstrap.stored_settings import StoredSettings, put_settings, read_newest
 from threefold.assembly.settings.sections import Settings, load_tables
 from threefold.assembly.settings.storable import secrets_of, storable_tables
@@ -97,7 +97,7 @@ class SettingsKeeper:
         if settings.system.name != self._parts.settings.system.name:
             raise BadInput(f"{self._file} now names another system")
         self._secrets |= secrets_of(settings)
-        if await self._store(text, settings) and settings.path(SHEET).exists():
+        if await self._store(text, settings) and has_sheet(settings):
             await self._rewrite_sheet(settings)
         self._handled = text
 
@@ -153,8 +153,9 @@ def _certificates(settings: Settings) -> dict[str, str]:
 def _own_secrets(settings: Settings, access_keys: set[str]) -> dict[str, str]:
     """Read the passwords of a database that `threefold up` runs. No administrator could set new ones."""
     found = {}
-    for name in OWN_SECRETS if settings.path(Path("secrets", OWN_SECRETS[0])).exists() else ():
+    for name in OWN_SECRETS if settings.system.data_dir == Path("primary") else ():
         with suppress(ThreefoldError):
             found[name] = settings.secret(f"file:secrets/{name}")
-    is_own = settings.system.data_dir == Path("primary")
-    return {name: value for name, value in found.items() if is_own and not any(key in value for key in access_keys)}
+    if OWN_SECRETS[0] not in found:
+        return {}
+    return {name: value for name, value in found.items() if not any(key in value for key in access_keys)}

@@ -41,6 +41,7 @@ _AFTER_ATTACK: Final = (
     " After an attack on the stores, first type <code>threefold store unhide</code> with the same <code>--store</code> "
     "options."
 )
+_DISK_IN_USE: Final = " For a disk that is in use, give the URL and the key of its storage server instead."
 _OWN_DATABASE: Final = "Bring back the database, protect it again, and start the CRM."
 
 
@@ -67,8 +68,12 @@ class Sheet:
     has_locks: bool = False
 
 
+def title_of(system: str) -> str:
+    return f"Recovery sheet: {escape(system)}"
+
+
 def to_html(sheet: Sheet) -> str:
-    title = f"Recovery sheet: {escape(sheet.system)}"
+    title, has_disks = title_of(sheet.system), not all(store.has_key for store in sheet.stores)
     return f"""<!doctype html>
 <html lang="en">
 <head>
@@ -96,7 +101,7 @@ Written on {sheet.date}.</p></header>
 <p>A command that fails says what to do, and can be repeated.{_AFTER_ATTACK if sheet.has_locks else ""}</p>
 <h2>To rehearse</h2>
 <p>Type the first command with <code>drill run</code> instead of <code>init</code> and its folder. It recovers an
-isolated copy from this sheet alone, and leaves production as it is.</p>
+isolated copy from this sheet alone, and leaves production as it is.{_DISK_IN_USE if has_disks else ""}</p>
 </body>
 </html>
 """

@@ -76,7 +76,14 @@ def init_from_stores(given: InitOptions) -> None:
         )
     dialogue, output = dialogue_of_process(), given.output
     if settings := waits_for_credentials(given.folder):
-        names = execute(add_credentials(settings, given.store or [], dialogue, output.warn), output)
+        if given.name not in {None, settings.system.name}:  # every sheet names the same folder
+            raise BadInput(
+                f"{given.folder} has the settings of {settings.system.name}, not of {given.name}; nothing was changed",
+                hint="choose another folder, in this command and in the later ones",
+            )
+        names = execute(
+            add_credentials(settings, given.store or [], dialogue, lambda text: output.warn(escape(text))), output
+        )
         restart = "If `threefold up` or its services run, restart them."
         output.result({"credentials": names}, f"{' and '.join(names)} can now be used. {restart}")
         return

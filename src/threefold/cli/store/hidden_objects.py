@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from threefold.assembly.bootstrap.components import store_configs
+from threefold.assembly.local.from_stores.successor import is_new
 from threefold.cli.shared.options import CONFIG, KeyOptions
 from threefold.kernel.errors import Damaged, NotFound, ThreefoldError, Unavailable
 from threefold.kernel.wrapped_keys import WrongOpener
@@ -16,11 +17,12 @@ from threefold.operations.upkeep.hidden.signs import hiding_sentence, hiding_sto
 async def watching_for_hidden_objects(work: Callable[[KeyOptions], Awaitable[None]], given: KeyOptions) -> None:
     """Run a verb. With locks, look first: if only the last entries are hidden, the log seems complete without them.
 
-    Settings that came from the stores may lack [locks], so an error about missing data is always a reason to look.
+    A folder of `init --from-stores` counts as locked, because the attacker can hide the settings with [locks] too.
+    Without locks, an error about missing data is the reason to look.
     """
     has_locks = False
     with suppress(ThreefoldError):  # the verb reports it
-        has_locks = bool(given.settings.locked_stores)
+        has_locks = bool(given.settings.locked_stores) or is_new(given.settings)
     hiding = await _hiding(given) if has_locks else []
     if hiding:
         given.output.warn(

@@ -49,7 +49,12 @@ async def add_credentials(
         if store.ca_file and not given.store.ca_file:
             given = given.changed(ca_file=settings.path(store.ca_file))  # noqa: PLW2901
         try:
-            await _test(given, settings.system.name)
+            may_be_empty = given.is_named and lacks_credentials(settings, store)
+            if not await _test(given, settings.system.name, may_be_empty=may_be_empty):
+                warn(
+                    f"{given.address} does not have {settings.system.name}. Check its prefix, unless it has lost its "
+                    "objects"
+                )
         except ThreefoldError as error:
             failures.append(error)
             continue
@@ -86,14 +91,16 @@ def _meant(given: GivenStore, waiting: Sequence[Store]) -> Store:
     return candidates[0]
 
 
-async def _test(given: GivenStore, system: str) -> None:
+async def _test(given: GivenStore, system: str, *, may_be_empty: bool) -> bool:
+    """Return whether the store has the system. Raises BadInput, Unavailable."""
     if given.lacks_key:
         raise BadInput(why_unused(given), hint="set these variables, or run the command on a terminal, which asks")
     answer = await has_system(given.config(), system)
     if isinstance(answer, Unknown):
         raise Unavailable(unreadable(given, answer), hint=answer.hint or "nothing was changed")
-    if not answer and not given.is_named:  # with its name it may be empty: the DRaaS server then fills it
+    if not answer and not may_be_empty:
         raise BadInput(f"{given.address} does not have {system}", hint="check its prefix; nothing was changed")
+    return answer
 
 
 def _write(settings: Settings, member: Member) -> None:

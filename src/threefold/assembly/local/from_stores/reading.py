@@ -83,7 +83,7 @@ async def read_system(given: Sequence[GivenStore], name: str, opener: Callable[[
         newest = await read_newest(stores, keyring, name)
         addresses = {each.name: each.address for each in given}
         warnings += _doubts(newest, [each for each in stores if each not in newest.silent], addresses)
-        vault, promotion = Vault(stores, keyring, clock), await _promotion(stores, keyring, clock)
+        vault, promotion = Vault(stores, keyring, clock), await _promotion(stores, keyring, clock, warnings)
         sources = await _sources(stores, keyring, clock, warnings) if promotion or not newest.settings else {}
         settings = newest.settings or StoredSettings(name, await _tables_of_log(vault, sources))
         bodies = await asyncio.gather(*(store.read(object_keys.FORMAT) for store in stores.values()))
@@ -136,18 +136,23 @@ async def _membership(stores: Mapping[str, ObjectStore], keyring: Keyring) -> Me
         now = found
 
 
-async def _promotion(stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> Promotion | None:
-    """None also with one store: a recovery from one store does not read the journal of switches."""
-    if len(stores) < QUORUM:
-        return None
+async def _promotion(
+    stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, warnings: list[str]
+) -> Promotion | None:
+    """Read the last fail-over. Adds a warning if there may have been one: its journal needs two stores."""
     listings = await asyncio.gather(*(store.list("switches", limit=1) for store in stores.values()))
     if not any(isinstance(page, Unknown) or page.objects for page in listings):
         return None
-    with suppress(ThreefoldError, TimeoutError):
-        async with asyncio.timeout(_JOURNAL_TIMEOUT_S):
-            switches = await SwitchJournal(stores, keyring, clock, primary_site="primary", by="").read()
-        last = next((each for each in reversed(switches.all) if each.took_over), None)
-        return Promotion(last.number, last.target, last.dsn or "") if last else None
+    if len(stores) >= QUORUM:
+        with suppress(ThreefoldError, TimeoutError):
+            async with asyncio.timeout(_JOURNAL_TIMEOUT_S):
+                switches = await SwitchJournal(stores, keyring, clock, primary_site="primary", by="").read()
+            last = next((each for each in reversed(switches.all) if each.took_over), None)
+            return Promotion(last.number, last.target, last.dsn or "") if last else None
+    warnings.append(
+        "the journal of switches was not read, so after a fail-over the folder names the wrong site; make it again "
+        "from two stores before `threefold up`"
+    )
     return None
 
 
