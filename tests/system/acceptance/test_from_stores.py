@@ -247,6 +247,7 @@ async def test_the_log_of_a_released_build_gives_a_folder(place: Path, release: 
         made = await here.from_stores("dr", here.stores[2], here.stores[1])
         assert (made["name"], made["stored_settings"]) == ("shop", None)
         assert [each["path"] for each in made["files"]] == [str(uploads)] * has_files
+        assert load(place / "dr/threefold.toml").retention.pitr.days == 3650
         if has_drills:
             await here.run("drill", "list", "--fetch")
             await here.run("drill", "verify")

@@ -41,8 +41,8 @@ from threefold.operations.upkeep.hidden.signs import naming_hidden_systems
 _FOR_NEW_SYSTEMS = ("database", "files", "application", "role", "max_wait")
 _FOR_ALERTS = ("alert_webhook", "alert_email", "smtp_server", "smtp_user", "heartbeat")
 _NOT_STORED = (
-    "not in the stores, as with an earlier release: retention, locks, alerts and max_wait have their defaults, so "
-    "check them before `up`"
+    "not in the stores, as with an earlier release: locks, alerts and max_wait have their defaults, and retention "
+    "keeps everything for ten years; set them before `up`"
 )
 
 

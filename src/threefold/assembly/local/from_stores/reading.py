@@ -37,6 +37,7 @@ from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.server_record import ServerRecord
 
 _JOURNAL_TIMEOUT_S: Final = 15.0
+_UNKNOWN_RETENTION: Final = "3650d"  # with the default, the next prune could delete what the lost settings kept
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,4 +188,4 @@ async def _tables_of_log(vault: Vault, sources: Mapping[str, str]) -> Tables:
         dbname="postgres" if "postgres" in databases or not databases else databases[0],
     )
     files = [{"name": name, "path": path} for name, path in sources.items()]
-    return {"system": {"dsn": dsn}} | ({"files": files} if files else {})
+    return {"system": {"dsn": dsn}, "retention": {"pitr": _UNKNOWN_RETENTION}} | ({"files": files} if files else {})
