@@ -11,11 +11,14 @@ The functions take SQL expressions of the type oid[]: ``resorted`` has the colla
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
+
+from threefold.kernel.sql_text import plain_literal
 
 # A stored expression that may compare or convert text: it has a collation, a function or type that is not built in, or
 # jsonb, whose strings are compared by the database's collation.
-_USES_TEXT: Final = "'coll[a-z]* [1-9]|funcid [0-9]{5}|vartype (3802|3807|[0-9]{5})'"
+_USES_TEXT: Final = "'coll[a-z]* [1-9]|funcid [0-9]{5}|(var|result)type (3802|3807|[0-9]{5})'"
 # pg_trgm before PostgreSQL 18, pg_bigm and the hash function of "char" use C's char, which has a sign on x86 only.
 USES_CHAR_SIGN: Final = """EXISTS (
 SELECT FROM pg_opclass o JOIN pg_am a ON a.oid = o.opcmethod WHERE o.oid = ANY (i.indclass) AND (
@@ -175,6 +178,11 @@ def record_versions(collations: str) -> tuple[str, str]:
 def mark_invalid(indexes: str) -> str:
     """The statement after which no query uses these indexes, as after a failed CREATE INDEX CONCURRENTLY."""
     return f"UPDATE pg_index SET indisvalid = false WHERE indexrelid = ANY ({indexes})"
+
+
+def close_databases(names: Iterable[str]) -> str:
+    """The statement after which these databases accept no connections."""
+    return f"UPDATE pg_database SET datallowconn = false WHERE datname IN ({', '.join(map(plain_literal, names))})"
 
 
 def oid_array(oids: list[int]) -> str:

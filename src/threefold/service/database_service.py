@@ -38,7 +38,7 @@ from threefold.service.unit_folder import SYSTEM_UNITS, write_unit
 
 _CLUSTER_HEADER: Final = "# Written by Threefold: the recovered settings and access rules are in the data folder.\n"
 _CLUSTER_FILES: Final = ("postgresql.conf", "pg_hba.conf", "pg_ident.conf")
-_KEPT_VARIABLES: Final = ("TZ", "LD_LIBRARY_PATH", "LOCPATH")
+_KEPT_VARIABLES: Final = ("TZ", "LD_LIBRARY_PATH")
 _POLL_S: Final = 0.05
 _APPEAR_TIMEOUT_S: Final = 60  # until the unit's process has written postmaster.pid
 

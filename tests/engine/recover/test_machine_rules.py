@@ -27,7 +27,7 @@ CRM = DatabaseNeeds(
 RECORD = ServerRecord(
     settings=(Setting("shared_preload_libraries", "pg_cron,auto_explain"),),
     databases=(CRM, DatabaseNeeds("own", extensions=(), libraries=("/opt/own.so",))),
-    installation=Installation("17.10"),
+    installation=Installation("17.10", extensions=("postgis",)),
     processor="aarch64",
 )
 ENGLISH_COMMAND = "apt-get install -y locales && echo 'en_US.UTF-8 UTF-8' >> /etc/locale.gen && locale-gen"
@@ -84,10 +84,15 @@ def test_each_lack_has_its_command_and_its_effect():
         ("a PostgreSQL with ICU", programs, Effect.UNUSABLE),
         ("a PostgreSQL with lz4", programs, Effect.PARTLY_WORKS),
         ("the extension postgis", f"{programs}-postgis-3", Effect.PARTLY_WORKS),
-        ("the library /opt/own.so", "copy /opt/own.so to this machine", Effect.PARTLY_WORKS),
+        ("the library /opt/own.so", "copy /opt/own.so to this machine", Effect.WORKS),
         ("the library pg_cron", f"{programs}-cron", Effect.WORKS),
         ("the corrections of the old server's PostgreSQL 17.10", programs, Effect.WORKS),
     ]
+
+
+def test_an_extension_that_the_old_server_lacked_too_is_only_named():
+    (lack,) = lacks(replace(RECORD, installation=Installation()), Offer("17.10", 17, frozenset({"hstore"})))
+    assert lack.effect is Effect.WORKS
 
 
 def test_the_needs_of_a_machine_leave_out_what_comes_with_postgresql():

@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 import subprocess
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -19,6 +21,7 @@ from tests.support.waiting import until
 from threefold.engine.eject.run import eject
 from threefold.engine.recover.plan.targets import Latest
 from threefold.engine.recover.run import RecoveryRequest, ServerOptions, recover
+from threefold.engine.recover.settings.connections import Connections
 from threefold.engine.snapshot.server_record import record_server
 from threefold.engine.standby.copy import CopyDeps
 from threefold.engine.standby.replica import make_replica
@@ -38,6 +41,7 @@ CREATE INDEX hides_jsonb ON kinds (doc); CREATE INDEX hides_pair ON kinds (pair)
 CREATE INDEX hides_span ON kinds (span);
 CREATE INDEX hides_list ON kinds (list); CREATE INDEX hides_predicate ON kinds (id) WHERE login > 'b';
 CREATE INDEX "hides lower" ON kinds (lower(login));
+CREATE TABLE raw AS SELECT to_json(login) AS doc FROM users; CREATE INDEX hides_cast ON raw ((doc::jsonb));
 CREATE INDEX number ON kinds (id); CREATE INDEX some_numbers ON kinds (id) WHERE id > 5;
 CREATE INDEX bytes ON kinds (login COLLATE "C"); CREATE INDEX pattern ON kinds (login text_pattern_ops);
 CREATE INDEX hashed ON kinds USING hash (login); CREATE INDEX words ON kinds USING gin (doc)
@@ -109,9 +113,9 @@ async def test_the_indexes_that_depend_on_another_order_are_rebuilt_before_the_s
 
         done = await now.recover()
         check_invariant(await missed_logins(now.here) == 0, "an index of the recovered server misses rows")
-        hidden = {f"public.hides_{each}" for each in ("jsonb", "pair", "span", "list", "predicate")}
+        hidden = {f"public.hides_{each}" for each in ("jsonb", "pair", "span", "list", "predicate", "cast")}
         assert set(done.indexes.rebuilt["desk"]) == {"public.users_pkey", 'public."hides lower"', *hidden}
-        assert "7 indexes of database desk rebuilt for this machine (REINDEX)" in done.notes
+        assert "8 indexes of database desk rebuilt for this machine (REINDEX)" in done.notes
         await now.here.server.stop()
         assert await now.can_be_started()
 
@@ -142,7 +146,11 @@ async def test_duplicates_and_misplaced_rows_are_named_and_keep_the_server_close
             "index public.held_pkey in database desk: a prepared transaction has locked its table: 'open'",
             "partition public.late in database desk: a row belongs to another partition: (Zoe)",
         ]
-        check_invariant(not await now.can_be_started(), "a server with wrong indexes can be started")
+        elsewhere = now.primary.folder / "as-on-debian.conf"
+        elsewhere.write_text(f"data_directory = '{now.into}'\nhba_file = '{now.into}/pg_hba.conf'\n")
+        for settings in (QUICK | {"config_file": str(elsewhere)}, QUICK):
+            now.here.server.settings = settings
+            check_invariant(not await now.can_be_started(), "a server with wrong indexes can be started")
 
         done = await now.recover(open_anyway=True)
         assert len(done.indexes.faults) == 3
@@ -151,7 +159,7 @@ async def test_duplicates_and_misplaced_rows_are_named_and_keep_the_server_close
         assert await missed_logins(now.here) == 0
 
 
-async def test_what_the_machine_lacks_is_named_with_its_command_before_anything_is_fetched():
+async def test_what_the_machine_lacks_is_named_with_its_command_before_anything_is_fetched(monkeypatch):
     async with scene() as now:
         await create_desk(now.primary, locale=MISSING)
         await now.snapshot()
@@ -161,9 +169,13 @@ async def test_what_the_machine_lacks_is_named_with_its_command_before_anything_
         assert not now.into.exists()
 
         await now.primary.sql("DROP DATABASE desk")
-        await now.primary.sql(
-            "INSERT INTO pg_extension SELECT 99999, 'postgis', extowner, extnamespace, false, '1' FROM pg_extension"
-        )
+
+        async def with_postgis(dsn):
+            record, needed = await record_server(dsn), ("postgis",)
+            databases = [replace(each, extensions=needed) for each in record.databases]
+            return replace(record, databases=databases, installation=replace(record.installation, extensions=needed))
+
+        monkeypatch.setattr(recovery, "record_server", with_postgis)
         await now.snapshot()
         with pytest.raises(BadInput, match="lacks the extension postgis") as lack:
             await now.recover()
@@ -179,6 +191,27 @@ async def test_a_database_that_is_newer_than_the_snapshot_is_checked_after_the_r
         with pytest.raises(BadInput, match=f"lacks the locale {MISSING}"):
             await now.recover()
         assert not await now.can_be_started()
+        await now.recover(open_anyway=True)
+        assert await now.here.sql("SELECT datallowconn FROM pg_database WHERE datname = 'desk'") == [(False,)]
+
+
+@pytest.mark.extra
+async def test_the_same_command_finishes_after_a_failure_that_follows_the_rebuild(monkeypatch):
+    async with scene() as now:
+        await create_desk(now.primary)
+        await now.snapshot()
+        with monkeypatch.context() as patch:
+            patch.setattr(Connections, "separate", AsyncMock(side_effect=Unavailable("the port is taken")))
+            with pytest.raises(Unavailable, match="the port is taken"):
+                await now.recover(isolated=True)
+        server = now.here.server
+        single = [server.binaries.program("postgres"), "--single", "-D", now.into, "desk"]
+        with subprocess.Popen(single, stdin=subprocess.PIPE, cwd="/", **server.account.popen()):
+            await until(lambda: server.pid, "the single-user server of a killed recovery")
+            with pytest.raises(Refused, match="PostgreSQL is running"):
+                await now.recover()
+        await now.recover()
+        assert await missed_logins(now.here) == 0
 
 
 @pytest.mark.extra

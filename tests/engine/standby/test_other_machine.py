@@ -5,7 +5,14 @@ from __future__ import annotations
 import pytest
 
 from tests.support.postgres.cluster import cluster
-from tests.support.postgres.other_locale import LOGINS, SAME_NAME, create_desk, missed_logins, move_to_other_machine
+from tests.support.postgres.other_locale import (
+    LOGINS,
+    MISSING,
+    SAME_NAME,
+    create_desk,
+    missed_logins,
+    move_to_other_machine,
+)
 from tests.support.sites.protect_process import site
 from tests.support.sites.warm_standby import cluster_of, fence_log, running_standby, standby_manager
 from tests.support.undo.site import records_site
@@ -52,6 +59,26 @@ async def test_a_standby_reports_the_other_order_and_rebuilds_before_it_admits_c
         assert await missed_logins(cluster_of(standby)) == 0
         assert any("marked as invalid" in each for each in again.promotion.differences)
         assert machine_faults(standby.data_dir) == []
+
+
+@pytest.mark.extra
+async def test_a_database_that_is_newer_than_the_record_is_checked_in_a_switch():
+    async with site() as env, running_standby(env) as standby:
+        await move_to_other_machine(env.primary)
+        protect = await env.protect()
+        await env.done("snapshot")
+        await standby.prepare()
+        await standby.runner.start(env.primary.dsn())
+        await create_desk(env.primary, locale=MISSING)
+        env.primary.server.kill()
+        protect.kill()
+        await standby.promotion.complete(*await fence_log(env))
+        assert MISSING in machine_faults(standby.data_dir)[0]
+        await standby.promotion.promote(settings={"synchronous_standby_names": ""})
+        assert await cluster_of(standby).sql("SELECT datname FROM pg_database WHERE NOT datallowconn ORDER BY 1") == [
+            ("desk",),
+            ("template0",),
+        ]
 
 
 @pytest.mark.extra

@@ -1,4 +1,4 @@
-"""Writes the script of an export that replays the WAL, and rebuilds indexes if the machine sorts differently. Pure.
+"""Writes the script of an export that replays the WAL, and rebuilds indexes if the machine sorts differently.
 
 It does with a shell and PostgreSQL alone what recover/replay/indexes.py does, with the same SQL. Its rule is simpler:
 another digest or another version of a collation rebuilds all indexes that may depend on it.
@@ -14,6 +14,7 @@ from typing import Final
 from threefold.kernel.sql_text import plain_literal
 from threefold.postgres import text_indexes
 from threefold.postgres.collations import IN_USE, digests_query
+from threefold.postgres.server.single_user import SESSION
 from threefold.storage.vault.server_record import Collation
 
 SCRIPT: Final = "replay.sh"
@@ -39,6 +40,7 @@ list() {{
   echo "COPY (SELECT datname FROM pg_database WHERE datname <> 'template0' AND datconnlimit <> -2)" \\
     "TO PROGRAM 'cat > databases.txt'" | single
 }}
+if pg_ctl status -D "$data" >/dev/null; then echo "error: a server is running on $data" >&2; exit 1; fi
 umask 077
 unset name
 printf '\\n%s\\n' "$lock" >>"$data/postgresql.conf"
@@ -69,8 +71,7 @@ sed -n 's/^.*  threefold: //p' "$data.log"
 def sort_script(recorded: Iterable[Collation]) -> str:
     """``recorded``: the collations as the old server's records have them."""
     statements = [
-        "SET default_transaction_read_only = off",
-        "SET statement_timeout = 0",
+        *SESSION,
         *text_indexes.PREPARE,
         "CREATE TEMP TABLE recorded (definition text[], digests text[])",
         "CREATE TEMP TABLE changed (oid oid)",

@@ -17,6 +17,7 @@ from threefold.engine.failover.switching.steps import Active, StepKind, Switch
 from threefold.engine.failover.switching.switch import AbandonedError
 from threefold.engine.failover.switching.switch_request import copy_elsewhere
 from threefold.engine.failover.upgrade_hold import UpgradeHold
+from threefold.engine.recover.replay.indexes import NotOpened
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.recovery_reader import read_extent
@@ -53,7 +54,7 @@ class SiteRole:
             try:
                 await self._act()
             except ThreefoldError as error:  # retried, also while the first snapshot does not exist yet
-                if isinstance(error, Refused) and not self._acted:
+                if isinstance(error, Refused) and not isinstance(error, NotOpened) and not self._acted:
                     raise  # the data directory holds a database that the operator did not release: they must decide
                 self._deps.standby_manager.failed(error)
                 waits = isinstance(error, NotFound) and not self._acted

@@ -36,7 +36,7 @@ SELECT ARRAY(SELECT extname::text FROM pg_extension ORDER BY 1) AS extensions,
 """  # noqa: S608 - only a constant is inserted
 _INSTALLATION: Final = """\
 SELECT split_part(current_setting('server_version'), ' ', 1) AS version,
-       coalesce((SELECT pg_collation_actual_version(oid) FROM pg_collation
+       coalesce(substring(version() FROM '-(musl)'), (SELECT pg_collation_actual_version(oid) FROM pg_collation
                   WHERE collprovider = 'c' AND collcollate !~* '^(C|POSIX)([.]|$)' LIMIT 1), '') AS libc,
        coalesce((SELECT pg_collation_actual_version(oid) FROM pg_collation
                   WHERE collname = 'und-x-icu' LIMIT 1), '') AS icu,

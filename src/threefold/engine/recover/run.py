@@ -427,7 +427,7 @@ class _Work:
         if binaries:
             check = MachineCheck(binaries, self.progress_log, start.run_as if start else None)
             check.tolerates = request.open_anyway or start is None
-            check.way_out = "" if request.drill else "or add --open-anyway to go on without it"
+            check.way_out = "" if request.drill else "or go on without it: threefold recover --open-anyway"
         self.machine = RecoveryMachine(check, self.progress_log, starts=start is not None, only=request.databases)
         await self.machine.admit(self.record)
 
@@ -439,7 +439,7 @@ class _Work:
         other_timeline = bool(check.recorded) and replay.stop.timeline != plan.snapshot.timeline
         if not await self.machine.needs_inspection(log_adds_needs=replay.creates_database or other_timeline):
             return None
-        way_out = "" if request.drill else "add --open-anyway"
+        way_out = "" if request.drill else "run `threefold recover` with --open-anyway"
         return IndexRebuild(check, self.progress_log, request.open_anyway, way_out, shows_values=not request.drill)
 
 

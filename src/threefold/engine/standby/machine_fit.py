@@ -14,19 +14,23 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
+from threefold.engine.health.database_needs import DATABASES, listed_needs
 from threefold.engine.recover.folder.destination import disk_errors, read_marker
 from threefold.engine.recover.folder.reservation import is_reserved
 from threefold.engine.recover.machine.check import MachineCheck
+from threefold.engine.recover.machine.needs import locales_in_use
 from threefold.engine.recover.machine.requirements import Effect
 from threefold.engine.recover.replay.indexes import IndexRebuild, NotOpened
 from threefold.engine.recover.replay.opening import reserved
 from threefold.engine.recover.replay.private_replay import privately
 from threefold.engine.standby.folder import update_marker
 from threefold.engine.standby.server import StandbyRunner
+from threefold.kernel.errors import Unavailable
 from threefold.kernel.progress import NoProgress, Progress
-from threefold.postgres.server.process import Server
-from threefold.storage.vault.server_record import ServerRecord, from_json, to_json
+from threefold.storage.vault.server_record import DatabaseNeeds, ServerRecord, from_json, to_json
 
+# The checkpoints of the rebuild must not remove WAL that the log needs next: the DRaaS server has no slot yet.
+_KEEP_WAL: Final = {"wal_keep_size": "1000000GB"}
 OPEN_ANYWAY: Final = "threefold-open-anyway"  # a file in the data folder, which the administrator creates
 REBUILDS: Final = "queries on the standby can miss rows, and a switch takes longer, because it rebuilds indexes"
 
@@ -45,24 +49,46 @@ class MachineFit:
     def __init__(self, data_dir: Path, progress: Progress) -> None:
         self._data_dir = data_dir
         self._progress = progress
-        self._assessed: list[ServerRecord] | None = None  # by this process; packages can change between two agents
+        # What this process has compared. Packages can change between two agents.
+        self._assessed: tuple[list[ServerRecord], list[DatabaseNeeds]] | None = None
         self._refusal: NotOpened | None = None
 
-    async def assess(self, server: Server, newer: ServerRecord | None = None) -> None:
+    async def assess(self, runner: StandbyRunner, newer: ServerRecord | None = None) -> None:
         """Compare this machine with the primary's. ``newer``: a record that the standby has not seen yet."""
         records = self._records()
         if newer and newer.databases and _needs(newer) not in records[-1:]:
             records = [*records[:1], _needs(newer)]
-        if not records or (records == self._assessed and "inspect" in _entry(self._data_dir)):
+        if not records:
             return
-        check = MachineCheck(server.binaries, NoProgress(), records=records[-1:])
-        faults = [str(each) for each in await check.lacks(records[-1]) if each.effect is not Effect.WORKS]
+        unrecorded = await self._unrecorded(runner, records[-1])
+        if (records, unrecorded) == self._assessed and "inspect" in _entry(self._data_dir):
+            return
+        now = replace(records[-1], databases=(*records[-1].databases, *unrecorded))
+        check = MachineCheck(runner.server.binaries, NoProgress(), records=records[-1:])
+        faults = [str(each) for each in await check.lacks(now) if each.effect is not Effect.WORKS]
         faults += [f"{each}: {REBUILDS}" for each in await check.differences()]
         check.records = records
-        entry = {"records": [*map(to_json, records)], "faults": faults, "inspect": await check.may_sort_differently()}
+        inspect = bool(unrecorded) or await check.may_sort_differently()
         with disk_errors(self._data_dir):
-            update_marker(self._data_dir, machine=entry)
-        self._assessed = records
+            update_marker(
+                self._data_dir, machine={"records": [*map(to_json, records)], "faults": faults, "inspect": inspect}
+            )
+        self._assessed = records, unrecorded
+
+    async def _unrecorded(self, runner: StandbyRunner, record: ServerRecord) -> list[DatabaseNeeds]:
+        """The databases with a locale that the record lacks. Only a restart or a reload makes a new record."""
+        if runner.server.pid is None:
+            return self._assessed[1] if self._assessed else []
+        try:
+            rows = await runner.queries.rows(f"SELECT to_json(d) FROM ({DATABASES}) d")  # noqa: S608 - a constant
+        except Unavailable:
+            return self._assessed[1] if self._assessed else []
+        collations, locales = {each.definition for each in record.collations}, locales_in_use(record).keys()
+        return [
+            each
+            for each in (listed_needs(row) for (row,) in rows if row["open"] and row["name"] != "template1")
+            if not (locales >= set(each.locales) and collations >= {used.definition for used in each.collations})
+        ]
 
     @property
     def needs_inspection(self) -> bool:
@@ -81,11 +107,12 @@ class MachineFit:
         server, allowed = runner.server, self._data_dir / OPEN_ANYWAY
         if self._refusal and not allowed.exists():
             raise self._refusal
-        # A missing extension was reported long before, and must not keep the rest of the database closed.
+        # A missing extension or locale was reported long before, and must not keep the other databases closed.
         check = MachineCheck(server.binaries, self._progress, tolerates=True, records=self._records())
         indexes = IndexRebuild(check, self._progress, allowed.exists(), f"run `touch {allowed}`")
         await runner.stop()
         with reserved(server):
+            server.settings |= _KEEP_WAL
             async with privately(server):
                 await runner.launch(write=False)
                 if (self._data_dir / "standby.signal").exists():

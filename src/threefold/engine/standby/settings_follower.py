@@ -44,7 +44,7 @@ class SettingsFollower:
                 await adapt_standby_files(self._data_dir, self._runner.server, notes, self._runner.settings)
             allow_login(self._data_dir, self._runner.place.login)
             update_marker(self._data_dir, adapted=True)
-        await self.machine.assess(self._runner.server)
+        await self.machine.assess(self._runner)
 
     async def read_newer(self, log: OpenLog | None = None, fenced: Extent | None = None) -> NewerSettings:
         """Read the primary's settings, with ``fenced`` only from the stores that answered then. Needs no lock."""
@@ -68,13 +68,13 @@ class SettingsFollower:
 
         An error is listed among the `differences`: outdated settings must not prevent a switch.
         """
+        await self.machine.assess(self._runner, record if isinstance(record, ServerRecord) else None)
         trouble, restart = record if isinstance(record, ThreefoldError) else None, False
         if isinstance(record, ServerRecord) and record.document > self._settings_document:
             at_start = await self._runner.queries.rows(
                 "SELECT lower(name) FROM pg_settings WHERE context = 'postmaster'"
             )
             try:
-                await self.machine.assess(self._runner.server, record)
                 restart = not (await self._carry_over(record)).isdisjoint(name for (name,) in at_start)
             except ThreefoldError as error:
                 trouble = error

@@ -65,7 +65,7 @@ class Standby:
             case FolderAction.KEEP:
                 if (found.marker or {}).get("adapted") is False:
                     await self.settings.adapt()
-                await self.settings.machine.assess(self.server)
+                await self.settings.machine.assess(self.runner)
                 return Prepared("kept")
             case FolderAction.RESTORE:
                 replace = False

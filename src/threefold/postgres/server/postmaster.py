@@ -22,8 +22,9 @@ def postmaster_of(data_dir: Path) -> Postmaster | None:
     """Read postmaster.pid. None: no server runs, although the file may have outlived one."""
     with suppress(OSError, ValueError, psutil.Error):
         lines = [*(data_dir / "postmaster.pid").read_text(errors="replace").splitlines(), *[""] * 8]
-        if _serves(psutil.Process(int(lines[0])), data_dir):
-            return Postmaster(int(lines[0]), lines[3].strip(), lines[7].strip() or "starting")
+        pid = abs(int(lines[0]))  # a server in single-user mode writes it with a minus sign
+        if _serves(psutil.Process(pid), data_dir):
+            return Postmaster(pid, lines[3].strip(), lines[7].strip() or "starting")
     return None
 
 

@@ -22,8 +22,14 @@ from threefold.postgres.binaries import Account, Binaries
 _ENVIRONMENT: Final = ("PATH", "TZ", "TMPDIR", "LD_LIBRARY_PATH", "LD_PRELOAD")
 _FOUND: Final = re.compile(rb'found = "([0-9a-f]*)"')
 _AS_JSON: Final = "SELECT encode(convert_to(coalesce(json_agg(q)::text, '[]'), 'UTF8'), 'hex') AS found FROM (QUERY) q"
-# A database may have its own defaults for these settings.
-_SESSION: Final = ("SET default_transaction_read_only = off", "SET statement_timeout = 0")
+# The server's settings must not limit our work.
+SESSION: Final = (
+    "SET default_transaction_read_only = off",
+    "SET statement_timeout = 0",
+    "SET temp_file_limit = -1",
+    """SELECT pg_catalog.set_config('transaction_timeout', '0', false)
+        WHERE pg_catalog.current_setting('transaction_timeout', true) IS NOT NULL""",  # from PostgreSQL 17 on
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +47,7 @@ class SingleUser:
 
         Raises Unavailable where one fails.
         """
-        lines = [*_SESSION, *statements, *([_AS_JSON.replace("QUERY", query)] if query else [])]
+        lines = [*SESSION, *statements, *([_AS_JSON.replace("QUERY", query)] if query else [])]
         script = "".join(f"{' '.join(line.split(chr(10)))}\n" for line in lines)
         result = await asyncio.to_thread(self._run, database, script)
         found = _FOUND.findall(result.stdout)

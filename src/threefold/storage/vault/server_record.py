@@ -125,6 +125,7 @@ class Installation:
     """What the server's machine offered, and so what a database may have begun to use since it was recorded.
 
     ``version``: PostgreSQL's, such as 17.4. ``libc`` and ``icu``: the collation versions of these libraries, or "".
+    Alpine's C library has none, and is recorded as "musl".
     """
 
     version: str = ""

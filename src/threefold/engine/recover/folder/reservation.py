@@ -1,7 +1,8 @@
 """Keeps every other program from starting a server on a folder that is replayed, but may not be opened yet.
 
-A line in postgresql.conf names a data directory that does not exist, so pg_ctl, a service and Patroni fail to start the
-server (invariant 15). The recovery's own server overrides the line on its command line. The line survives a crash.
+Two settings make a start fail (invariant 15), and the recovery's own server overrides them on its command line. The one
+in postgresql.conf gives a clear message. The one in postgresql.auto.conf also stops a server whose postgresql.conf is
+elsewhere, as on Debian. Both survive a crash.
 """
 
 from __future__ import annotations
@@ -9,31 +10,39 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
+from threefold.engine.recover.conf_files.overrides import PROMOTED
 from threefold.engine.recover.folder.destination import disk_errors, write_durably
 from threefold.storage.vault.server_record import CONF
 
-_LINE: Final = "\ndata_directory = '/this recovery is unfinished: run threefold recover again'\n"
+_AUTO_CONF: Final = "postgresql.auto.conf"
+_NO_FOLDER: Final = "\ndata_directory = '/this recovery is unfinished: run threefold recover again'\n"
+# PostgreSQL requires it to be less than max_connections, which cannot be higher.
+_NO_CONNECTIONS: Final = "\nsuperuser_reserved_connections = 262143  # this recovery is unfinished\n"
+# The promotion replaces postgresql.auto.conf by the second file.
+_LOCKS: Final = {_AUTO_CONF: _NO_CONNECTIONS, PROMOTED: _NO_CONNECTIONS, CONF: _NO_FOLDER}
 
 
 def reserve(data_dir: Path) -> dict[str, str]:
     """Reserve the folder. Returns the settings with which the caller's own server can start."""
-    with disk_errors(data_dir):
-        write_durably(data_dir / CONF, _without_line(data_dir) + _LINE)
-    return {"data_directory": str(data_dir)}
+    for name, line in _LOCKS.items():
+        _write(data_dir / name, line, present=True)
+    return {"data_directory": str(data_dir), "superuser_reserved_connections": "0"}
 
 
 def end_reservation(data_dir: Path) -> None:
-    with disk_errors(data_dir):
-        write_durably(data_dir / CONF, _without_line(data_dir))
+    for name, line in reversed(_LOCKS.items()):
+        _write(data_dir / name, line, present=False)
 
 
 def is_reserved(data_dir: Path) -> bool:
     """Whether the folder is reserved. No client has then reached a server on it since its restore."""
     try:
-        return _LINE in (data_dir / CONF).read_text(errors="surrogateescape")
+        return _NO_CONNECTIONS in (data_dir / _AUTO_CONF).read_text(errors="surrogateescape")
     except OSError:
         return False
 
 
-def _without_line(data_dir: Path) -> str:
-    return (data_dir / CONF).read_text(errors="surrogateescape").replace(_LINE, "")
+def _write(file: Path, line: str, *, present: bool) -> None:
+    with disk_errors(file):
+        if file.exists():
+            write_durably(file, file.read_text(errors="surrogateescape").replace(line, "") + line * present)

@@ -88,7 +88,7 @@ def library_test(binaries: Binaries) -> Callable[[str], bool]:
 def has_same_libraries(binaries: Binaries, old: Installation) -> bool:
     """Whether the C library and ICU have the versions that they had on the old server, where those are known."""
     name, version = platform.libc_ver()
-    same_libc = old.libc in {"", version if name == "glibc" else ""}
+    same_libc = old.libc in {"", version if name == "glibc" else "musl"}
     return same_libc and (not old.icu or old.icu == _icu_version(binaries, "und"))
 
 

@@ -43,7 +43,7 @@ class Offer:
 class Effect(Enum):
     """What a lack means for the recovered server."""
 
-    WORKS = auto()  # all data can be used
+    WORKS = auto()  # it is only named
     PARTLY_WORKS = auto()  # some tables or functions fail, and PostgreSQL says so
     UNUSABLE = auto()  # clients cannot connect, or the order of the indexes cannot be checked
 
@@ -83,22 +83,28 @@ def _build(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
 
 
 def _modules(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
-    """PostgreSQL may find an extension that we do not, if the server has its own search path."""
+    """Only an extension that worked on the old server, and certainly does not here, keeps the database closed.
+
+    The catalog can name an extension or a library that the old server lacked too. And with its own search path, the
+    server may find an extension that we do not.
+    """
 
     def lack(kind: str, name: str, users: str, effect: Effect) -> Lack:
         command = packages.for_module(packages.module_name(name), offer.major, offer.installer)
         return Lack(f"the {kind} {name}{users}", f"copy {name} to this machine" if name[0] == "/" else command, effect)
 
-    effect = Effect.WORKS if any(map(record.value, _SEARCH_PATHS)) else Effect.PARTLY_WORKS
+    has_own_path = any(map(record.value, _SEARCH_PATHS))
     missing = set() if offer.extensions is None else extensions_in_use(record) - offer.extensions
     for name in sorted(missing):
         users = [each for each in record.databases if name in (each.extensions or ())]
+        worked = record.installation is None or name in record.installation.extensions
+        effect = Effect.PARTLY_WORKS if worked and not has_own_path else Effect.WORKS
         yield lack("extension", name, _used_by(users), effect)
     # A missing extension explains the missing libraries of its database.
     others = [each for each in record.databases if missing.isdisjoint(each.extensions or ())]
     for name in sorted(offer.missing_libraries):
         if users := [each for each in others if name in each.libraries]:
-            yield lack("library", name, _used_by(users), effect)
+            yield lack("library", name, _used_by(users), Effect.WORKS)
         elif name in preloaded_libraries(record) and packages.module_name(name) not in missing:
             yield lack("library", name, ", which the old server preloaded", Effect.WORKS)
 

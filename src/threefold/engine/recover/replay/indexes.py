@@ -11,12 +11,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final
 
 from threefold.engine.health.database_needs import DATABASES, CollationReader, listed_needs, with_contents
 from threefold.engine.recover.machine.check import MachineCheck
+from threefold.engine.recover.machine.requirements import Effect
 from threefold.engine.recover.machine.sort_changes import Change, change_of, only_version_differs
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.progress import Progress
@@ -35,12 +36,21 @@ _MAX_EXAMPLES_LENGTH: Final = 400
 _UNKNOWN_LOCALE: Final = re.compile(r'initialized with LC_(?:COLLATE|CTYPE) "([^"]+)"')
 _SETTINGS: Final = {"lc_messages": "C", "log_min_error_statement": "panic", "log_statement": "none"}
 
+_EFFECTS: Final = {
+    "index": "it is marked as invalid until a REINDEX",
+    "partition": "queries may miss these rows",
+    "database": "it is closed until ALTER DATABASE ... ALLOW_CONNECTIONS true, and then needs a REINDEX DATABASE",
+}
+
 Row = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """An index that cannot be rebuilt, or a partition with misplaced rows. ``examples``: values from the database."""
+    """An index that cannot be rebuilt, a partition with misplaced rows, or a database whose locale is missing.
+
+    ``examples``: values from the database.
+    """
 
     database: str
     kind: str
@@ -50,7 +60,8 @@ class Fault:
 
     def __str__(self) -> str:
         examples = f": {self.examples[:_MAX_EXAMPLES_LENGTH]}" if self.examples else ""
-        return f"{self.kind} {self.name} in database {self.database}: {self.reason}{examples}"
+        where = "" if self.kind == "database" else f" in database {self.database}"
+        return f"{self.kind} {self.name}{where}: {self.reason}{examples}"
 
 
 class NotOpened(Refused, kind="Refused"):
@@ -80,7 +91,7 @@ class IndexRebuild:
         await self.machine.differences()
         for database, collations in (await self._inspect()).items():
             await self._make_right(database, collations)
-        if self.faults and not self.open_anyway:
+        if not self.open_anyway and any(each.kind != "database" for each in self.faults):
             more = len(self.faults) - _SHOWN_FAULTS
             lines = [*map(str, self.faults[:_SHOWN_FAULTS]), *[f"and {more} more"] * (more > 0)]
             raise NotOpened(
@@ -94,19 +105,18 @@ class IndexRebuild:
 
     def outcome(self) -> list[str]:
         """What was rebuilt, and what is still wrong."""
-        effects = {"partition": "queries may miss these rows", "index": "it is marked as invalid until a REINDEX"}
         return [
             *(
                 f"{plural(len(names), 'index', 'indexes')} of database {database} rebuilt for this machine (REINDEX)"
                 for database, names in self.rebuilt.items()
             ),
-            *(f"{each}; {effects[each.kind]}" for each in self.faults),
+            *(f"{each}; {_EFFECTS[each.kind]}" for each in self.faults),
         ]
 
     async def _inspect(self) -> dict[str, dict[int, Collation]]:
         """The collations of each database. Raises BadInput if this machine lacks what one of them needs."""
         listed = await self._databases()
-        await self._require(listed)
+        listed = await self._usable(listed)
         self.progress.step("inspect", "checking the databases on this machine", total=len(listed), unit="databases")
         reader, collations, needs = CollationReader(), {}, []
         for each in listed:
@@ -114,12 +124,28 @@ class IndexRebuild:
             collations[each.name] = await reader.in_use(rows)
             needs.append(await with_contents(each, rows, collations[each.name]))
             self.progress.advance(1)
-        await self._require(needs)
-        return collations
+        return {each.name: collations[each.name] for each in await self._usable(needs)}
 
-    async def _require(self, databases: Sequence[DatabaseNeeds]) -> None:
-        settings = self.machine.records[-1].settings if self.machine.records else ()
-        await self.machine.require(ServerRecord(settings=settings, databases=databases))
+    async def _usable(self, databases: Sequence[DatabaseNeeds]) -> list[DatabaseNeeds]:
+        """The databases that can be used here. Raises BadInput if some cannot, unless the check tolerates lacks.
+
+        Then those are closed instead, because their indexes are unchecked when the locale is installed later.
+        """
+        usable, reasons = [], {}
+        for each in databases:
+            found = await self.machine.lacks(self._record([each])) if self.machine.tolerates else []
+            if lack := next((lack for lack in found if lack.effect is Effect.UNUSABLE), None):
+                reasons[each.name] = str(lack)
+            else:
+                usable.append(each)
+        await self.machine.require(self._record(usable or databases))
+        if reasons:
+            await self._single.run(usable[0].name, [*PREPARE, text_indexes.close_databases(reasons)])
+            self.faults += (Fault(name, "database", name, reason, "") for name, reason in reasons.items())
+        return usable
+
+    def _record(self, databases: Sequence[DatabaseNeeds]) -> ServerRecord:
+        return replace(self.machine.records[-1] if self.machine.records else ServerRecord(), databases=databases)
 
     async def _databases(self) -> list[DatabaseNeeds]:
         """List them from the first database that can be opened: any may be dropped, or lack its locale."""
@@ -131,7 +157,8 @@ class IndexRebuild:
             except Unavailable as error:
                 errors[name] = error
         found = ((name, _UNKNOWN_LOCALE.search(error.message)) for name, error in errors.items())
-        await self._require([DatabaseNeeds(name, locales=(locale[1],)) for name, locale in found if locale])
+        lacking = [DatabaseNeeds(name, locales=(locale[1],)) for name, locale in found if locale]
+        await self.machine.require(self._record(lacking))
         raise errors["template1"]
 
     async def _make_right(self, database: str, collations: Mapping[int, Collation]) -> None:

@@ -25,6 +25,7 @@ from threefold.engine.recover.settings.server_files import ServerFiles
 from threefold.engine.recover.wal.stop_point import shown
 from threefold.kernel.clock import Clock
 from threefold.kernel.progress import Progress
+from threefold.postgres.server.control import read_control
 from threefold.postgres.server.process import Server
 from threefold.storage.vault.server_record import ServerRecord
 
@@ -64,8 +65,11 @@ class Opening:
             promoted = await self._replay(private=changes_databases or last_check is not None)
             if self.indexes:
                 await self.indexes.run(server)
-        if last_check:
-            await check_while_stopped(destination, last_check)
+            if last_check:
+                await check_while_stopped(destination, last_check)
+            if changes_databases:  # our own commits must not count as a use of the folder (machine/first_checks.py)
+                control = await read_control(server.binaries, server.data_dir)
+                destination.amend_marker(replay_end=str(control.checkpoint))
         if (changes_databases or last_check) and not self.connections.isolated:
             await server.start()
         await self.connections.separate(server)  # it starts an isolated copy
