@@ -22,7 +22,7 @@ class _AnyText(Loader):
 
 def with_text(connection: Connection) -> Connection:
     if connection.info.parameter_status("client_encoding") == "SQL_ASCII":
-        # 0 stands for every type without a loader of its own, such as pg_lsn.
+        # The OID 0 selects every type without a loader of its own, such as pg_lsn.
         for name in ("text", "name", "varchar", "bpchar", '"char"', 0):
             connection.adapters.register_loader(name, _AnyText)
     return connection

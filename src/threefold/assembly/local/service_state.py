@@ -1,4 +1,4 @@
-"""Names the state folder of the services, and the folder beside it for a production database."""
+"""Names the state folder of the services, and the folder next to it for a production database."""
 
 from __future__ import annotations
 

@@ -39,7 +39,7 @@ class SheetOptions(KeyOptions, work="sheet:sheet"):
     to: Annotated[
         Path | None,
         typer.Option(
-            "--to", help="The file to write. Default: recovery-sheet.html beside the settings.", metavar="FILE"
+            "--to", help="The file to write. Default: recovery-sheet.html in the settings' folder.", metavar="FILE"
         ),
     ] = None
 

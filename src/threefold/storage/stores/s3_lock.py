@@ -110,7 +110,7 @@ class S3Locks:
         *,
         max_bytes: int = _MAX_BODY_BYTES,
     ) -> Response | Failure:
-        """Sign and send one request. ``query`` is in canonical form; an empty ``key`` stands for the bucket."""
+        """Sign and send one request. ``query`` is in canonical form; an empty ``key`` addresses the bucket."""
         path = self._path + quote(key, safe="/-._~")
         if body:
             headers = {**headers, "content-md5": b64encode(hashlib.md5(body, usedforsecurity=False).digest()).decode()}

@@ -44,7 +44,7 @@ class NoVersions(Unavailable, kind="Unavailable"):
 
 
 class RequestFailed(Unavailable, kind="Unavailable"):
-    """A request has failed for good. ``failure``: its last answer."""
+    """A request has failed, and is not retried. ``failure``: its last answer."""
 
     def __init__(self, store: str, permission: str, failure: Failure) -> None:
         if failure.code == "AccessDenied":

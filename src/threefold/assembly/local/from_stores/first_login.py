@@ -29,7 +29,7 @@ async def first_login(
     if not is_recovered(home.settings) and APPLICATION_NAME in await _standbys(primary, access, administrator):
         raise Refused(
             "another DRaaS server protects the database of [system] dsn, so its site is alive; nothing was changed",
-            hint="this folder can list, recover a copy and run drills meanwhile. To replace that server, stop it "
+            hint="this folder can list, recover a copy and run drills. To replace that server, stop it "
             "first; if its machine has just failed, try again in a minute",
         )
     if access.error is None:

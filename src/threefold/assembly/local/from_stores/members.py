@@ -1,4 +1,4 @@
-"""Decides which of the system's stores each given address is, so that their order does not matter. Pure.
+"""Decides which of the system's stores each given address is, so that their order does not matter.
 
 A store is recognised by its address, or at a new address by the random id in its format object. A store that the stored
 settings name and the user did not give stays in the settings, without credentials.
@@ -42,7 +42,7 @@ class Member:
 
 
 def members_of(given: Sequence[GivenStore], reading: Reading) -> list[Member]:
-    """List the system's stores. A given store that is none of them is left out. Raises BadInput, Refused."""
+    """List the system's stores. A given store that is not among them is left out. Raises BadInput, Refused."""
     _check_formats(given, reading.formats)
     tables, incarnations = _tables(given, reading), reading.settings.incarnations
 

@@ -21,7 +21,7 @@ from threefold.engine.failover.switching.expected_time import Expected, expected
 from threefold.engine.failover.switching.steps import Active, Switch
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.commit_wait import Effect, guard_stands_in
-from threefold.engine.standby.machine_fit import REBUILDS
+from threefold.engine.recover.machine.requirements import LACKS
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.words import size
@@ -175,7 +175,7 @@ def _check_standby(request: SwitchRequest, target: AgentStatus) -> None:
             f"the standby at {request.to} is not ready: {target.copy_why or 'it is being prepared'}",
             hint=str(target.position.get("hint") or wait),
         )
-    if lacks := [each for each in target.position.get("machine", ()) if REBUILDS not in each]:
+    if lacks := [each for each in target.position.get("machine", ()) if each.startswith(LACKS)]:
         raise Refused(f"at {request.to}, {lacks[0]}", hint="install it there, and restart that site's agent")
     if (behind := bytes_behind(request.leader, target)) > _MAX_BEHIND_BYTES:
         raise Refused(

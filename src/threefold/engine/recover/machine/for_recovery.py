@@ -1,8 +1,8 @@
 """Applies the check of this machine (check.py) to a recovery, which may start its server or leave that to the user.
 
 A recovery that starts the server rebuilds indexes itself. Without a start, PostgreSQL replays the log later and opens
-at once, so nothing can be rebuilt. Rebuilding now would be wrong too, if the folder is meant for a container with the
-old server's libraries. Such a recovery is therefore refused where the sort order differs, and the user chooses.
+immediately, so nothing can be rebuilt. Rebuilding now would be wrong too, if the folder is meant for a container with
+the old server's libraries. Such a recovery is therefore refused where the sort order differs, and the user chooses.
 """
 
 from __future__ import annotations

@@ -18,6 +18,7 @@ from threefold.kernel.sql_text import identifier
 from threefold.kernel.words import plural
 from threefold.storage.vault.server_record import DatabaseNeeds, ServerRecord
 
+LACKS: Final = "this machine lacks"
 _PROCESSORS: Final = {"amd64": "x86_64", "arm64": "aarch64", "powerpc64le": "ppc64le", "powerpc64": "ppc64"}
 _SEARCH_PATHS: Final = ("dynamic_library_path", "extension_control_path")
 _NAMED_DATABASES: Final = 3
@@ -57,7 +58,7 @@ class Lack:
     effect: Effect
 
     def __str__(self) -> str:
-        return f"this machine lacks {self.what}; to install it: {self.command}"
+        return f"{LACKS} {self.what}; to install it: {self.command}"
 
 
 def lacks(record: ServerRecord, offer: Offer) -> list[Lack]:
