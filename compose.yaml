@@ -114,10 +114,11 @@ services:
       - console:/var/lib/threefold
 
   # After a disaster: the database goes to THREEFOLD_RECOVERED/data, and the files to their empty folder.
+  # Run that folder with the lost database's image: another one can sort text differently, and then misses rows.
   recover:
     <<: *threefold
     profiles: [recover]
-    command: [recover, --into, /recovered/data, --production]
+    command: [recover, --into, /recovered/data, --production, --for-other-machine]
     restart: "no"
     user: root  # to restore the owners
     cap_add: [CHOWN, DAC_OVERRIDE, FOWNER, FSETID, KILL, SETGID, SETUID]

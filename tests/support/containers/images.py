@@ -38,7 +38,7 @@ RUN groupmod -o -g 999 postgres && usermod -o -u 999 postgres && echo 'en_US.UTF
     && locale-gen && install -d -o postgres -g postgres -m 1777 /var/lib/postgresql /var/lib/postgresql/data \\
     && echo "listen_addresses = '*'" >> /usr/share/postgresql/15/postgresql.conf.sample
 COPY docker-entrypoint.sh /usr/local/bin/
-ENV LANG=en_US.utf8 PGDATA=/var/lib/postgresql/data PATH=$PATH:/usr/lib/postgresql/15/bin
+ENV LANG=en_US.utf8 PGDATA=/var/lib/postgresql/data PATH=/usr/lib/postgresql/15/bin:$PATH
 VOLUME /var/lib/postgresql/data
 ENTRYPOINT ["bash", "-e", "/usr/local/bin/docker-entrypoint.sh"]
 CMD ["postgres"]

@@ -67,8 +67,8 @@ class Debian:
         return podman("exec", self.name, "runuser", "--login", USER, "--command", login + script, timeout=1200)
 
     def type(self, script: str, answers: Mapping[str, str]) -> str:
-        """Like `user`, but on a terminal, and without a password in the environment."""
-        login = ["podman", "exec", "--interactive", "--tty", self.name, "runuser", "--login", USER, "--pty"]
+        """Run a script as root, on a terminal, in the home folder and the virtual environment. Returns its output."""
+        login = ["podman", "exec", "--interactive", "--tty", self.name, "runuser", "--login", "root", "--pty"]
         code, output = type_command([*login, "--command", f'set -e; PATH="$HOME/.venv/bin:$PATH"; {script}'], answers)
         assert code == 0, f"{script}\n{output[-3000:]}"
         return output

@@ -20,10 +20,10 @@ wait
 class Stores:
     """``urls``: for the option ``--store``, the address that stands for each of the manual's three."""
 
-    def __init__(self, net: Network, prefix: str = "crm") -> None:
+    def __init__(self, net: Network, prefix: str = "crm", image: str = "") -> None:
         self.container = f"{net.name}_stores"
         options = [f"--name={self.container}", f"--network={net.default}", "--entrypoint=sh"]
-        podman("run", "--detach", *options, threefold_image(), "-c", _SERVE)
+        podman("run", "--detach", *options, image or threefold_image(), "-c", _SERVE)
         server = f"s3://acme-dr/{prefix}?allow_http=true&endpoint=http://{address_of(self.container)}"
         self.urls = {
             f"{scheme}://acme-dr/{prefix}": f"'{server}:910{number}&provider=p{number}'"
@@ -39,4 +39,5 @@ class Stores:
 def key_answers() -> dict[str, str]:
     """What a person types when `threefold init` asks for the stores' access keys."""
     questions = {"KEY": "access key id", "SECRET": "secret access key"}
-    return {rf"{name[:2]}\b.*{questions[name[3:]]}": value for name, value in KEYS.items()}
+    # The question follows the store's name, or is indented below its address.
+    return {rf"({name[:2]}: |:910{name[1]}\n(  .*\n)?  ){questions[name[3:]]}": key for name, key in KEYS.items()}

@@ -20,7 +20,7 @@ _MAX_COMMAND_S = 900
 def type_command(
     command: Sequence[str], answers: Mapping[str, str], folder: Path | None = None, **variables: str
 ) -> tuple[int, str]:
-    """Return the exit code and the output. ``answers``: for a pattern of each question, what is typed."""
+    """Return the exit code and the output. ``answers``: what is typed for a pattern that ends in the last line."""
     keyboard, terminal = pty.openpty()
     termios.tcsetwinsize(terminal, (50, 80))
     os.set_blocking(keyboard, False)
@@ -37,8 +37,9 @@ def type_command(
             raw += _unread(keyboard)
             if code is not None:
                 break
-            line = screen(answered).rpartition("\n")[2]
-            matching = [answer for question, answer in answers.items() if re.search(question, line)]
+            line, last_lines = screen(answered).rpartition("\n")[2], screen()[-500:]
+            matching = [answer for question, answer in answers.items() if re.search(rf"{question}.*\Z", last_lines)]
+            assert matching or not line.endswith("]: "), f"unexpected question: {line}"
             if matching and re.search(r"[:?\]] $", line):
                 os.write(keyboard, f"{matching[0]}\n".encode())
                 answered = len(raw)

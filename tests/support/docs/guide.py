@@ -25,7 +25,7 @@ NOT_RUN = {
     "az": "needs an account at Microsoft",
     "b2": "needs an account at Backblaze",
     "chmod 600 keys/s2.json": "the file comes from gcloud",
-    "docker compose": "tests/system/containers runs the services of compose.yaml",
+    "docker compose": "tests/system/containers runs docker-compose.md and the services of compose.yaml, with Podman",
     "gcloud": "needs an account at Google",
     "npx wrangler": "needs an account at Cloudflare",
     "radosgw-admin": "needs a Ceph cluster",

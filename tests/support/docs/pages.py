@@ -6,6 +6,7 @@ A page's name may end in ``#anchor``, which selects that section.
 
 from __future__ import annotations
 
+import html
 import re
 import shlex
 from collections.abc import Iterator
@@ -76,6 +77,8 @@ def commands_of(block: Block) -> Iterator[Command]:
     while lines:
         first, line = lines.pop(0)
         if block.language == "console":
+            while line.endswith("\\") and lines:
+                line += "\n" + lines.pop(0)[1]
             output = []
             while lines and not lines[0][1].lstrip().startswith("$ "):
                 output.append(lines.pop(0)[1].strip())
@@ -84,6 +87,12 @@ def commands_of(block: Block) -> Iterator[Command]:
             while _continues(line) and lines:
                 line += "\n" + lines.pop(0)[1]
             yield Command(block.page, first, line.strip())
+
+
+def commands_of_sheet(page: str) -> list[str]:
+    """The commands on a recovery sheet, in its order: first those that install what the machine needs."""
+    found = re.findall(r'<(?:code class="install"|pre class="command")>(.*?)</(?:code|pre)>', page, re.DOTALL)
+    return [html.unescape(each) for each in found]
 
 
 def _continues(text: str) -> bool:
