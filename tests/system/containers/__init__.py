@@ -8,6 +8,10 @@
 - The image, built by Podman and run by podman-compose 1.0: every service but the console. A PostgreSQL container and
   its files are destroyed during commits, and recovered without loss. Drills and recoveries run for PostgreSQL 15 to 18.
   The base images come from `debootstrap`, with PostgreSQL from Debian and conda-forge.
+- Another machine, which shares only the stores with a destroyed one, and has other user numbers and another sort order:
+  the recovery sheet as it is printed, a reboot, every confirmed file and row, `pg_amcheck`, and the protection.
+- docs/howto/docker-compose.md, with stand-ins for the official images: an Alpine database and its volume of files are
+  protected, drilled, lost with a store, and recovered. Then the database changes to Debian's image.
 - The chart: the control plane separates the DRaaS servers, and refuses to evict both. The pods protect a PostgreSQL
   with CloudNativePG's settings, run all four jobs, serve metrics, and survive a killed leader and an outage of all
   stores. A recovery has every confirmed commit.
