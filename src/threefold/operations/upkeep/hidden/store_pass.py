@@ -267,7 +267,7 @@ class StorePass:
     # --- the rest ---
 
     async def _intakes(self) -> None:
-        """The CRM deletes a waiting request when it has carried it out. Only the time distinguishes that from an attack."""
+        """The CRM deletes a waiting request when it is done. Only the time distinguishes that from an attack."""
         histories = await self._tree(intake.PREFIX)
 
         async def settle(history: History) -> None:
