@@ -26,7 +26,8 @@ def parts() -> Any:
     stores = {name: MemoryStore(name) for name in ("S1", "S2", "S3")}
     for name, store in stores.items():
         store.objects |= {FORMAT: Format(1, KEYRING.key_id, name).encode(), epoch_key(1): b""}
-    settings = SimpleNamespace(sites=lambda: [Site(name, "", "", None) for name in ("office", "cloud")])
+    sites = [Site(name, "", "", None) for name in ("office", "cloud")]
+    settings = SimpleNamespace(sites=lambda: sites, system=SimpleNamespace(after_switch=0))
     return SimpleNamespace(
         settings=settings, stores=stores, keyring=KEYRING, clock=CLOCK, membership=INITIAL_MEMBERSHIP
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from datetime import UTC, datetime
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -37,6 +38,7 @@ async def test_each_reload_is_stored_once_and_in_order(monkeypatch: pytest.Monke
         return events.count("settings stored") == count
 
     monkeypatch.setattr(settings_recorder, "observe_configuration", observe)
+    monkeypatch.setattr(settings_recorder, "with_needs", AsyncMock(side_effect=lambda record, _: record))
     monkeypatch.setattr(settings_recorder, "_RETRY_S", 0)
     documents = StoredDocuments(three_stores(), KEYRING, CLOCK, DOCUMENT_KIND)
     recorder = settings_recorder.SettingsRecorder("", documents, CLOCK, lambda event, **_: events.append(event), 7, 1)

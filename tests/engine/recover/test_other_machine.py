@@ -18,6 +18,7 @@ from tests.support.postgres.other_locale import MISSING, create_desk, missed_log
 from tests.support.sites import recovery
 from tests.support.sites.recovery import CLOCK, KEYRING, RecordedProgress, read_file_log, snapshot, three_stores
 from tests.support.waiting import until
+from threefold.engine.check.queries import query_primary
 from threefold.engine.eject.run import eject
 from threefold.engine.recover.plan.targets import Latest
 from threefold.engine.recover.run import RecoveryRequest, ServerOptions, recover
@@ -156,6 +157,8 @@ async def test_duplicates_and_misplaced_rows_are_named_and_keep_the_server_close
         assert len(done.indexes.faults) == 3
         invalid = "SELECT indexrelid::regclass::text FROM pg_index WHERE NOT indisvalid ORDER BY 1"
         assert await now.here.sql(invalid, dbname="desk") == [("held_pkey",), ("once",)]
+        facts = await query_primary(now.here.dsn(), "slot")
+        assert [each.invalid_indexes for each in facts.databases] == [("public.held_pkey", "public.once"), ()]
         assert await missed_logins(now.here) == 0
 
 

@@ -1,4 +1,4 @@
-"""A standby, a past copy and `check` on a machine that sorts differently than the primary's."""
+"""A standby, a drill, a past copy and `check` on a machine that sorts differently than the primary's."""
 
 from __future__ import annotations
 
@@ -29,9 +29,10 @@ async def test_a_standby_reports_the_other_order_and_rebuilds_before_it_admits_c
         await move_to_other_machine(env.primary)
         protect = await env.protect()
         await create_desk(env.primary)
+        await env.done("snapshot")
+        assert "1 index of database desk rebuilt" in str(await env.done("drill", "run"))
         await env.primary.sql("CREATE UNIQUE INDEX once ON users (lower(login))", dbname="desk")
         await env.primary.sql("INSERT INTO users VALUES ('Ida'), ('ida')", dbname="desk")
-        await env.done("snapshot")
         findings = {each["name"]: each for each in (await env.done("check"))["findings"]}
         assert "sorts text by C.utf8 differently (for database desk)" in findings["recovery here"]["detail"]
         assert findings["a recovery machine needs"]["detail"].startswith("PostgreSQL 18.")

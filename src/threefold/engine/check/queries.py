@@ -149,7 +149,13 @@ async def _database(dsn: str, name: str) -> DatabaseFacts:
                 "SELECT oid::regclass::text AS name FROM pg_class"
                 " WHERE relpersistence = 'u' AND relkind IN ('r', 'm', 'p') ORDER BY 1"
             )
+            invalid = await inside.rows(
+                "SELECT c.oid::regclass::text AS name FROM pg_index JOIN pg_class c ON c.oid = indexrelid"
+                " WHERE indisunique AND NOT indisvalid AND relkind = 'i'"
+                " AND indrelid NOT IN (SELECT relid FROM pg_stat_progress_create_index WHERE relid <> 0) ORDER BY 1"
+            )
             application = await application_in(inside, name)
     except ThreefoldError as error:
         return DatabaseFacts(name, unseen=error.message)
-    return DatabaseFacts(name, tuple(table["name"] for table in tables), application=application)
+    unlogged, invalid_indexes = (tuple(row["name"] for row in rows) for rows in (tables, invalid))
+    return DatabaseFacts(name, unlogged, application=application, invalid_indexes=invalid_indexes)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterator
+from typing import Final
 
 from threefold.engine.check.rules import Level, PreflightFinding
 from threefold.engine.recover.machine.check import MachineCheck
@@ -14,7 +16,15 @@ from threefold.kernel.progress import NoProgress
 from threefold.postgres.binaries import Binaries
 from threefold.storage.vault.server_record import ServerRecord
 
-_THIS_MACHINE = "programs for recovery"
+_THIS_MACHINE: Final = "programs for recovery"
+_REBUILDS: Final = (
+    "a recovery here takes longer, because it runs REINDEX; a standby here can miss rows",
+    "use the primary's system or image",
+)
+_REBUILDS_IN_IMAGE: Final = (
+    "a drill runs REINDEX on its copy",
+    "recover with --for-other-machine, and run the folder with the primary's image",
+)
 
 
 async def check_machines(dsn: str, major: int, find_binaries: Callable[[int], Binaries]) -> list[PreflightFinding]:
@@ -58,7 +68,7 @@ async def _of_this_machine(
         lacks = await check.lacks(record)
     except ThreefoldError as error:
         return [PreflightFinding(_THIS_MACHINE, Level.WARNING, error.message, error.hint)]
-    rebuilds = "a recovery here takes longer, because it runs REINDEX; a standby here can miss rows"
+    rebuilds, remedy = _REBUILDS_IN_IMAGE if "THREEFOLD_IMAGE" in os.environ else _REBUILDS
     return [
         PreflightFinding(_THIS_MACHINE, Level.FINE, f"PostgreSQL {binaries.version} in {binaries.bin_dir}"),
         *(
@@ -66,7 +76,7 @@ async def _of_this_machine(
             for each in lacks
         ),
         *(
-            PreflightFinding("recovery here", Level.WARNING, f"{each}: {rebuilds}", "use the primary's system or image")
+            PreflightFinding("recovery here", Level.WARNING, f"{each}: {rebuilds}", remedy)
             for each in await check.differences()
         ),
     ]

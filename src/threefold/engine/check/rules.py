@@ -351,6 +351,12 @@ def _contents(facts: Facts) -> Iterator[PreflightFinding]:
             detail = f"unlogged tables of {database.name} are empty after a recovery: {_first_names(database.unlogged)}"
             remedy = "\n".join(f"ALTER TABLE {table} SET LOGGED;" for table in database.unlogged)
             yield PreflightFinding("unlogged tables", Level.WARNING, detail, remedy)
+        if indexes := database.invalid_indexes:
+            detail = (
+                f"unique indexes of {database.name} are invalid, and may accept duplicates: {_first_names(indexes)}"
+            )
+            remedy = "\n".join(f"REINDEX INDEX {index};" for index in indexes)
+            yield PreflightFinding("invalid indexes", Level.WARNING, detail, remedy)
     if facts.tablespaces:
         yield PreflightFinding("tablespaces", Level.FINE, f"included in snapshots: {_first_names(facts.tablespaces)}")
     if facts.settings["archive_mode"] != "off":

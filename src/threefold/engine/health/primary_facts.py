@@ -79,6 +79,7 @@ class DatabaseFacts:
     unlogged: tuple[str, ...] = ()
     unseen: str = ""  # why it could not be checked
     application: Application | None = None
+    invalid_indexes: tuple[str, ...] = ()  # unique ones, which are not being built
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,8 +37,8 @@ _UNKNOWN_LOCALE: Final = re.compile(r'initialized with LC_(?:COLLATE|CTYPE) "([^
 _SETTINGS: Final = {"lc_messages": "C", "log_min_error_statement": "panic", "log_statement": "none"}
 
 _EFFECTS: Final = {
-    "index": "it is marked as invalid until a REINDEX",
-    "partition": "queries may miss these rows",
+    "index": "it is marked as invalid: keep the application stopped, remove the cause, and run REINDEX INDEX for it",
+    "partition": "queries may miss these rows: keep the application stopped, and move them through the parent table",
     "database": "it is closed until ALTER DATABASE ... ALLOW_CONNECTIONS true, and then needs a REINDEX DATABASE",
 }
 

@@ -30,7 +30,9 @@ async def privately(server: Server) -> AsyncIterator[None]:
     with TemporaryDirectory(prefix="threefold-", dir="/tmp") as folder:  # a socket needs a short path
         if os.geteuid() == 0:
             os.chown(folder, server.account.uid, server.account.gid)
-        server.settings = {**own, **_PRIVATE, PRELOADED: libraries, "unix_socket_directories": folder}
+        # A drill's sandbox lets the server write only into the drill's folder, where its socket is private too.
+        socket = {} if server.before_exec else {"unix_socket_directories": folder}
+        server.settings = {**own, **_PRIVATE, PRELOADED: libraries, **socket}
         try:
             yield
             await server.stop("fast", timeout=math.inf)  # the checkpoint writes what the replay has changed

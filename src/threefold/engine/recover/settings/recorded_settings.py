@@ -83,7 +83,9 @@ async def record_at(
     if own is None:
         return replace(newer, invalid=())
     if changed := sorted(_changed(own, newer)):
-        progress.note(f"recovered as of {iso(name.loaded)}, unlike in the snapshot: {', '.join(changed)}")
+        progress.note(
+            f"these settings changed after the snapshot, and are as loaded at {iso(name.loaded)}: {', '.join(changed)}"
+        )
     return replace(
         newer,
         invalid=own.invalid,
