@@ -57,7 +57,8 @@ class Site:
         wait_for_log(self._hook, "listening")
         hook = f"http://{address_of(self._hook)}:8000"
         words = {"pip install .": INSTALL, "30s": max_wait, "https://chat.example.com": hook, **self._stores.urls}
-        self.left = [command.text for command in commands("README.md")]
+        # This machine keeps its settings. test_another_machine.py gets them from the stores.
+        self.left = [command.text for command in commands("README.md") if "--from-stores" not in command.text]
         for word, replacement in words.items():
             self.left = [text.replace(word, replacement) for text in self.left]
 
