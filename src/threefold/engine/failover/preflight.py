@@ -88,7 +88,7 @@ def _check_address(facts: FailoverReadiness) -> Iterator[PreflightFinding]:
     if _is_loopback(facts.recovery_host) and not _is_loopback(facts.primary_host):
         detail = f"after a switch only {facts.recovery} itself could reach its PostgreSQL on {facts.recovery_host}"
         yield PreflightFinding(
-            "recovery address", Level.WARNING, detail, "listen in [recovery]: an address that the CRM reaches"
+            "recovery address", Level.WARNING, detail, "listen in [recovery]: an address that clients reach"
         )
 
 

@@ -153,9 +153,10 @@ class _Probe:
 
     async def _answers(self) -> str:
         """Test that a missing key is absent, then measure the latency of small creates."""
-        self._expect(
-            await self._store.read(f"{self._test_prefix}/nothing"), ABSENT, "a read of a key that was never written"
-        )
+        answer = await self._store.read(f"{self._test_prefix}/nothing")
+        if isinstance(answer, Unknown):
+            raise _TestFailed(answer.reason, answer.hint or _NO_ANSWER_HINT)
+        self._expect(answer, ABSENT, "a read of a key that was never written")
         for number in range(LATENCY_SAMPLES):
             began = self._clock.monotonic()
             await self._made(f"latency/{number:02}", bytes(_ENTRY_BYTES))
