@@ -9,6 +9,7 @@ import pytest
 from rich.console import Console
 
 from threefold.cli.shared.output import Output
+from threefold.cli.shared.progress import BarProgress
 
 
 def test_an_interrupted_step_is_not_marked_as_done(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -20,3 +21,12 @@ def test_an_interrupted_step_is_not_marked_as_done(monkeypatch: pytest.MonkeyPat
         progress.step("write", "writing")
         raise KeyboardInterrupt
     assert [line[:9] for line in screen.getvalue().splitlines()] == ["✓ reading", "✗ writing"]
+
+
+def test_a_finished_bar_fits_80_columns_and_shows_no_unknown_speed() -> None:
+    screen = StringIO()
+    progress = BarProgress(Console(file=screen, width=200))
+    progress.step("compare", "comparing existing files", total=352_000_000)
+    progress.close()
+    assert "?" not in screen.getvalue()
+    assert len(screen.getvalue().rstrip()) + len("162.8 MB/s") < 80

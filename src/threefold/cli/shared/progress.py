@@ -16,16 +16,25 @@ from rich.progress import (
     MofNCompleteColumn,
     ProgressColumn,
     SpinnerColumn,
+    Task,
     TaskID,
     TextColumn,
     TimeElapsedColumn,
     TransferSpeedColumn,
 )
 from rich.progress import Progress as Bars
+from rich.text import Text
 
 from threefold.kernel.clock import Clock, SystemClock
 
 _LINES_EVERY_S = 0.5
+
+
+class _Speed(TransferSpeedColumn):
+    """Shows the speed once it is known. A short step ends before that."""
+
+    def render(self, task: Task) -> Text:
+        return super().render(task) if task.finished_speed or task.speed else Text()
 
 
 class BarProgress:
@@ -41,8 +50,8 @@ class BarProgress:
         self.close()
         columns: list[ProgressColumn] = [SpinnerColumn(finished_text="[green]✓[/]"), TextColumn("{task.description}")]
         if total is not None:
-            columns += [BarColumn(bar_width=24)]
-            columns += [DownloadColumn(), TransferSpeedColumn()] if unit == "bytes" else [MofNCompleteColumn()]
+            columns += [BarColumn(bar_width=16)]
+            columns += [DownloadColumn(), _Speed()] if unit == "bytes" else [MofNCompleteColumn()]
         columns += [TimeElapsedColumn()]
         self._bars = Bars(*columns, console=self._console)
         self._bars.start()
