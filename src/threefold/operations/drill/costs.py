@@ -65,7 +65,7 @@ def estimate(work: Workload, tariff: Tariff, free_bytes: int) -> Estimate:
     files = work.files
     download = work.stored_bytes + work.wal_bytes + files.stored_bytes
     further = files.size_bytes + files.paths * _BLOCK_BYTES + _MARGIN_BYTES
-    of_files = [f"The files have {size(files.size_bytes)}."] if files.paths else []
+    of_files = [f"The files have {size(files.size_bytes)}, without the holes of sparse files."] if files.paths else []
     recovery_s, basis = _recovery_time(work, download)
     seconds = recovery_s + _CHECKS_S + (2 * work.database_bytes + files.size_bytes) / _ASSUMED_BYTES_S
     reads = download / _BYTES_PER_READ + seconds * _WATCH_READS_S
