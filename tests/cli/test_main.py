@@ -19,3 +19,5 @@ def test_ctrl_c_is_reported(monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
     monkeypatch.setattr("sys.argv", ["threefold"])
     assert main._run("", debug=False) == 130
     assert capsys.readouterr().err == "\ninterrupted\n"
+    assert main._run("recover", debug=False) == 130
+    assert "run the same command again" in capsys.readouterr().err

@@ -169,10 +169,11 @@ def _run(verb: str, *, debug: bool) -> int:
         unexpected = ThreefoldError(f"unexpected error: {type(error).__name__}: {error}", hint=hint)
         return _fail(unexpected, with_traceback=debug or LOG_MODE.get())  # a server's failure may not be repeatable
     if code == _INTERRUPTED:  # typer returns this code for Ctrl-C during a command
+        text = "interrupted: run the same command again to continue" if verb == "recover" else "interrupted"
         if LOG_MODE.get():
-            log_event("interrupted", level="warning")
+            log_event(text, level="warning")
         else:
-            sys.stderr.write("\ninterrupted\n")
+            sys.stderr.write(f"\n{text}\n")
     return code if isinstance(code, int) else 0
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from threefold.assembly.local.up_lock import hold_up_lock
 from threefold.cli.recover.files import up_step
 
@@ -12,3 +14,8 @@ def test_only_a_running_up_is_stopped_before_it_is_started(tmp_path: Path) -> No
     with hold_up_lock(tmp_path, None):
         assert f"threefold down {tmp_path}; threefold up {tmp_path}" in up_step(tmp_path, "the database")
     assert "threefold down" not in up_step(tmp_path, "the database")
+
+
+def test_the_image_names_the_command_of_the_sheet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("THREEFOLD_IMAGE", "1")
+    assert up_step(tmp_path, "the database").endswith(":  docker compose up --detach db threefold threefold-guard")

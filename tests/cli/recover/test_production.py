@@ -41,5 +41,10 @@ async def test_the_output_names_the_start_at_boot_and_a_server_that_admits_no_cl
             subprocess.run(command, check=True, stdout=subprocess.DEVNULL, cwd="/", **server.account.popen())
             assert server.ready()
 
+        unstarted = here.run("recover", "--into", here.home / "other", "--from", "S3", "--isolated")
+        assert await unstarted.ended() == 0, unstarted.output
+        assert "To start it, as the owner of the folder:  " in unstarted.output
+        assert "Warning: only S3 was read." in unstarted.output
+
         shown = await here.done("service", "install-database", server.data_dir, "--dry-run")
         assert f"/postgres -D {server.data_dir}\n" in shown["text"]

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.storage.files import write_files
-from threefold.engine.files.hold import Hold, check_hold, restored_to, write_hold
+from threefold.engine.files.hold import Hold, check_hold, on_lines, restored_to, write_hold
 from threefold.kernel.errors import Refused
 
 RECOVERED = {"aside/docs/.keep": b"", "aside/docs/a/offer": b"offer", "aside/key": b"the old key"}
@@ -32,7 +32,8 @@ def test_a_reinstalled_application_is_not_stored_until_the_printed_command_ran(t
             check_hold(file, tmp_path / name, 2)
         one, other = sorted((tmp_path / "aside", tmp_path / "elsewhere"), key=Path.exists)
         other.rename(one)
-    subprocess.run(["sh", "-c", refusal.hint.partition("then: ")[2].partition(" (")[0]], check=True)
+    _, move, _ = on_lines(f"{refusal.message}: {refusal.hint}").splitlines()
+    subprocess.run(["sh", "-c", move.removeprefix("  stop the application, then: ")], check=True)
     check_hold(file, tmp_path / name, 2)
     assert not file.exists()
 

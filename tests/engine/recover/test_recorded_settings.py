@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.sites.recovery import CLOCK, KEYRING, RecordedProgress, three_stores
 from threefold.engine.recover.plan.targets import Latest, Position, RestorePoint, Target, Time
-from threefold.engine.recover.settings.recorded_settings import record_after, record_at
+from threefold.engine.recover.settings.recorded_settings import _changed, record_after, record_at
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.timeline import History, TimelineSwitch
 from threefold.storage.quorum.documents import StoredDocuments
@@ -125,3 +125,8 @@ async def test_a_standby_gets_each_document_once() -> None:
     found = await record_after(world.stores, KEYRING, CLOCK, extent, "")
     assert found is not None
     assert await record_after(world.stores, KEYRING, CLOCK, extent, found.document) is None
+
+
+def test_a_limit_that_a_recovery_has_set_to_its_default_is_no_change() -> None:
+    limits = (Setting("max_wal_senders", "10"), Setting("max_worker_processes", "16"))
+    assert _changed(record(1), replace(record(1), settings=(*record(1).settings, *limits))) == {"max_worker_processes"}

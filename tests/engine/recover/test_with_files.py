@@ -101,7 +101,7 @@ async def test_files_come_back_for_each_target_and_after_a_disaster() -> None:
         second = json.loads((await _printed(here, *command, "--json")).splitlines()[-1])
         assert [each["complete"] for each in second["files"]] == [True, True]
         assert (home / "key").read_bytes() == b"secret"
-        assert "is not empty" in await _printed(here, *command, code=3)
+        assert "its recovery has finished, and the database is running" in await _printed(here, *command, code=3)
 
         await here.servers[-1].stop("fast")
         again = await here.done(

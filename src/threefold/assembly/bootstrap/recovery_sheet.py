@@ -32,6 +32,7 @@ from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.server_record import ServerRecord
 
 SHEET: Final = Path("recovery-sheet.html")
+COMPOSE_UP: Final = "docker compose up --detach db threefold threefold-guard"  # `threefold up`, for the image
 _APPLICATION: Final = "threefold sheet"
 _PRIMARY_TIMEOUT_S: Final = 10.0
 _IN_IMAGE: Final = "docker compose run --rm --no-deps threefold-recover"
@@ -143,7 +144,7 @@ def later_commands(settings: Settings, folder: str, facts: ServerFacts, *options
         return [shlex.join(["threefold", "up", folder, "--recover"])]
     if in_image():
         recover = ["recover", "--into", "/var/lib/postgresql/data", "--production", "--for-other-machine", *options]
-        return [f"{_IN_IMAGE} {shlex.join(recover)}", "docker compose up --detach db threefold threefold-guard"]
+        return [f"{_IN_IMAGE} {shlex.join(recover)}", COMPOSE_UP]
     port = _port_of(settings)
     if facts.listens_everywhere:  # otherwise an application on another host stays locked out
         options = ("--set", "listen_addresses=*", *options)

@@ -12,7 +12,7 @@ from typing import Any, Final
 from psycopg.conninfo import conninfo_to_dict
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.recovery_sheet import ServerFacts, facts_of_primary, write_sheet
+from threefold.assembly.bootstrap.recovery_sheet import COMPOSE_UP, ServerFacts, facts_of_primary, in_image, write_sheet
 from threefold.assembly.local.create import checked_passphrase, refuse_unless_new, store_ports
 from threefold.assembly.local.home import REPLICATION_USER
 from threefold.assembly.local.init_database.files import FileChoice, name_from
@@ -66,12 +66,18 @@ def init_database(given: InitOptions, database: str, own_passphrase: str | None,
         "recovery sheet. A recovery on a new machine needs nothing else.",
         f"  {escape(str(sheet))}",
         "",
-        f"Next:  threefold up {escape(shlex.quote(str(given.folder)))} --admin postgres",
-        "       Without --admin, it only shows what PostgreSQL needs.",
+        *_next_step(given.folder),
     ]
     if login.manager is not None:
         human += [f"       --admin only creates the role. `up` shows what to set in {login.manager.tool}."]
     given.output.result(facts, *human)
+
+
+def _next_step(folder: Path) -> list[str]:
+    up = f"threefold up {escape(shlex.quote(str(folder)))} --admin postgres"
+    if in_image():
+        return [f"Next:  {COMPOSE_UP}", f"       The service threefold runs `{up}`."]
+    return [f"Next:  {up}", "       Without --admin, it only shows what PostgreSQL needs."]
 
 
 def _check_names(given: InitOptions) -> None:

@@ -175,7 +175,8 @@ def _by_hand(given: RecoverOptions, folder: Path, reason: str | None, *, reused:
     existing = starter_of(starters, folder, major_of(folder) or 0)
     others = tuple(rivals(starters, folder, port_of(folder)))
     if not systemd_runs():
-        text = f"{_NOTHING}: {reason}. Let this machine run the following at boot, as the owner of the folder"
+        when = "Let this machine run the following" if postmaster_of(folder) else "Start it now, and"
+        text = f"{_NOTHING}: {reason}. {when} at boot, as the owner of the folder"
         command = _start_command(given, folder, existing if reused else None)
         return Boot(None, text, reason=reason, command=command, rivals=others)
     options = ["--config", str(given.config.absolute()), *["--keep-config"] * bool(reused and existing)]
@@ -183,6 +184,13 @@ def _by_hand(given: RecoverOptions, folder: Path, reason: str | None, *, reused:
     effect = "restart it, and start it at each boot" if postmaster_of(folder) else "start it, now and at each boot"
     command = command_as_root(["service", "install-database", str(folder), *options])
     return Boot(None, f"{state} ({reason}). To let systemd {effect}", reason=reason, command=command, rivals=others)
+
+
+def start_of_copy(given: RecoverOptions, done: RecoveryResult) -> list[str]:
+    """Say how an isolated copy is started on this machine, unless the recovery has started it."""
+    if done.promoted or not done.connections.isolated or given.for_other_machine or why_no_primary_here():
+        return []
+    return [escape(f"To start it, as the owner of the folder:  {_start_command(given, done.into, None)}")]
 
 
 def _start_command(given: RecoverOptions, folder: Path, existing: Starter | None) -> str:

@@ -17,13 +17,14 @@ from threefold.assembly.bootstrap.takeover_checks import refuse_during_switch, r
 from threefold.assembly.local.from_stores.successor import is_recovered, point_at_recovered
 from threefold.cli.recover import managed
 from threefold.cli.recover.admission import why_closed
-from threefold.cli.recover.boot import Boot, check_place, present_boot, start_at_boot
+from threefold.cli.recover.boot import Boot, check_place, present_boot, start_at_boot, start_of_copy
 from threefold.cli.recover.bootstrap import private_server
 from threefold.cli.recover.files import FilesOutcome, files_recovery, hold_sets
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.protection_steps import protection_steps
 from threefold.cli.recover.result import facts, sentence, table
 from threefold.cli.shared.output import Terminal
+from threefold.engine.files.hold import on_lines
 from threefold.engine.recover.files.file_sets import FilesRequest, Reuse, only_files_remain
 from threefold.engine.recover.folder.destination import read_marker
 from threefold.engine.recover.folder.running_mark import present
@@ -182,12 +183,18 @@ def _print_result(
         },
         table(recovery),
         sentence(recovery, port, closed=closed, is_named=is_recovered(settings)),
-        *(boot.statements() if boot else []),
+        *(boot.statements() if boot else start_of_copy(given, recovery)),
         *_index_lines(recovery),
+        *_single_store_lines(given.from_store),
         *(f"[yellow]Warning:[/] {escape(each)}" for each in recovery.notes if "may be missing" in each),
         *(files.lines() or ["Files outside the database, such as attachments and keys, are not recovered."]),
-        *steps,
+        *map(on_lines, steps),
     )
+
+
+def _single_store_lines(only: str | None) -> list[str]:
+    doubt = "If it was behind the other stores, the last commits are not recovered."
+    return [f"[yellow]Warning:[/] only {escape(only)} was read. {doubt}"] if only else []
 
 
 def _index_lines(recovery: RecoveryResult) -> list[str]:
@@ -260,7 +267,7 @@ async def _continue_files(given: RecoverOptions, wanted: FilesRequest) -> None:
         f"[bold]{folder}[/] contains the database of the earlier run. It was neither changed nor started.",
         *(boot.statements() if boot else []),
         *files.lines(),
-        *steps,
+        *map(on_lines, steps),
     )
     files.raise_failure()
 

@@ -25,6 +25,8 @@ from threefold.kernel.errors import Refused
 from threefold.kernel.folders import sync_folder
 
 _SAMPLE: Final = 20
+_MOVE: Final = "stop the application, then: "
+_KEEP: Final = "to protect what is there now instead: "
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +59,7 @@ class Hold:
             return False
 
     def refusal(self, file: Path) -> Refused:
-        keep = f"to protect what is there now instead: rm {shlex.quote(str(file))}"
+        keep = f"{_KEEP}rm {shlex.quote(str(file))}"
         if not self.aside:
             return Refused(
                 f"{self.path} is not stored until `threefold recover` has restored the files of {self.name}",
@@ -65,7 +67,7 @@ class Hold:
             )
         return Refused(
             f"{self.path} is not stored until it has the recovered files of {self.name}",
-            hint=f"stop the application, then: {self._command(file.parent)} ({keep})",
+            hint=f"{_MOVE}{self._command(file.parent)} ({keep})",
         )
 
     def _command(self, settings: Path) -> str:
@@ -84,6 +86,11 @@ class Hold:
         if os.path.isdir(real):  # noqa: PTH112 - never raises
             return f"cp -aT --backup=numbered {aside} {path}"
         return f"cp -a {path} {_free_name(Path(self.aside))} && cp -a {aside} {path}"
+
+
+def on_lines(text: str) -> str:
+    """Give each command of a hold's refusal a line of its own, for a terminal. Any other text stays as it is."""
+    return text.replace(f" {_MOVE}", f"\n  {_MOVE}").replace(f" ({_KEEP}", f"\n  ({_KEEP}")
 
 
 def _free_name(path: Path) -> str:

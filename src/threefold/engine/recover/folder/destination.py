@@ -193,6 +193,8 @@ class Destination:
             # A recovery that was killed while it wrote its first marker leaves only the temporary file.
             found = next((each.name for each in _listed(root) if each.name != f"{MARKER}.new"), None)
             if root not in claimed and found is not None:
+                if root == self.into and self.reusable:
+                    self._refuse_running_result()
                 hint = "name a new folder inside it" if found == "lost+found" else "name a new or an empty folder"
                 if root == self.into and self._record().get("finished") and (root / "backup_label").exists():
                     hint = f"start this finished recovery with pg_ctl start -D {root}, or {hint}"
@@ -214,6 +216,18 @@ class Destination:
             existing = existing_parent(root)
             if not os.access(existing, os.W_OK | os.X_OK):
                 raise BadInput(f"{existing} cannot be written", hint="check its permissions, or name another folder")
+
+    def _refuse_running_result(self) -> None:
+        """Tell a person who repeats a finished command that it has succeeded. Raises Refused."""
+        record = self._record()
+        if not record.get("finished_at") or record.get("files") or not postmaster_of(self.into):
+            return
+        protect = "if it is not protected yet, `threefold up` or `threefold protect` comes next"
+        raise Refused(
+            f"{self.into} is not empty: its recovery has finished, and the database is running",
+            hint=f"{'it is an isolated copy' if record.get('isolated') else protect}. To recover once more, name a new "
+            "folder, or stop this database and add --reuse; it was not changed",
+        )
 
     def require_lasting(self, folder: Path, hint: str) -> None:
         """Raises BadInput if the data folder is a container's volume, and ``folder`` would end with the container."""

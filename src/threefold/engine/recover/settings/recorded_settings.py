@@ -39,6 +39,14 @@ from threefold.storage.vault.server_record import (
 )
 
 _TIMEOUT_S: Final = 8.0
+# A recovery writes these limits into postgresql.auto.conf, also where they have their default values.
+_DEFAULT_LIMITS: Final = {
+    ("max_connections", "100"),
+    ("max_locks_per_transaction", "64"),
+    ("max_prepared_transactions", "0"),
+    ("max_wal_senders", "10"),
+    ("max_worker_processes", "8"),
+}
 
 
 async def record_at(
@@ -147,7 +155,7 @@ def _loaded(record: ServerRecord | None) -> datetime | None:
 
 def _changed(before: ServerRecord, after: ServerRecord) -> set[str]:
     """The names of the settings and files that differ. Values are not shown, because some are secret."""
-    old, new = ({(each.name, each.value) for each in record.settings} for record in (before, after))
+    old, new = ({(each.name, each.value) for each in record.settings} - _DEFAULT_LIMITS for record in (before, after))
     names = {name for name, _ in old ^ new if before.covers(name.lower()) and after.covers(name.lower())}
     rules = ((HBA, before.hba, after.hba), (IDENT, before.ident, after.ident))
     files = {name for name, one, two in rules if one is not None and two is not None and one != two}

@@ -245,8 +245,9 @@ def socket_folders(into: Path, server: Server, progress: Progress, *, recorded: 
     found = local_settings.sockets(settings, lambda folder: usable_for_sockets(folder, server.port, server.account))
     exposed = local_settings.is_exposed(settings, found, recorded=recorded)
     if not exposed or not trusts_local_users((into / "pg_hba.conf").read_text(errors="surrogateescape")):
-        if set(setting_list(old := settings.get(_SOCKETS, ""))) - set(setting_list(found)):
-            progress.note(str(local_settings.SettingChange(_SOCKETS, found, f"cannot create a socket in all of {old}")))
+        if lost := [each for each in setting_list(settings.get(_SOCKETS, "")) if each not in setting_list(found)]:
+            why = f"cannot create a socket in {' or '.join(lost)}"
+            progress.note(str(local_settings.SettingChange(_SOCKETS, found, why)))
         return found
     progress.note(
         "the server has no Unix socket: pg_hba.conf lets local users in without a password (trust), and the "
