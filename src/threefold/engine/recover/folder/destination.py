@@ -225,7 +225,7 @@ class Destination:
         protect = "if it is not protected yet, `threefold up` or `threefold protect` comes next"
         raise Refused(
             f"{self.into} is not empty: its recovery has finished, and the database is running",
-            hint=f"{'it is an isolated copy' if record.get('isolated') else protect}. To recover once more, name a new "
+            hint=f"{'it is an isolated copy' if record.get('isolated') else protect}. To recover again, name a new "
             "folder, or stop this database and add --reuse; it was not changed",
         )
 
