@@ -35,7 +35,6 @@ async def protect_and_lose(here: Site, bucket: VersionedBucket) -> dict[str, byt
         (here.home / "wrapped.key").write_bytes(wrap(parts.keyring, Passphrase(PASSPHRASE), salt=bytes(16)))
     protecting, agent = await here.protect(), here.run("files", "run")
     await until(lambda: here.primary.sql(CONFIRMING), "a confirming agent")
-    await here.primary.set(synchronous_standby_names="FIRST 2 (threefold, threefold_files)")
     await here.primary.sql("CREATE TABLE uploads (name text)")
     files = {f"file-{number}": os.urandom(5000) for number in range(6)}
     for number, (name, content) in enumerate(files.items()):
@@ -79,7 +78,7 @@ async def on_new_machine(here: Site, *arguments: str | Path) -> dict[str, Any]:
 @pytest.mark.extra
 async def test_a_lost_site_comes_back_from_hidden_objects() -> None:
     with versioned_bucket() as bucket:
-        async with site() as here:
+        async with site(settings={"synchronous_standby_names": "FIRST 2 (threefold, threefold_files)"}) as here:
             files = await protect_and_lose(here, bucket)
             for name in LOCKED:
                 attack(bucket, f"crm/{name}/crm")

@@ -16,6 +16,7 @@ from tests.support.storage.written_versions import found_in
 from threefold.postgres.server.process import Server
 
 WAIT = "FIRST 2 (threefold, threefold_files)"
+ON_COMMAND_LINE = {"synchronous_standby_names": WAIT}  # the site's own value there would override ALTER SYSTEM
 CONFIRMING = "SELECT FROM pg_stat_replication WHERE application_name = 'threefold_files' AND flush_lsn IS NOT NULL"
 
 
@@ -24,6 +25,7 @@ async def _protected_until_disaster(here: Site) -> AsyncIterator[None]:
     protecting, agent = await here.protect(), here.run("files", "run")
     await until(lambda: here.primary.sql(CONFIRMING), "a confirming agent")
     await here.primary.set(synchronous_standby_names=WAIT)
+    assert await here.primary.sql("SHOW synchronous_standby_names") == [(WAIT,)]
     yield
     protecting.kill()
     agent.kill()
@@ -64,7 +66,7 @@ async def _printed(here: Site, *arguments: str | Path, code: int = 0, config: Pa
 
 @pytest.mark.long
 async def test_files_come_back_for_each_target_and_after_a_disaster() -> None:
-    async with site() as here:
+    async with site(settings=ON_COMMAND_LINE) as here:
         home = here.home
         write_files(home, {"docs/offer": b"", "key": b"secret"})
         without_files = here.configure(to="bare.toml")
@@ -115,7 +117,7 @@ async def test_files_come_back_for_each_target_and_after_a_disaster() -> None:
 @pytest.mark.long
 @pytest.mark.extra
 async def test_a_return_to_an_earlier_time_abandons_the_later_files() -> None:
-    async with site() as here:
+    async with site(settings=ON_COMMAND_LINE) as here:
         docs = here.home / "docs"
         docs.mkdir()
         here.configure(more='[[files]]\nname = "docs"\npath = "docs"\n')
