@@ -52,6 +52,19 @@ async def test_a_procedure_without_progress_times_out() -> None:
         await driver.run(_read(iter(["silent"] * 1000)), timeout_s=_TIMEOUT_S)
 
 
+async def test_an_empty_store_is_not_reported_as_silent() -> None:
+    stores = {name: MemoryStore(name) for name in ("S1", "S2", "S3")}
+    await stores["S3"].create("format", b"{}")
+
+    def repeat() -> Procedure[None]:
+        while True:
+            yield FanOut(tuple(Read(name, "format") for name in stores))
+            yield Pause(0.01)
+
+    with pytest.raises(Unavailable, match="S1 and S2 answer, but are empty"):
+        await Driver(stores, SystemClock()).run(repeat(), timeout_s=_TIMEOUT_S)
+
+
 class _Hanging(MemoryStore):
     def __init__(self, name: str) -> None:
         super().__init__(name)

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.command_line import place
+from tests.support.key_derivation import CachedScrypt
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, cluster
 from tests.support.processes import VERB, Process
@@ -23,8 +24,16 @@ from tests.support.sites.lost_site import PASSPHRASE, keys_by_position, machine,
 from tests.support.sites.upgrading import earlier_build
 from tests.support.storage import store_servers
 from tests.support.waiting import Polls
+from threefold.assembly.local.from_stores.given import given_stores
+from threefold.assembly.local.from_stores.successor import point_at_recovered
+from threefold.assembly.local.init_database.dialogue import Dialogue
 from threefold.assembly.settings.sections import load
+from threefold.cli.init import from_stores
+from threefold.cli.init.terminal import TerminalDialogue
+from threefold.cli.shared.output import Output
+from threefold.kernel.wrapped_keys import Passphrase
 from threefold.postgres.server.process import Server
+from threefold.service.systemctl import systemd_runs
 
 __all__ = ["place"]  # a fixture
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("quick_passphrases")]
@@ -121,8 +130,81 @@ async def test_the_errors_name_what_the_stores_hold(place: Path) -> None:
 
         alone = await here.run(*options, *store_options(third, prefix="t/shop"), **secrets | keys_by_position(third))
         assert alone["next_steps"][-1].endswith("--from S3")
+        refusal = await here.run("up", "dr", *ADMIN, code=3)
+        assert "S1 has no credentials" in refusal["error"]
+        assert "--release" not in refusal["hint"]  # its dsn names a living site
+
+        typed = ["init", "typed", "--from-stores", *store_options(first, second)]
+        mistyped = await here.run(*typed, **secrets | {"S2_SECRET": "x"})
+        again, recover, up = map(shlex.split, mistyped["next_steps"])
+        assert (again[1:], "--from" in recover, "--service" in up) == (typed, False, systemd_runs())
+        assert (await here.run(*again[1:], **secrets))["credentials"] == ["S1", "S2"]
+
         third.kill()
         assert "what they hold is unknown" in (await here.from_stores("other", third, code=1))["error"]
+
+
+@pytest.mark.extra
+async def test_one_store_leads_to_a_protected_system(place: Path) -> None:
+    async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary, machine(place) as here:
+        first, second, third = here.stores
+        old = await here.init(primary)
+        async with here.up("old", *ADMIN):
+            await primary.sql("CREATE TABLE notes AS SELECT 1 AS id")
+            primary.server.kill()
+        init = sheet_commands((old / "recovery-sheet.html").read_text())[0]
+        for each in (first, second, third):
+            each.kill()
+        made = await here.run("init", "disk", "--from-stores", "--store", third.data, THREEFOLD_PASSPHRASE=PASSPHRASE)
+        assert (made["members"][2]["url"], "--stores-only" in made["next_steps"][0]) == ("s3://crm-dr/t", True)
+        recovered = replace(primary, server=Server(primary.server.binaries, place / "data", free_port()))
+        try:
+            async with here.up("disk", "--stores-only", until="The storage servers run"):
+                start = ("--start", "--port", str(recovered.server.port), "--production", "--from", "S3")
+                await here.run("recover", "--config", "disk/threefold.toml", "--into", "data", *start)
+            first.wipe()
+            second.wipe()
+            for each in here.stores:
+                each.start()
+                await each.ready()
+            await here.from_stores("dr", third)
+            config = place / "dr/threefold.toml"
+            assert point_at_recovered(load(config), config, place / "data")
+            keys = keys_by_position(*here.stores)
+            assert "can now be used" not in (await here.run(*init[1:], **keys))["output"]
+            refusal = await here.run("up", "dr", *ADMIN, code=3, PGPASSWORD=PASSWORD)
+            assert "S1 is empty and S2 is empty" in refusal["error"]
+            assert (await here.run("store", "status", "--config", config))["without_log"] == ["S1", "S2"]
+            assert "new log" in (await here.run("store", "repair", "S1", "--config", config, code=1))["hint"]
+
+            dsn = f"host=127.0.0.1 port={recovered.server.port} user={SUPERUSER} dbname=postgres"
+            new = ("--database", dsn, *store_options(*here.stores, prefix="new"))
+            await here.run("init", "dr2", *new, PGPASSWORD=PASSWORD, **keys)
+            early = await here.run("up", "dr2", *ADMIN, code=3, PGPASSWORD=PASSWORD)
+            assert "--drop-role" in early["hint"]
+            (down,) = (shlex.split(each) for each in refusal["hint"].splitlines() if "threefold down" in each)
+            await here.run(*down[1:], *ADMIN, PGPASSWORD=PASSWORD)
+            async with here.up("dr2", *ADMIN) as up:
+                assert "threefold" in (await recovered.sql("SHOW synchronous_standby_names"))[0][0], up.output
+                assert await recovered.sql("INSERT INTO notes VALUES (2) RETURNING id") == [(2,)]
+        finally:
+            recovered.server.kill()
+
+
+@pytest.mark.extra
+async def test_a_terminal_asks_again_for_a_mistyped_passphrase(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary, machine(place) as here:
+        await here.init(primary)
+        async with here.up("old", *ADMIN):
+            for name, value in keys_by_position(*here.stores).items():
+                monkeypatch.setenv(name, value)
+            monkeypatch.setattr(CachedScrypt, "quick", False)  # another process has wrapped the key
+            answers = [Passphrase("x"), Passphrase(PASSPHRASE)]
+            monkeypatch.setattr(from_stores, "ask_opener", lambda: answers.pop(0))
+            stores = given_stores(store_options(*here.stores)[1::2], Dialogue())
+            request = from_stores.Request(None, None, trust=False)
+            made = await from_stores.make_folder(place / "dr", stores, request, TerminalDialogue(), Output())
+        assert (made.settings.system.name, answers) == ("shop", [])
 
 
 def _by_hand(name: str, port: int, endpoints: dict[str, str | None]) -> str:

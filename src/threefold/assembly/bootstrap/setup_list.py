@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 from threefold.assembly.bootstrap.alerts import receivers_of
 from threefold.assembly.settings.sections import Settings, Store
 from threefold.kernel.loopback import is_loopback
+from threefold.kernel.majority import QUORUM
 from threefold.operations.drill.reports.schedule import History, day_of
 from threefold.operations.status.system_status import ProtectionStatus
 
@@ -69,18 +70,26 @@ def setup_list(settings: Settings, status: ProtectionStatus | None, config: Path
         leader_elsewhere=leader if leader != socket.gethostname() else "",
     )
     drills = status.drills.history if status and status.drills else None
-    return decide(settings, config or settings.folder / "threefold.toml", host, receivers_of(settings), drills)
+    silent = [store.name for store in status.stores if not store.answers] if status else []
+    config = config or settings.folder / "threefold.toml"
+    return decide(settings, config, host, receivers_of(settings), drills, silent=silent)
 
 
 def decide(
-    settings: Settings, config: Path, host: Host, receivers: Sequence[str], drills: History | None
+    settings: Settings,
+    config: Path,
+    host: Host,
+    receivers: Sequence[str],
+    drills: History | None,
+    *,
+    silent: Sequence[str] = (),
 ) -> list[SetupItem]:
-    """Decide each entry. ``drills`` is None if the stores did not answer."""
+    """Decide each entry. ``drills`` is None if the stores did not answer. ``silent``: those that do not answer."""
     option = f"--config {shlex.quote(str(config))}"
     return [
         _reboot(settings, config, host),
         _alerts(receivers, option),
-        _stores(settings.store, option),
+        _stores(settings.store, silent, option),
         _drill(drills, option),
     ]
 
@@ -143,7 +152,7 @@ def _alerts(receivers: Sequence[str], option: str) -> SetupItem:
     return SetupItem("alerts", "Alerts have a receiver", bool(receivers), text, command, page)
 
 
-def _stores(stores: Sequence[Store], option: str) -> SetupItem:
+def _stores(stores: Sequence[Store], silent: Sequence[str], option: str) -> SetupItem:
     """Stores are independent if no place has two of them, because any two must survive the loss of the third."""
     replaced = {store.replaces for store in stores}
     places: dict[str, list[str]] = {}
@@ -151,7 +160,17 @@ def _stores(stores: Sequence[Store], option: str) -> SetupItem:
         places.setdefault(_place(store), []).append(store.name)
     place, names = max(places.items(), key=lambda each: len(each[1]))
     text, command = "No two stores share a machine, or a provider's region.", ""
-    if len(names) > 1:
+    silent = [name for name in silent if name not in replaced]
+    if len(silent) == 1:  # replacing another store now would leave one copy
+        text = (
+            f"{silent[0]} does not answer. If it is lost, replace it first, by a bucket elsewhere: add a [[store]] "
+            f'with replaces = "{silent[0]}" to the settings, and restart Threefold.'
+        )
+        command = f"threefold store replace {silent[0]} {option}"
+    elif len(silent) == QUORUM:
+        text = f"{' and '.join(silent)} do not answer. No store can be replaced until one of them is back."
+        command = f"threefold store status {option}"
+    elif len(names) > 1:
         where = f"on {place}" if place == _THIS_MACHINE else f"at {place}"
         text = (
             f"{', '.join(names[:-1])} and {names[-1]} are {where}, and can be lost together. "
@@ -160,7 +179,7 @@ def _stores(stores: Sequence[Store], option: str) -> SetupItem:
         )
         command = f"threefold store replace {names[-1]} {option}"
     page = "docs/howto/replace-a-store.md"
-    return SetupItem("stores", "Stores are independent", len(names) == 1, text, command, page)
+    return SetupItem("stores", "Stores are independent", not command, text, command, page)
 
 
 def _place(store: Store) -> str:

@@ -14,18 +14,21 @@ from rich.markup import escape
 
 from threefold.assembly.bootstrap.find_systems import NAME
 from threefold.assembly.bootstrap.keys import PASSPHRASE, opener_of_environment
+from threefold.assembly.bootstrap.lone_store import lone_store_refusal
 from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET, how_to_give, lacks_credentials
 from threefold.assembly.bootstrap.recovery_sheet import later_commands, write_sheet
 from threefold.assembly.local.create import refuse_unless_new
 from threefold.assembly.local.from_stores.credentials import add_credentials, waits_for_credentials
+from threefold.assembly.local.from_stores.disks import located
 from threefold.assembly.local.from_stores.folder import draft_of, write_folder
 from threefold.assembly.local.from_stores.given import GivenStore, given_stores, serving_disks
 from threefold.assembly.local.from_stores.members import Member, members_of
 from threefold.assembly.local.from_stores.reading import Reading, read_system
 from threefold.assembly.local.from_stores.review import Held
+from threefold.assembly.local.from_stores.successor import has_own_database
 from threefold.assembly.local.from_stores.system_choice import choose_system
 from threefold.assembly.local.init_database.dialogue import Dialogue
-from threefold.assembly.settings.sections import Settings
+from threefold.assembly.settings.sections import Settings, load
 from threefold.assembly.settings.toml_tables import OFF, dotted
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.terminal import dialogue_of_process, wrapped
@@ -35,11 +38,14 @@ from threefold.cli.shared.words import moment
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.wrapped_keys import Opener
+from threefold.kernel.wrapped_keys import Opener, WrongOpener
 from threefold.operations.upkeep.hidden.signs import naming_hidden_systems
+from threefold.service.systemctl import systemd_runs
+from threefold.storage.quorum.store_status import NEW_LOG_PAGE
 
 _FOR_NEW_SYSTEMS = ("database", "files", "application", "role", "max_wait")
 _FOR_ALERTS = ("alert_webhook", "alert_email", "smtp_server", "smtp_user", "heartbeat")
+_RETRIES = 4  # of a typed passphrase
 _NOT_STORED = (
     "not in the stores, as with an earlier release: locks, alerts and max_wait have their defaults, and retention "
     "keeps everything for ten years; set them before `up`"
@@ -84,8 +90,12 @@ def init_from_stores(given: InitOptions) -> None:
         names = execute(
             add_credentials(settings, given.store or [], dialogue, lambda text: output.warn(escape(text))), output
         )
-        restart = "If `threefold up` or its services run, restart them."
-        output.result({"credentials": names}, f"{' and '.join(names)} can now be used. {restart}")
+        lines = [f"{' and '.join(names)} can now be used. If `threefold up` or its services run, restart them."]
+        settings = load(settings.folder / "threefold.toml")
+        if lone := execute(lone_store_refusal(settings, may_release=has_own_database(settings)), output):
+            output.warn(escape(f"{lone.message}\nhint: {lone.hint}"))
+            lines = [f"The folder now has the credentials of {' and '.join(names)}."]
+        output.result({"credentials": names}, *lines)
         return
     refuse_unless_new(given.folder)
     request = Request(
@@ -99,8 +109,12 @@ def init_from_stores(given: InitOptions) -> None:
 
     made = execute(work(), output)
     sheet = write_sheet(made.settings, made.reading.facts, SystemClock().now())
-    commands = _next_commands(made, str(given.folder))
-    output.result(_facts(made) | {"sheet": sheet, "next_steps": commands}, *_lines(made, commands))
+    unread = _unread(made, stores)
+    commands = _next_commands(made, str(given.folder), expects_more=bool(unread))
+    if unread:
+        again = ["threefold", "init", str(given.folder), "--from-stores"]
+        commands.insert(0, shlex.join([*again, *(word for each in given.store or [] for word in ("--store", each))]))
+    output.result(_facts(made) | {"sheet": sheet, "next_steps": commands}, *_lines(made, unread, commands))
 
 
 async def make_folder(
@@ -109,9 +123,10 @@ async def make_folder(
     """Find the system, read it, and write its folder. Raises ThreefoldError."""
     if request.name is not None and not NAME.fullmatch(request.name):
         raise BadInput(f"invalid --name: {request.name!r}", hint="omit it, and the systems in the stores are listed")
+    stores = [await located(each, request.name, SystemClock()) for each in stores]
     async with naming_hidden_systems([each.config() for each in stores if not each.lacks_key]):
         name, stores = await choose_system(stores, request.name, dialogue)
-        reading = await read_system(stores, name, lambda: _opener(request, name), SystemClock())
+        reading = await _read(stores, name, request, dialogue)
     members = members_of(stores, reading)
     used = [each.given for each in members]
     left_out = [
@@ -125,6 +140,17 @@ async def make_folder(
     accepted = _accepted(offered, request, dialogue, output)
     held = [each for each in draft.held if each not in accepted]
     return Made(write_folder(folder, draft, held), reading, members, held, accepted, draft.owns_primary)
+
+
+async def _read(stores: Sequence[GivenStore], name: str, request: Request, dialogue: Dialogue) -> Reading:
+    """Ask again for a mistyped passphrase: a new start would also ask for every access key."""
+    is_typed = dialogue.interactive and not (request.opener or opener_of_environment())
+    for _ in range(_RETRIES if is_typed else 0):
+        try:
+            return await read_system(stores, name, lambda: _opener(request, name), SystemClock())
+        except WrongOpener as error:
+            dialogue.say("; ".join(filter(None, (error.message, error.hint))))
+    return await read_system(stores, name, lambda: _opener(request, name), SystemClock())
 
 
 def _opener(request: Request, system: str) -> Opener:
@@ -149,10 +175,19 @@ def _accepted(offered: Sequence[Held], request: Request, dialogue: Dialogue, out
     return accepted
 
 
-def _next_commands(made: Made, folder: str) -> list[str]:
+def _unread(made: Made, stores: Sequence[GivenStore]) -> list[GivenStore]:
+    """The stores that were given with a key but not read, if only one was: a typing error must not cost commits."""
+    if sum(each.answers for each in made.members) >= QUORUM:
+        return []
+    return [each for each in stores if not each.lacks_key and each.name not in made.reading.answering]
+
+
+def _next_commands(made: Made, folder: str, *, expects_more: bool) -> list[str]:
     answering = [each.name for each in made.members if each.answers]
-    only = ["--from", *answering] if len(answering) < QUORUM else []
+    only = ["--from", *answering] if len(answering) < QUORUM and not expects_more else []
     commands = later_commands(made.settings, folder, made.reading.facts, *only)
+    if not systemd_runs():
+        commands = [each.removesuffix(" --service") for each in commands]
     if made.owns_primary:
         lost = [each.name for each in made.members if not each.is_usable]
         return [commands[0] + "".join(f" --new-store {name}" for name in lost)]
@@ -190,7 +225,7 @@ def _held_facts(held: Held) -> dict[str, Any]:
     return {"keys": list(map(dotted, held.paths)), "lines": held.lines, "why": held.why, "give_again": held.lacks}
 
 
-def _lines(made: Made, commands: Sequence[str]) -> Iterator[str]:
+def _lines(made: Made, unread: Sequence[GivenStore], commands: Sequence[str]) -> Iterator[str]:
     settings = made.settings
     yield f"[bold]{escape(str(settings.folder))}[/] has the settings and the key of [bold]{settings.system.name}[/]."
     yield ""
@@ -203,9 +238,20 @@ def _lines(made: Made, commands: Sequence[str]) -> Iterator[str]:
         escape, held_lines(made.held, f"\nSwitched off in threefold.toml; to use a line, remove its {OFF}mark:")
     )
     if sum(each.answers for each in made.members) < QUORUM:
-        yield "\n[yellow]One store is enough to recover what it has. Protecting it again needs two.[/]"
+        yield f"\n[yellow]{escape(wrapped(_printable(_one_store(made, unread))))}[/]"
     yield ""
     yield from (f"{'Next:' if number == 0 else '':7}{escape(each)}" for number, each in enumerate(commands))
+
+
+def _one_store(made: Made, unread: Sequence[GivenStore]) -> str:
+    (name,) = (each.name for each in made.members if each.answers)
+    text = f"Only {name} was read, and it may lack the last commits. "
+    if unread:
+        has_disk = any(each.folder for each in (*made.settings.store, *(each.store for each in unread)))
+        text += f"Check the address and the key of {' and of '.join(each.address for each in unread)}, "
+        text += f"{'delete the new folder, ' * has_disk}and repeat this command. "
+        text += f"Only if no second store is left, add --from {name} to `recover`. "
+    return f"{text}With one store, the recovered database needs a new log to be protected: {NEW_LOG_PAGE}"
 
 
 def _summary(made: Made) -> Iterator[tuple[str, str]]:

@@ -13,6 +13,7 @@ from threefold.assembly.bootstrap.upkeep import renewal_of
 from threefold.cli.shared.words import moment, table
 from threefold.cli.store.options import LockOptions, RepairOptions, ScrubOptions, StatusOptions
 from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.majority import QUORUM
 from threefold.kernel.rate_limit import rate_of
 from threefold.kernel.words import plural, size
 from threefold.operations.upkeep.inventory import Inventory, take_inventory
@@ -21,6 +22,8 @@ from threefold.operations.upkeep.renew import RenewalResult
 from threefold.operations.upkeep.score import FORMULA
 from threefold.operations.upkeep.scrub import Scrub, ScrubReport
 from threefold.operations.upkeep.scrub_words import last_scrub, loss, verdict
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.store_status import NEW_LOG_PAGE, StoreStatuses, read_store_statuses
 
 _MAX_SHOWN: Final = 40
 
@@ -71,13 +74,25 @@ async def status(given: StatusOptions) -> None:
     async with given.open("look") as parts:
         inventory = await take_inventory(parts.all_stores, parts.keyring, parts.clock, parts.health)
         roles = _roles(parts)
+        statuses = await Driver(parts.stores, parts.clock).run(read_store_statuses(tuple(parts.stores)))
     scrub = inventory.scrub
     facts = {
         "stores": [{**asdict(each), "role": roles[each.name]} for each in inventory.stores],
         "scrub": {"run": scrub.run, "started": scrub.started, "at": scrub.at, "finished": scrub.finished},
         "score_formula": FORMULA,
+        "without_log": list(statuses.uninitialised),
     }
-    given.output.result(facts, *_status_tables(inventory, roles))
+    given.output.result(facts, *_status_tables(inventory, roles), *_without_log(statuses))
+
+
+def _without_log(statuses: StoreStatuses) -> list[str]:
+    """The table does not show this: it counts as missing only what a scrub has found."""
+    if not statuses.members:
+        return []
+    lines = [f"[red]{name} answers, but lacks the log, and does not vote.[/]" for name in statuses.uninitialised]
+    if lines and len(statuses.members) + len(statuses.silent) < QUORUM:
+        lines += ["One store cannot fill the others. To be protected again, see", f"  {NEW_LOG_PAGE}"]
+    return lines
 
 
 def _human(report: ScrubReport, only: str | None) -> list[Table | str]:

@@ -19,6 +19,7 @@ from urllib.parse import urlsplit
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import primary_of
+from threefold.assembly.bootstrap.lone_store import lone_store_refusal
 from threefold.assembly.bootstrap.setup_list import SetupItem, setup_list
 from threefold.assembly.bootstrap.status import open_for_status, read_status
 from threefold.assembly.local import hand_over, slot_limit
@@ -114,6 +115,8 @@ class _Protection:
             }
             self._output.result(facts, *text.stores_only(self._home, self.primary, list(stack.children)))
             await asyncio.Event().wait()
+        if successor.is_new(self._home.settings):  # before anything is changed
+            await self._refuse_lone_store()
         await self._prepare(await self._reach_primary(stack))
         stack.home = self._home
         if self._given.new_store is not None:  # only now: a recovery must not read an empty store
@@ -121,6 +124,7 @@ class _Protection:
         slot = primary_of(self._home.settings).slot
         is_first = not (self.began or await self.primary.waits_for_us() or await self.primary.has_slot(slot))
         if is_first:
+            await self._refuse_lone_store()
             await self._check(stack, refuse=True)
         await self._start_servers(stack)
         if not is_first:
@@ -141,6 +145,8 @@ class _Protection:
         """Take the steps of `run` that need no server of its own. Without --admin, it waits for none of them."""
         stack = Stack(self._home, self._clock, lambda *_: None)
         last = text.LastStep()
+        if self._administrator is not None:
+            await self._refuse_lone_store()
         await self._follow_active_site()
         if self._administrator is not None:
             await self._prepare(await self.primary.access())
@@ -148,6 +154,11 @@ class _Protection:
             await self._first_snapshot(stack, None)
             last = await self._last_step()
         await self._show(stack, {}, last, services)
+
+    async def _refuse_lone_store(self) -> None:
+        settings = self._home.settings
+        if refusal := await lone_store_refusal(settings, may_release=successor.has_own_database(settings)):
+            raise refusal
 
     async def _start_stores(self, stack: Stack) -> None:
         home, new = self._home, self._given.new_store

@@ -57,6 +57,8 @@ def not_prepared(home: Home, primary: ExistingPrimary, access: Access, *, applie
     set_password = f"  \\password {identifier(primary.role)}"
     if applied and "password" in problem:
         hint = f"an existing role keeps its password: put it into {password}, or set that one in psql:\n{set_password}"
+        hint += "\nIf it is the role of an earlier folder that you give up, drop it, and repeat this command:"
+        hint += "\n  threefold down OLD_DIR --release --drop-slot --drop-role"
         return Refused(problem, hint=hint)
     if applied:
         return Refused(problem, hint=access.error.hint if access.error else "")

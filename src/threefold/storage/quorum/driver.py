@@ -8,12 +8,16 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.quorum.requests import Answer, Create, Delete, FanOut, List, Pause, Procedure, Read, Request, T
+from threefold.storage.quorum.store_status import NEW_LOG_PAGE
 from threefold.storage.stores.store import (
+    ABSENT,
     CreateStream,
     ObjectStore,
     StreamListener,
@@ -25,6 +29,26 @@ from threefold.storage.stores.store import (
 
 # The maximum number of abandoned reads of one store. Each holds a connection, and so a file descriptor.
 _MAX_ABANDONED_READS = 128
+
+
+def _lacks_format(fan_out: FanOut, answers: Mapping[int, Answer]) -> dict[str, bool]:
+    asked = ((fan_out.requests[place], answer) for place, answer in answers.items())
+    return {each.store: answer is ABSENT for each, answer in asked if isinstance(each, Read) and each.key == FORMAT}
+
+
+def _too_few(timeout_s: float | None, errors: Mapping[str, str], empty: Sequence[str]) -> Unavailable:
+    """The error after a timeout. An empty store answers, but does not vote."""
+    if len(empty) == QUORUM:
+        return Unavailable(
+            f"too few stores have the log: {' and '.join(empty)} answer, but are empty",
+            hint=f"check their urls; if they have lost their objects, see {NEW_LOG_PAGE}",
+        )
+    known = dict.fromkeys(empty, "answers, but is empty") | dict(errors)
+    reasons = "; ".join(f"{store}: {reason}" for store, reason in sorted(known.items()))
+    return Unavailable(
+        f"too few stores answered in {timeout_s:g} s ({reasons or 'no answer'})",
+        hint="two of the three stores are needed: see `threefold status`",
+    )
 
 
 class Driver:
@@ -67,6 +91,7 @@ class Driver:
         """
         errors: dict[str, str] = {}  # the last error of each store that has not answered since
         read: set[str] = set()
+        empty: dict[str, bool] = {}  # by the last read of each store's format object
         try:
             async with asyncio.timeout(timeout_s) as limit:
                 step = next(procedure)
@@ -79,16 +104,15 @@ class Driver:
                         if timeout_s is not None and new_keys:
                             limit.reschedule(asyncio.get_running_loop().time() + timeout_s)
                             read |= new_keys
-                        step = procedure.send(await self._fan_out(step, errors))
+                        answers = await self._fan_out(step, errors)
+                        if FORMAT in read:
+                            empty |= _lacks_format(step, answers)
+                        step = procedure.send(answers)
         except StopIteration as done:
             result: T = done.value
             return result
         except TimeoutError:
-            reasons = "; ".join(f"{store}: {reason}" for store, reason in sorted(errors.items()))
-            raise Unavailable(
-                f"too few stores answered in {timeout_s:g} s ({reasons or 'no answer'})",
-                hint="two of the three stores are needed: see `threefold status`",
-            ) from None
+            raise _too_few(timeout_s, errors, sorted(store for store in empty if empty[store])) from None
         finally:
             procedure.close()
 

@@ -30,7 +30,7 @@ from threefold.storage.quorum.objects import Codec, ObjectKind
 from threefold.storage.quorum.parts import part_of, timeline_of
 from threefold.storage.quorum.read_procedure import read_log, read_part
 from threefold.storage.quorum.slot_view import Scope
-from threefold.storage.quorum.store_status import Format, StoreStatuses, read_store_statuses
+from threefold.storage.quorum.store_status import NEW_LOG_PAGE, Format, StoreStatuses, read_store_statuses
 from threefold.storage.quorum.timelines import open_history
 from threefold.storage.stores.reads import Reader
 from threefold.storage.stores.store import ObjectStore
@@ -250,17 +250,18 @@ def agreed_format(statuses: StoreStatuses, keyring: Keyring, decisive: int) -> F
                 f"only {', '.join(statuses.members)} answers with the log" if statuses.members else "no store answers"
             )
             lone = next(iter(statuses.members), "") or next(iter(statuses.uninitialised), "")
-            alone = f", or recover from {lone} alone, which may lack the last changes: --from {lone}"
+            alone = f"; or recover from {lone} alone, which may lack the last changes: --from {lone}"
             total = len(statuses.members) + len(statuses.silent) + len(statuses.uninitialised)
             raise Unavailable(
                 f"{known}, {decisive} of {total} must ({silent})",
-                hint=f"wait until the stores answer{alone if lone else ''}",
+                hint=f"correct a wrong key or address, or wait until the stores answer{alone if lone else ''}",
             )
         if statuses.members:
             only = ", ".join(statuses.members)
             raise Unavailable(
                 f"only {only} has the log, the other stores are empty",
-                hint=f"recover with --from {only}; the last changes may be missing",
+                hint=f"if the database is lost, recover with --from {only}; the last changes may be missing. One store "
+                f"cannot fill the others, so the protection needs a new log: {NEW_LOG_PAGE}",
             )
         raise NotFound("the stores have no log of this system", hint="check the stores' urls and the [system] name")
     first = next(iter(statuses.members.values()))

@@ -113,7 +113,7 @@ def _disk_table(member: Member, port: int, files: dict[str, str]) -> Tables:
     given = member.given if member.is_usable else None
     name = Store(name=member.name, url=f"s3://{BUCKET}").name  # it is valid as a file's name
     endpoint = f"http://127.0.0.1:{port}" if port or given is None else given.store.endpoint
-    table = {"name": name, "url": f"s3://{BUCKET}", "endpoint": endpoint}
+    table = {"name": name, "url": given.store.url if given else f"s3://{BUCKET}", "endpoint": endpoint}
     keys = (given.key_id, given.secret) if given else (secrets.token_hex(10), secrets.token_urlsafe(32))
     table |= _key_references(name, files, *keys) | {"provider": f"own-{name}", "region": "this-machine"}
     table |= {key: member.table[key] for key in ("replaces", "lock") if key in member.table}

@@ -37,6 +37,11 @@ def is_recovered(settings: Settings) -> bool:
     return False
 
 
+def has_own_database(settings: Settings) -> bool:
+    """False while the dsn of such a folder still names the old primary. That site may be alive."""
+    return not is_new(settings) or is_recovered(settings)
+
+
 def remove_mark(settings: Settings) -> None:
     with suppress(OSError):
         (settings.folder / MARK).unlink()
