@@ -24,9 +24,10 @@ async def test_recovery_from_one_store_restores_its_content_and_reports_the_limi
         for process in env.processes:
             process.kill()
         env.destroy_primary()
-        for name in ("S2", "S3"):
-            env.stores[name].kill()
-        env.stores["S1"].resume()
+        for store in env.stores.values():  # S1 too, which would otherwise read the entries that wait in its socket
+            store.kill()
+        env.stores["S1"].start()
+        await env.stores["S1"].ready()
         # Without --from, two stores are needed, and the hint names the alternative.
         error = await env.refused("recover", "--into", env.home / "two")
         assert error["exit_code"] == 1
