@@ -90,7 +90,7 @@ async def test_a_silent_store_is_unknown_and_cannot_be_repaired(world: World) ->
         space = page.get_by_role("table", name="Space by store").locator("tbody tr")
         await expect(space).to_contain_text(["MB", "MB", "Unknown"])
         await expect(page.get_by_role("table", name="Locks by store").locator("tr").last).to_contain_text("Unknown")
-        await expect(page.locator("main a.button")).to_have_count(0)
+        await expect(page.locator("main a.button")).to_have_text(["Download the recovery sheet"])
         await _check(world.person, "stores-silent")
         assert "S3 does not answer, so the scrub will be incomplete" in (await running.get("/actions/scrub")).text
         refused = await running.get("/actions/repair?store=S3")
