@@ -54,7 +54,7 @@ from threefold.service.systemctl import systemd_runs
 from threefold.storage.server.serve import create_bucket
 
 _LAST_STEP: Final = frozenset({"synchronous_standby_names", "synchronous_commit", "standby"})  # findings of `check`
-_OF_A_SWITCH: Final = frozenset({"recovery site", "recovery address"})
+_OF_A_SWITCH: Final = ("recovery site", "recovery address")
 _OF_A_STORE: Final = ("store ", "lock on ")
 _PRIMARY_POLL_S: Final = 2.0
 _ACTIVE_SITE_TIMEOUT_S: Final = 15.0
@@ -246,7 +246,7 @@ class _Protection:
                 raise
             self._output.warn(with_hint(error))
             return
-        ignored = _LAST_STEP if "recovery" in self._home.settings.model_fields_set else _LAST_STEP | _OF_A_SWITCH
+        ignored = _LAST_STEP if "recovery" in self._home.settings.model_fields_set else {*_LAST_STEP, *_OF_A_SWITCH}
         if not await self.primary.waits_for_us():  # the last step includes the slot
             ignored = {*ignored, SLOT}
         if self._home.settings.system.max_wait is not None and await self._is_plain_and_unlimited():
