@@ -62,5 +62,6 @@ async def test_documents_outlive_the_released_tools_a_lost_store_and_a_replaceme
         ejected = await this.run("eject", "--store", "S4", "--to", tmp_path / "out")
         settings = list((tmp_path / "out/documents/settings").iterdir())
         assert settings
-        assert ejected["documents"] == 2 + len(settings)
+        own_settings = list((tmp_path / "out/documents/configuration").iterdir())
+        assert ejected["documents"] == 2 + len(settings) + len(own_settings)
         assert (tmp_path / "out/documents/drills" / NAME).read_bytes() == BODY

@@ -56,7 +56,7 @@ def _human(result: EjectResult) -> list[Table | str]:
     )
     rows.add_row("WAL", f"{result.wal_start} to {result.wal_end}, timeline {result.timeline}")
     if result.documents:
-        rows.add_row("documents", f"{result.documents} (drill reports, the plan, incidents, call switches)")
+        rows.add_row("documents", f"{result.documents} (drill reports, the plan, incidents, call switches, settings)")
     for each in result.files:
         deleted = f", and {each.deleted_files:,} deleted" if each.deleted_files else ""
         rows.add_row(f"files/{each.name}", f"{plural(each.files, 'file')} ({size(each.bytes)}){deleted}")

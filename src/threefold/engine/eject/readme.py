@@ -211,9 +211,9 @@ are from the end of the WAL, and `documents/settings/` has each change. To check
 `pg_verifybackup --no-parse-wal --ignore tablespace_map {base}`.
 
 ## Documents
-`documents/` has the drill reports, the disaster plan, the timelines of incidents, the log of call switches and the
-primary's settings after each reload, if {written.store} held any. They are not encrypted. Settings can
-contain passwords.
+`documents/` has the drill reports, the disaster plan, the timelines of incidents, the log of call switches,
+Threefold's settings, and the primary's after each reload, if {written.store} held any. They are not encrypted.
+Settings can contain passwords.
 
 ## Limits of a single store
 Every byte here was verified. But the log may continue after {written.wal_end}: changes that were confirmed while
