@@ -176,7 +176,7 @@ password = "env:PRIMARY_PASSWORD"
     async def dashboard(self) -> None:
         await get(self.crm, "/api/v1/contacts")
         await self.commit()
-        await self.server.has(f"({self.panels['Protection']}) == 1")
+        await self.server.has(f"({self.panels['Protection']}) == 2")  # degraded: commits do not wait for the key
         for expression in self.panels.values():
             await self.server.has(f"({expression}) >= 0")  # -1 is shown as "unknown"
         await self.server.has("threefold_crm_requests_in_progress == 0")
@@ -202,7 +202,7 @@ password = "env:PRIMARY_PASSWORD"
         await self.announced("files/keys/root-missing", "fault_began")
         self.files_agent.kill()
         await self.server.fires("FilesAgentDown")
-        await self.server.has(f"({self.panels['Protection']}) == 0")
+        await self.server.has(f"({self.panels['Protection']}) == 3")  # unprotected
         assert "FilesFault" in await self.server.firing(), "unknown must not resolve an alert"
         self.file.write_text("key")
         self.files_agent = start(self.here, "files", "run")
