@@ -52,17 +52,28 @@ async def test_a_procedure_without_progress_times_out() -> None:
         await driver.run(_read(iter(["silent"] * 1000)), timeout_s=_TIMEOUT_S)
 
 
+def _read_formats_for_ever() -> Procedure[None]:
+    while True:
+        yield FanOut(tuple(Read(name, "format") for name in ("S1", "S2", "S3")))
+        yield Pause(0.01)
+
+
 async def test_an_empty_store_is_not_reported_as_silent() -> None:
     stores = {name: MemoryStore(name) for name in ("S1", "S2", "S3")}
     await stores["S3"].create("format", b"{}")
+    with pytest.raises(Unavailable, match=r"S1 and S2 answer, but are empty$"):
+        await Driver(stores, SystemClock()).run(_read_formats_for_ever(), timeout_s=_TIMEOUT_S)
 
-    def repeat() -> Procedure[None]:
-        while True:
-            yield FanOut(tuple(Read(name, "format") for name in stores))
-            yield Pause(0.01)
 
-    with pytest.raises(Unavailable, match="S1 and S2 answer, but are empty"):
-        await Driver(stores, SystemClock()).run(repeat(), timeout_s=_TIMEOUT_S)
+class _Refusing(MemoryStore):
+    async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
+        return Unknown("403 SignatureDoesNotMatch")
+
+
+async def test_two_empty_stores_do_not_hide_the_error_of_the_third() -> None:
+    stores = {"S1": MemoryStore("S1"), "S2": _Refusing("S2"), "S3": MemoryStore("S3")}
+    with pytest.raises(Unavailable, match=r"S1 and S3 answer, but are empty \(S2: 403 SignatureDoesNotMatch\)"):
+        await Driver(stores, SystemClock()).run(_read_formats_for_ever(), timeout_s=_TIMEOUT_S)
 
 
 class _Hanging(MemoryStore):
