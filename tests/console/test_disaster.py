@@ -46,14 +46,13 @@ password = "env:PRIMARY_PASSWORD"
 @asynccontextmanager
 async def _protected_crm() -> AsyncIterator[tuple[Site, Path]]:
     """Also the settings on the other machine."""
-    async with site() as here:
+    async with site(settings={"synchronous_standby_names": "FIRST 2 (threefold, threefold_files)"}) as here:
         (here.home / "wrapped.key").touch(mode=0o600)
         (here.home / "wrapped.key").write_bytes(wrap(Keyring(MASTER), Passphrase(PASSPHRASE), salt=bytes(16)))
         here.configure(system='data_dir = "primary"', more=SETTINGS.format(port=free_port(), dsn=here.login()))
         (here.home / "uploads").mkdir()
         await here.protect()
         here.run("files", "run", log="files")
-        await here.primary.set(synchronous_standby_names="FIRST 2 (threefold, threefold_files)")
         await here.done("snapshot")
         other = folder("tf-other-")
         here.servers.append(Server(here.primary.server.binaries, other / "primary", here.primary.server.port))
