@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from threefold.engine.recover.machine import packages
-from threefold.engine.recover.machine.needs import Need, machine_needs
+from threefold.engine.recover.machine.needs import Need, machine_needs, with_databases
 from threefold.engine.recover.machine.packages import Installer
 from threefold.engine.recover.machine.requirements import Effect, Offer, lacks, other_processor
 from threefold.engine.recover.machine.sort_changes import Change, change_of, only_version_differs
@@ -125,3 +125,10 @@ def test_another_processor_is_named_with_the_indexes_to_rebuild():
     assert "the old server had the processor aarch64" in warning
     assert statement.endswith("in database crm: REINDEX INDEX public.by_name;")
     assert len(list(other_processor(RECORD, "x86_64", rebuilds=True))) == 1
+
+
+def test_an_extension_that_is_newer_than_the_record_worked_on_the_old_server():
+    record = ServerRecord(databases=(DatabaseNeeds("desk", extensions=("dangling",)),), installation=Installation())
+    now = with_databases(record, [DatabaseNeeds("desk", extensions=("dangling", "vector"))])
+    effects = [each.effect for each in lacks(now, Offer("17.10", 17, frozenset()))]
+    assert effects == [Effect.WORKS, Effect.PARTLY_WORKS]

@@ -17,11 +17,14 @@ from tests.support.sites.protect_process import site
 from tests.support.sites.warm_standby import cluster_of, fence_log, running_standby, standby_manager
 from tests.support.undo.site import records_site
 from threefold.engine.health import replica_order
+from threefold.engine.recover.folder.reservation import is_reserved
+from threefold.engine.standby import machine_fit
 from threefold.engine.standby.machine_fit import OPEN_ANYWAY, machine_faults
-from threefold.kernel.errors import Refused, Unavailable
+from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.postgres.server.process import Server
 
 pytestmark = pytest.mark.long
+NO_WAIT = {"synchronous_standby_names": ""}
 
 
 async def test_a_standby_reports_the_other_order_and_rebuilds_before_it_admits_clients():
@@ -45,9 +48,8 @@ async def test_a_standby_reports_the_other_order_and_rebuilds_before_it_admits_c
         env.primary.server.kill()
         protect.kill()
         await standby.promotion.complete(*await fence_log(env))
-        settings = {"synchronous_standby_names": ""}
         with pytest.raises(Refused, match=r"a key occurs more than once: \(ida\)") as refusal:
-            await standby.promotion.promote(settings=settings)
+            await standby.promotion.promote(settings=NO_WAIT)
         assert OPEN_ANYWAY in refusal.value.hint
         with pytest.raises(Unavailable):
             await Server(standby.server.binaries, standby.data_dir, standby.server.port).start()
@@ -55,11 +57,71 @@ async def test_a_standby_reports_the_other_order_and_rebuilds_before_it_admits_c
         (standby.data_dir / OPEN_ANYWAY).touch()
         async with env.parts() as parts:  # as an agent that was restarted
             again = standby_manager(parts, env, standby.data_dir, standby.server.port)
-            assert (await again.promotion.promote(settings=settings)).timeline == 2
+            assert (await again.promotion.promote(settings=NO_WAIT)).timeline == 2
             await again.runner.close()
         assert await missed_logins(cluster_of(standby)) == 0
         assert any("marked as invalid" in each for each in again.promotion.differences)
         assert machine_faults(standby.data_dir) == []
+
+
+@pytest.mark.extra
+async def test_a_repeated_promotion_leaves_none_of_its_settings_on_the_primary():
+    async with site() as env, running_standby(env) as standby:
+        await move_to_other_machine(env.primary)
+        protect = await env.protect()
+        await create_desk(env.primary)
+        await env.primary.sql("CREATE UNIQUE INDEX once ON users (lower(login))", dbname="desk")
+        await env.primary.sql("INSERT INTO users VALUES ('Ida'), ('ida')", dbname="desk")
+        await env.done("snapshot")
+        await standby.prepare()
+        await standby.runner.start(env.primary.dsn())
+        env.primary.server.kill()
+        protect.kill()
+        await standby.promotion.complete(*await fence_log(env))
+        with pytest.raises(Refused, match="a key occurs more than once"):
+            await standby.promotion.promote(settings=NO_WAIT)
+        (standby.data_dir / OPEN_ANYWAY).touch()
+        await standby.promotion.promote(settings=NO_WAIT)
+        query = "SELECT name FROM pg_settings WHERE source = 'command line' AND name ~ 'wal_keep|reserved'"
+        assert await cluster_of(standby).sql(query) == []
+
+
+@pytest.mark.extra
+async def test_a_switch_checks_the_indexes_if_the_list_of_databases_is_unknown(monkeypatch):
+    async with site() as env, running_standby(env) as standby:
+        await move_to_other_machine(env.primary)
+        protect = await env.protect()
+        await env.done("snapshot")
+        await standby.prepare()
+        await standby.runner.start(env.primary.dsn())
+        await create_desk(env.primary, locale=MISSING)
+        env.primary.server.kill()
+        protect.kill()
+        monkeypatch.setattr(machine_fit, "DATABASES", "SELECT 1 / 0")
+        await standby.promotion.complete(*await fence_log(env))
+        assert machine_faults(standby.data_dir) == []
+        await standby.promotion.promote(settings=NO_WAIT)
+        assert await cluster_of(standby).sql("SELECT datallowconn FROM pg_database WHERE datname = 'desk'") == [
+            (False,)
+        ]
+
+
+@pytest.mark.extra
+async def test_a_switch_waits_for_a_locale_of_the_agents_own_database():
+    async with site() as env, running_standby(env) as standby:
+        await move_to_other_machine(env.primary)
+        protect = await env.protect()
+        await env.done("snapshot")
+        await standby.prepare()
+        await standby.runner.start(env.primary.dsn())
+        await create_desk(env.primary, locale=MISSING)
+        await env.primary.sql(f"CREATE COLLATION local (locale = '{MISSING}'); CREATE TABLE t (a text COLLATE local)")
+        env.primary.server.kill()
+        protect.kill()
+        await standby.promotion.complete(*await fence_log(env))
+        with pytest.raises(BadInput, match=rf"lacks the locale {MISSING} \(for database postgres\)"):
+            await standby.promotion.promote(settings=NO_WAIT)
+        assert is_reserved(standby.data_dir)
 
 
 @pytest.mark.extra
@@ -75,7 +137,7 @@ async def test_a_database_that_is_newer_than_the_record_is_checked_in_a_switch()
         protect.kill()
         await standby.promotion.complete(*await fence_log(env))
         assert MISSING in machine_faults(standby.data_dir)[0]
-        await standby.promotion.promote(settings={"synchronous_standby_names": ""})
+        await standby.promotion.promote(settings=NO_WAIT)
         assert await cluster_of(standby).sql("SELECT datname FROM pg_database WHERE NOT datallowconn ORDER BY 1") == [
             ("desk",),
             ("template0",),

@@ -25,8 +25,9 @@ from threefold.engine.recover.replay.opening import reserved
 from threefold.engine.recover.replay.private_replay import privately
 from threefold.engine.standby.folder import update_marker
 from threefold.engine.standby.server import StandbyRunner
-from threefold.kernel.errors import Unavailable
+from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.progress import NoProgress, Progress
+from threefold.postgres.conninfo import database_name
 from threefold.storage.vault.server_record import DatabaseNeeds, ServerRecord, from_json, to_json
 
 # The checkpoints of the rebuild must not remove WAL that the log needs next: the DRaaS server has no slot yet.
@@ -51,18 +52,27 @@ class MachineFit:
         self._progress = progress
         # What this process has compared. Packages can change between two agents.
         self._assessed: tuple[list[ServerRecord], list[DatabaseNeeds]] | None = None
+        self._newer: ServerRecord | None = None  # until the marker has it
+        self._saw_databases = False  # the last comparison has read the standby's list of databases
         self._refusal: NotOpened | None = None
 
     async def assess(self, runner: StandbyRunner, newer: ServerRecord | None = None) -> None:
         """Compare this machine with the primary's. ``newer``: a record that the standby has not seen yet."""
-        records = self._records()
-        if newer and newer.databases and _needs(newer) not in records[-1:]:
-            records = [*records[:1], _needs(newer)]
-        if not records:
-            return
-        unrecorded = await self._unrecorded(runner, records[-1])
-        if (records, unrecorded) == self._assessed and "inspect" in _entry(self._data_dir):
-            return
+        self._newer, records = newer or self._newer, self._records()
+        if self._newer and self._newer.databases and _needs(self._newer) not in records[-1:]:
+            records = [*records[:1], _needs(self._newer)]
+        if records:
+            unrecorded = await _unrecorded(runner, records[-1])
+            self._saw_databases = unrecorded is not None
+            if unrecorded is None:
+                unrecorded = self._assessed[1] if self._assessed else []
+            if (records, unrecorded) != self._assessed or "inspect" not in _entry(self._data_dir):
+                await self._compare(runner, records, unrecorded)
+        self._newer = None
+
+    async def _compare(
+        self, runner: StandbyRunner, records: list[ServerRecord], unrecorded: list[DatabaseNeeds]
+    ) -> None:
         now = replace(records[-1], databases=(*records[-1].databases, *unrecorded))
         check = MachineCheck(runner.server.binaries, NoProgress(), records=records[-1:])
         faults = [str(each) for each in await check.lacks(now) if each.effect is not Effect.WORKS]
@@ -75,25 +85,13 @@ class MachineFit:
             )
         self._assessed = records, unrecorded
 
-    async def _unrecorded(self, runner: StandbyRunner, record: ServerRecord) -> list[DatabaseNeeds]:
-        """The databases with a locale that the record lacks. Only a restart or a reload makes a new record."""
-        if runner.server.pid is None:
-            return self._assessed[1] if self._assessed else []
+    async def needs_inspection(self, runner: StandbyRunner) -> bool:
+        """Decide whether the promotion has to check the indexes. True also if that is unknown."""
         try:
-            rows = await runner.queries.rows(f"SELECT to_json(d) FROM ({DATABASES}) d")  # noqa: S608 - a constant
-        except Unavailable:
-            return self._assessed[1] if self._assessed else []
-        collations, locales = {each.definition for each in record.collations}, locales_in_use(record).keys()
-        return [
-            each
-            for each in (listed_needs(row) for (row,) in rows if row["open"] and row["name"] != "template1")
-            if not (locales >= set(each.locales) and collations >= {used.definition for used in each.collations})
-        ]
-
-    @property
-    def needs_inspection(self) -> bool:
-        """True also if the primary's needs are unknown."""
-        return bool(_entry(self._data_dir).get("inspect", True))
+            await self.assess(runner)
+        except ThreefoldError:
+            return True
+        return not self._saw_databases or bool(_entry(self._data_dir).get("inspect", True))
 
     @property
     def is_unfinished(self) -> bool:
@@ -109,7 +107,8 @@ class MachineFit:
             raise self._refusal
         # A missing extension or locale was reported long before, and must not keep the other databases closed.
         check = MachineCheck(server.binaries, self._progress, tolerates=True, records=self._records())
-        indexes = IndexRebuild(check, self._progress, allowed.exists(), f"run `touch {allowed}`")
+        way_out, own_database = f"run `touch {allowed}`", database_name(runner.conninfo)
+        indexes = IndexRebuild(check, self._progress, allowed.exists(), way_out, stays_open=own_database)
         await runner.stop()
         with reserved(server):
             server.settings |= _KEEP_WAL
@@ -135,6 +134,25 @@ class MachineFit:
 
     def _records(self) -> list[ServerRecord]:
         return [from_json(each) for each in _entry(self._data_dir).get("records", ())]
+
+
+async def _unrecorded(runner: StandbyRunner, record: ServerRecord) -> list[DatabaseNeeds] | None:
+    """List the databases with a locale that the record lacks; None if the standby does not answer.
+
+    Only a restart or a reload of the primary makes a new record.
+    """
+    if runner.server.pid is None:
+        return None
+    try:
+        rows = await runner.queries.rows(f"SELECT to_json(d) FROM ({DATABASES}) d")  # noqa: S608 - a constant
+    except Unavailable:
+        return None
+    collations, locales = {each.definition for each in record.collations}, locales_in_use(record).keys()
+    return [
+        each
+        for each in (listed_needs(row) for (row,) in rows if row["open"] and row["name"] != "template1")
+        if not (locales >= set(each.locales) and collations >= {used.definition for used in each.collations})
+    ]
 
 
 def _needs(record: ServerRecord) -> ServerRecord:

@@ -120,7 +120,7 @@ class Promotion:
             ((last_commit,),) = await self._runner.queries.rows(
                 "SELECT coalesce(pg_last_xact_replay_timestamp()::text, '')"
             )
-            if machine.needs_inspection:
+            if await machine.needs_inspection(self._runner):
                 rebuilt = await machine.promote(self._runner)
             else:
                 await server.promote()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Final
 
 from threefold.engine.recover.conf_files.settings_files import effective
@@ -68,7 +69,8 @@ class SettingsFollower:
 
         An error is listed among the `differences`: outdated settings must not prevent a switch.
         """
-        await self.machine.assess(self._runner, record if isinstance(record, ServerRecord) else None)
+        with suppress(ThreefoldError):  # a promotion compares again, and checks the indexes if that fails too
+            await self.machine.assess(self._runner, record if isinstance(record, ServerRecord) else None)
         trouble, restart = record if isinstance(record, ThreefoldError) else None, False
         if isinstance(record, ServerRecord) and record.document > self._settings_document:
             at_start = await self._runner.queries.rows(

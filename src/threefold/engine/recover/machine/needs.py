@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 
 from threefold.engine.recover.machine import packages
 from threefold.engine.recover.machine.packages import Installer
 from threefold.kernel.sql_text import setting_list
-from threefold.storage.vault.server_record import ServerRecord
+from threefold.storage.vault.server_record import DatabaseNeeds, ServerRecord
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +62,18 @@ def locales_in_use(record: ServerRecord) -> dict[str, str]:
 
 def extensions_in_use(record: ServerRecord) -> set[str]:
     return {name for each in record.databases for name in each.extensions or ()} - {"plpgsql"}
+
+
+def with_databases(record: ServerRecord, databases: Sequence[DatabaseNeeds]) -> ServerRecord:
+    """Put the databases as they are after a replay into a record.
+
+    An extension that the record does not know was created later, so the old server had its package by then.
+    """
+    now = replace(record, databases=databases)
+    if record.installation is None:
+        return now
+    extensions = (*record.installation.extensions, *sorted(extensions_in_use(now) - extensions_in_use(record)))
+    return replace(now, installation=replace(record.installation, extensions=extensions))
 
 
 def preloaded_libraries(record: ServerRecord) -> list[str]:

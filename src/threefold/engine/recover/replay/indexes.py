@@ -11,12 +11,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
 from threefold.engine.health.database_needs import DATABASES, CollationReader, listed_needs, with_contents
 from threefold.engine.recover.machine.check import MachineCheck
+from threefold.engine.recover.machine.needs import with_databases
 from threefold.engine.recover.machine.requirements import Effect
 from threefold.engine.recover.machine.sort_changes import Change, change_of, only_version_differs
 from threefold.kernel.errors import Refused, Unavailable
@@ -72,7 +73,8 @@ class NotOpened(Refused, kind="Refused"):
 class IndexRebuild:
     """``open_anyway``: faults are only named, and their indexes marked as invalid. ``way_out``: how to ask for that.
 
-    ``shows_values``: messages may quote the database; a drill's report must not.
+    ``shows_values``: messages may quote the database; a drill's report must not. ``stays_open``: a database that the
+    caller connects to, and that is therefore never closed.
     """
 
     machine: MachineCheck
@@ -80,6 +82,7 @@ class IndexRebuild:
     open_anyway: bool = False
     way_out: str = ""
     shows_values: bool = True
+    stays_open: str = ""
     rebuilt: dict[str, list[str]] = field(default_factory=dict)  # the names of the indexes, by database
     faults: list[Fault] = field(default_factory=list)
     _single: SingleUser = field(init=False)
@@ -133,7 +136,8 @@ class IndexRebuild:
         """
         usable, reasons = [], {}
         for each in databases:
-            found = await self.machine.lacks(self._record([each])) if self.machine.tolerates else []
+            may_close = self.machine.tolerates and each.name != self.stays_open
+            found = await self.machine.lacks(self._record([each])) if may_close else []
             if lack := next((lack for lack in found if lack.effect is Effect.UNUSABLE), None):
                 reasons[each.name] = str(lack)
             else:
@@ -145,7 +149,7 @@ class IndexRebuild:
         return usable
 
     def _record(self, databases: Sequence[DatabaseNeeds]) -> ServerRecord:
-        return replace(self.machine.records[-1] if self.machine.records else ServerRecord(), databases=databases)
+        return with_databases(self.machine.records[-1] if self.machine.records else ServerRecord(), databases)
 
     async def _databases(self) -> list[DatabaseNeeds]:
         """List them from the first database that can be opened: any may be dropped, or lack its locale."""

@@ -102,6 +102,8 @@ def reserved(server: Server) -> Iterator[None]:
     """In the block, only ``server`` can start on its folder. After an error or a crash, no server can."""
     own = server.settings
     server.settings = {**own, **reserve(server.data_dir)}
-    yield
-    end_reservation(server.data_dir)
-    server.settings = own
+    try:
+        yield
+        end_reservation(server.data_dir)
+    finally:
+        server.settings = own  # a standby's agent uses the same object for its next attempt
