@@ -80,6 +80,17 @@ class Scene:
             request, stores=self.stores, keyring=KEYRING, clock=CLOCK, progress=self.notes, open_log=log
         )
 
+    async def follow_readme_of_export(self):
+        programs, to = self.primary.server.binaries.bin_dir, self.primary.folder / "export"
+        export = partial(eject, keyring=KEYRING, clock=CLOCK, progress=self.notes, programs=lambda _: programs)
+        await export(store=self.stores["S1"], to=to, open_log=(await read_file_log(self.primary)).opens())
+        commands = (to / "README.md").read_text().partition("## Recover")[2].split("```")[1].rstrip()
+        account, self.here.server.data_dir = self.primary.server.account, to / "recovered"
+        if account.popen():
+            chown_tree(to, account)
+        script = f'{commands} -o "-p {self.here.server.port} -c listen_addresses=127.0.0.1"'
+        return subprocess.run(["/bin/sh", "-c", script], capture_output=True, text=True, check=False, **account.popen())
+
     async def can_be_started(self):
         try:
             await self.here.server.start()
@@ -268,15 +279,27 @@ async def test_a_replica_for_patroni_is_refused_and_an_export_rebuilds_with_stoc
             await make_replica(deps, now.into, source=now.primary.dsn())
         assert not now.into.exists()
 
-        programs, to = now.primary.server.binaries.bin_dir, now.primary.folder / "export"
-        export = partial(eject, keyring=KEYRING, clock=CLOCK, progress=now.notes, programs=lambda _: programs)
-        await export(store=now.stores["S1"], to=to, open_log=log)
-        commands = (to / "README.md").read_text().partition("## Recover")[2].split("```")[1].rstrip()
-        account, now.here.server.data_dir = now.primary.server.account, to / "recovered"
-        if account.popen():
-            chown_tree(to, account)
-        script = f'{commands} -o "-p {now.here.server.port} -c listen_addresses=127.0.0.1"'
-        ran = subprocess.run(["/bin/sh", "-c", script], capture_output=True, text=True, check=False, **account.popen())
+        ran = await now.follow_readme_of_export()
         assert "indexes of database desk rebuilt for this machine (REINDEX): 1" in ran.stdout, ran.stderr
         assert await missed_logins(now.here) == 0
         assert await missed_logins(now.here, "later\\ one") == 0
+
+
+@pytest.mark.extra
+async def test_an_export_checks_every_database_also_after_a_fault():
+    async with scene() as now:
+        for name in ("first", "desk", "last"):
+            await create_desk(now.primary, name)
+        for name in ("first", "last"):
+            await now.primary.sql("CREATE UNIQUE INDEX once ON users (lower(login))", dbname=name)
+            await now.primary.sql("INSERT INTO users VALUES ('Ida'), ('ida')", dbname=name)
+        await now.snapshot()
+        ran = await now.follow_readme_of_export()
+        assert ran.stderr.count("a key occurs more than once: (ida)") == 2, ran.stderr
+        assert ran.stderr.endswith("are not right here: first last\n")
+        assert not await now.can_be_started()
+
+        conf = now.here.server.data_dir / "postgresql.conf"
+        conf.write_text(conf.read_text().rpartition("data_directory")[0])  # as the README says
+        assert await now.can_be_started()
+        assert await missed_logins(now.here) == 0

@@ -192,7 +192,8 @@ root: `chown -R postgres {_quoted(written.to)}`, then `su postgres`.
 `{SCRIPT}` replays the WAL before a client can connect. If this machine sorts text differently than the old server did,
 it runs REINDEX for the affected indexes, or names the rows that prevent that; without it, queries would miss rows.
 After such an error, no server can start on the folder. To open it nevertheless and repair it, delete the line with
-`data_directory` at the end of its `postgresql.conf`, and run the last command.
+`data_directory` at the end of its `postgresql.conf`, and run the last command. Keep the application stopped until you
+have corrected the named rows, and `reindexdb --all` has succeeded.
 
 The server listens on port {written.port}; for another one add `-o "-p 5433"` to the last line.
 `psql -h /tmp -p {written.port} postgres` connects to it. Only this user can

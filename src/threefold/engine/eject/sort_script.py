@@ -43,7 +43,7 @@ list() {{
 if pg_ctl status -D "$data" >/dev/null; then echo "error: a server is running on $data" >&2; exit 1; fi
 umask 077
 unset name
-printf '\\n%s\\n' "$lock" >>"$data/postgresql.conf"
+grep -qxF "$lock" "$data/postgresql.conf" || printf '\\n%s\\n' "$lock" >>"$data/postgresql.conf"
 rm -f "$data/recovery.conf"
 socket=$(mktemp -d)
 server -c listen_addresses= -c unix_socket_directories="$socket" -c hot_standby=off -c max_worker_processes=0 &
@@ -55,12 +55,18 @@ kill -INT "$(head -n 1 "$data/postmaster.pid")"
 wait $! || fail
 rmdir "$socket"
 list template1 || list postgres || fail
+wrong=
 while IFS= read -r name; do
   name=$(printf %b "$name")
-  single <<'SQL' || fail
+  before=$(wc -c <"$data.log")
+  single <<'SQL' || {{ tail -c "+$((before + 1))" "$data.log" >&2; wrong="$wrong $name"; }}
 {sql}
 SQL
 done <"$data/databases.txt"
+if [ -n "$wrong" ]; then
+  printf 'error: the server is not opened, because these databases are not right here:%s\\n' "$wrong" >&2
+  exit 1
+fi
 grep -vxF "$lock" "$data/postgresql.conf" >"$data/postgresql.conf.new"
 mv "$data/postgresql.conf.new" "$data/postgresql.conf"
 rm "$data/databases.txt"
