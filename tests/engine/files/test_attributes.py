@@ -116,7 +116,10 @@ async def test_a_held_back_feature_is_named_and_the_attributes_follow(
         done = await _restore(stores, early := root.with_name("early"))
         assert ((early / "in/shared").stat().st_mode & 0o777, done.without_attributes.count) == (0o600, 2)
         access = access_in(root)
+        if os.geteuid() == 0:
+            os.chown(root / "in/shared", 4001, 4001)
         await _restore(stores, root, existing=Existing.ADOPT, trusted_before_ns=0)
+        assert (root / "in/shared").stat().st_uid == os.geteuid()
         assert access_in(root) == access, "a file lost the ACL that the stores lack"
         before = _stored_bytes(stores)
         reasons.clear()

@@ -5,11 +5,14 @@ from __future__ import annotations
 import errno
 import os
 import random
+import shutil
+import subprocess
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.support.postgres.cluster import small_disk
 from tests.support.storage.written_versions import FOLDER, MTIME_NS, Content, Link, WrittenSet, found_in
 from threefold.engine.files import holes, restore_disk
 from threefold.engine.files import restore as module
@@ -218,6 +221,18 @@ async def test_a_full_disk_leaves_no_half_file_and_the_next_run_continues(
     assert found_in(tmp_path) == {b"": FOLDER, b"small": b"1"}
     assert (await _restore(written, tmp_path)).fetched == len(LARGE)
     assert found_in(tmp_path) == {b"": FOLDER, b"large": LARGE, b"small": b"1"}
+
+
+@pytest.mark.long
+async def test_a_set_with_a_mount_inside_leaves_the_reserve_of_each_disk(tmp_path: Path) -> None:
+    files = {b"%d" % number: random.Random(number).randbytes(20_000) for number in range(150)}
+    written = await _stored({b"": FOLDER, b"other": FOLDER, b"other/one": b"1", **files})
+    with small_disk(2) as disk:
+        (inner := disk / "other").mkdir()
+        subprocess.run(["/usr/bin/mount", "--bind", tmp_path, inner], check=True)
+        done = await _restore(written, disk, all_must_fit=False)
+        assert (done.no_room > 0, (tmp_path / "one").read_bytes()) == (True, b"1")
+        assert shutil.disk_usage(disk).free > 20_000
 
 
 async def test_an_interrupted_large_file_is_continued_without_the_data_of_another_version(tmp_path: Path) -> None:

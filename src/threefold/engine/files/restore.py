@@ -217,8 +217,8 @@ class _Restore:
         return found
 
     async def fetch(self, target: Path) -> None:
-        if not any(target in each.parents for each in mounted_within(target)):  # one disk
-            await self.in_thread(self._writer.room.plan, self._work, _on_its_disk(target))
+        mounted = [each for each in mounted_within(target) if target in each.parents]
+        await self.in_thread(self._writer.room.plan, self._work, _on_its_disk(target), mounted)
         total, reads = await self.in_thread(self._work.take_needed)
         if total and os.statvfs(_on_its_disk(target)).f_flag & os.ST_RDONLY:
             raise OSError(errno.EROFS, os.strerror(errno.EROFS))

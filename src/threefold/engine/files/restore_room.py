@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -26,25 +26,38 @@ def free_bytes(place: int | Path) -> int | None:
     return disk.f_frsize * (disk.f_bavail if os.geteuid() else disk.f_bfree) if disk.f_blocks else None
 
 
+def _free_if_visible(place: Path) -> int | None:
+    try:
+        return free_bytes(place)
+    except OSError:  # the set may have no file there
+        return None
+
+
 class Room:
     """``given_up``: the files that do not fit, with the reasons. Thread-safe after `plan`."""
 
     def __init__(self) -> None:
         self.given_up: dict[bytes, str] = {}
-        self._reserve: int | None = None  # None: everything fits
+        self._may_not_fit = False
+        self._reserves: dict[int, int] = {}  # by device
         self._unfinished: dict[bytes, int] = {}  # the large files that are being written, with their sizes
         self._freed = 0  # how many of them were given up
         self._tried_after: dict[bytes, int] = {}  # the value of ``_freed`` at a file's last failed write
         self._lock = threading.Lock()
 
-    def plan(self, work: WorkList, target: Path) -> None:
-        """Remove the files that cannot fit from the work list. Raises OSError."""
+    def plan(self, work: WorkList, target: Path, mounted: Sequence[Path]) -> None:
+        """Remove the files that cannot fit from the work list. Raises OSError.
+
+        ``mounted``: the mount points below ``target``. With any, only a write shows which disk a file needs.
+        """
         free, (least, most) = free_bytes(target), work.needed_bytes()
-        if free is None or most <= free:
+        spaces = [free, *map(_free_if_visible, mounted)]
+        self._may_not_fit = any(each is not None and each < most for each in spaces)
+        if free is None or mounted or not self._may_not_fit:
             return
-        self._reserve, left_out = min(_RESERVE_BYTES, free // 20), {}
+        reserve, left_out = self._reserve_of(target, free), {}
         for path, at_least in work.largest_files():  # read to its end, because the list is changed afterwards
-            if least <= free - self._reserve:
+            if least <= free - reserve:
                 continue
             least, left_out[path] = (
                 least - at_least,
@@ -55,9 +68,13 @@ class Room:
 
     def is_short(self, descriptor: int, data: bytes) -> bool:
         """Whether writing this chunk would use the reserve. Raises OSError."""
-        if self._reserve is None or (free := free_bytes(descriptor)) is None:
+        if not self._may_not_fit or (free := free_bytes(descriptor)) is None:
             return False
-        return free < self._reserve + sum(end - start for start, end in data_ranges(data))
+        return free < self._reserve_of(descriptor, free) + sum(end - start for start, end in data_ranges(data))
+
+    def _reserve_of(self, place: int | Path, free: int) -> int:
+        """Return the reserve of a disk, which the first look at its free space decides."""
+        return self._reserves.setdefault(os.stat(place).st_dev, min(_RESERVE_BYTES, free // 20))  # noqa: PTH116 - also a descriptor
 
     def begin(self, path: bytes, length: int) -> None:
         with self._lock:
