@@ -14,11 +14,13 @@ import pytest
 from tests.support.sites.lost_site import sheet_commands
 from tests.support.storage.memory import MemoryStore
 from threefold.assembly.bootstrap.components import open_stores
+from threefold.assembly.bootstrap.find_systems import Search
 from threefold.assembly.bootstrap.recovery_sheet import ServerFacts, has_sheet, write_sheet
 from threefold.assembly.bootstrap.stored_settings import StoredSettings
+from threefold.assembly.local.from_stores import disks
 from threefold.assembly.local.from_stores.folder import draft_of, write_folder
 from threefold.assembly.local.from_stores.given import given_stores
-from threefold.assembly.local.from_stores.members import members_of
+from threefold.assembly.local.from_stores.members import members_of, voters_among
 from threefold.assembly.local.from_stores.reading import Promotion, Reading, _promotion
 from threefold.assembly.local.from_stores.review import GROUPS, HARMLESS, WHOLE_SECTIONS
 from threefold.assembly.local.from_stores.successor import point_at_recovered, remove_mark
@@ -27,11 +29,15 @@ from threefold.assembly.settings.drill import DrillPlan
 from threefold.assembly.settings.sections import Settings, load, section_of
 from threefold.assembly.settings.toml_tables import to_text, with_keys_switched_on
 from threefold.cli.store import hidden_objects
+from threefold.engine.failover.switching.journal import SwitchJournal
+from threefold.engine.failover.switching.steps import StepKind
 from threefold.engine.health.applications import Application, presets
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import Refused
+from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.keys import Keyring
+from threefold.storage.quorum.announcements import encode_announcement
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
+from threefold.storage.quorum.object_keys import FORMAT, announcement_key, epoch_key
 from threefold.storage.quorum.store_status import Format
 from threefold.storage.stores.store import Unknown
 
@@ -150,8 +156,40 @@ def test_after_a_fail_over_the_last_active_site_comes_back(tmp_path: Path) -> No
 async def test_an_unread_journal_of_switches_is_named(has_switched: bool) -> None:
     store, warnings = MemoryStore(), []
     store.objects |= {"switches/00000001/00": b"x"} if has_switched else {}
-    assert await _promotion({"S1": store}, Keyring(b"k" * 32), SystemClock(), warnings) is None
+    assert await _promotion({"S1": store}, _reading(), SystemClock(), warnings) is None
     assert len(warnings) == has_switched
+
+
+async def test_a_fail_over_is_read_after_a_store_was_replaced() -> None:
+    reading, warnings = _reading(membership=Membership(2, ("a", "b", "d"), "c", "d")), []
+    now, keyring = reading.membership, reading.keyring
+    stores = {name: MemoryStore(name) for name in now.stores}
+    for name, store in stores.items():
+        store.objects |= {FORMAT: Format(1, keyring.key_id, name).encode(), epoch_key(1): b""}
+        for each in (Membership(1, ("a", "b"), "c", "d"), now):
+            store.objects[announcement_key(each.generation)] = encode_announcement(each, keyring)
+    journal = SwitchJournal(stores, keyring, SystemClock(), primary_site="primary", membership=now)
+    switch = await journal.order(to="eu", reason="a test")
+    for kind in (StepKind.FENCED, StepKind.PROMOTING, StepKind.SERVING):
+        switch = await journal.propose(switch, kind, dsn="host=eu")
+    del stores["b"]
+    assert await _promotion(stores, reading, SystemClock(), warnings) == Promotion(1, "eu", "host=eu")
+    assert warnings == []
+
+
+def test_only_the_stores_that_vote_today_are_asked_for_the_last_switch() -> None:
+    stores = [*STORES, STORES[0] | {"name": "d", "endpoint": "https://d.invalid", "replaces": "c"}]
+    for now, voters in ((INITIAL_MEMBERSHIP, "ac"), (Membership(1, ("a", "b"), "c", "d"), "a")):
+        members = _members(_reading({"store": stores}, ids="acd", membership=now), "acd")
+        assert [each.store.endpoint for each in voters_among(members, now)] == [f"https://{x}.invalid" for x in voters]
+
+
+async def test_a_disk_that_cannot_be_searched_is_not_taken_for_an_empty_one(tmp_path: Path, monkeypatch) -> None:
+    (tmp_path / "journal").mkdir()
+    monkeypatch.setattr(disks, "_buckets", lambda *_: ["dr"])
+    monkeypatch.setattr(disks, "search_store", AsyncMock(return_value=Search(trouble=Unknown("no answer"))))
+    with pytest.raises(Unavailable, match=f"cannot search {tmp_path}: no answer"):
+        await disks.located(*given_stores([str(tmp_path)], Dialogue()), None, SystemClock())
 
 
 async def test_a_new_folder_without_locks_looks_for_hidden_objects(tmp_path: Path, monkeypatch) -> None:

@@ -135,10 +135,11 @@ async def test_the_errors_name_what_the_stores_hold(place: Path) -> None:
         assert "--release" not in refusal["hint"]  # its dsn names a living site
 
         typed = ["init", "typed", "--from-stores", *store_options(first, second)]
-        mistyped = await here.run(*typed, **secrets | {"S2_SECRET": "x"})
-        again, recover, up = map(shlex.split, mistyped["next_steps"])
-        assert (again[1:], "--from" in recover, "--service" in up) == (typed, False, systemd_runs())
-        assert (await here.run(*again[1:], **secrets))["credentials"] == ["S1", "S2"]
+        mistyped = await here.run(*typed, code=1, **secrets | {"S2_SECRET": "x"})
+        assert f"127.0.0.1:{second.port}, and repeat the command" in mistyped["hint"]
+        assert not (place / "typed").exists()
+        recover, up = map(shlex.split, (await here.run(*typed, **secrets))["next_steps"])
+        assert ("--from" in recover, "--service" in up) == (False, systemd_runs())
 
         third.kill()
         assert "what they hold is unknown" in (await here.from_stores("other", third, code=1))["error"]

@@ -22,8 +22,8 @@ from threefold.assembly.local.from_stores.credentials import add_credentials, wa
 from threefold.assembly.local.from_stores.disks import located
 from threefold.assembly.local.from_stores.folder import draft_of, write_folder
 from threefold.assembly.local.from_stores.given import GivenStore, given_stores, serving_disks
-from threefold.assembly.local.from_stores.members import Member, members_of
-from threefold.assembly.local.from_stores.reading import Reading, read_system
+from threefold.assembly.local.from_stores.members import Member, members_of, voters_among
+from threefold.assembly.local.from_stores.reading import Reading, read_system, with_last_switch
 from threefold.assembly.local.from_stores.review import Held
 from threefold.assembly.local.from_stores.successor import has_own_database
 from threefold.assembly.local.from_stores.system_choice import choose_system
@@ -36,7 +36,7 @@ from threefold.cli.shared.common import ask_opener, execute, opener_from
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.words import moment
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.wrapped_keys import Opener, WrongOpener
 from threefold.operations.upkeep.hidden.signs import naming_hidden_systems
@@ -109,12 +109,8 @@ def init_from_stores(given: InitOptions) -> None:
 
     made = execute(work(), output)
     sheet = write_sheet(made.settings, made.reading.facts, SystemClock().now())
-    unread = _unread(made, stores)
-    commands = _next_commands(made, str(given.folder), expects_more=bool(unread))
-    if unread:
-        again = ["threefold", "init", str(given.folder), "--from-stores"]
-        commands.insert(0, shlex.join([*again, *(word for each in given.store or [] for word in ("--store", each))]))
-    output.result(_facts(made) | {"sheet": sheet, "next_steps": commands}, *_lines(made, unread, commands))
+    commands = _next_commands(made, str(given.folder))
+    output.result(_facts(made) | {"sheet": sheet, "next_steps": commands}, *_lines(made, commands))
 
 
 async def make_folder(
@@ -128,6 +124,7 @@ async def make_folder(
         name, stores = await choose_system(stores, request.name, dialogue)
         reading = await _read(stores, name, request, dialogue)
     members = members_of(stores, reading)
+    reading = await with_last_switch(reading, voters_among(members, reading.membership), SystemClock())
     used = [each.given for each in members]
     left_out = [
         f"{each.address} is left out: it is not, or no longer, a store of {name}" for each in stores if each not in used
@@ -135,6 +132,7 @@ async def make_folder(
     reading = replace(reading, warnings=(*reading.warnings, *left_out))
     for warning in reading.warnings:
         output.warn(escape(warning))
+    _refuse_unread(stores, members, reading)
     draft = draft_of(folder, reading, members, port=request.port, served=request.for_drill)
     offered = [each for each in draft.held if each.may_use and (each.concerns_drill or not request.for_drill)]
     accepted = _accepted(offered, request, dialogue, output)
@@ -175,16 +173,21 @@ def _accepted(offered: Sequence[Held], request: Request, dialogue: Dialogue, out
     return accepted
 
 
-def _unread(made: Made, stores: Sequence[GivenStore]) -> list[GivenStore]:
-    """The stores that were given with a key but not read, if only one was: a typing error must not cost commits."""
-    if sum(each.answers for each in made.members) >= QUORUM:
-        return []
-    return [each for each in stores if not each.lacks_key and each.name not in made.reading.answering]
+def _refuse_unread(stores: Sequence[GivenStore], members: Sequence[Member], reading: Reading) -> None:
+    """Raise Unavailable if only one store was read although more were given: a typing error must not cost commits."""
+    read = [each.given.address for each in members if each.given and each.answers]
+    unread = [each.address for each in stores if not each.lacks_key and each.name not in reading.answering]
+    if unread and len(read) < QUORUM:
+        raise Unavailable(
+            f"only {read[0]} was read, and it may lack the newest settings and the last commits; no folder was made",
+            hint=f"check the address and the key of {' and of '.join(unread)}, and repeat the command. Only if no "
+            "second store is left, give just this one",
+        )
 
 
-def _next_commands(made: Made, folder: str, *, expects_more: bool) -> list[str]:
+def _next_commands(made: Made, folder: str) -> list[str]:
     answering = [each.name for each in made.members if each.answers]
-    only = ["--from", *answering] if len(answering) < QUORUM and not expects_more else []
+    only = ["--from", *answering] if len(answering) < QUORUM else []
     commands = later_commands(made.settings, folder, made.reading.facts, *only)
     if not systemd_runs():
         commands = [each.removesuffix(" --service") for each in commands]
@@ -225,7 +228,7 @@ def _held_facts(held: Held) -> dict[str, Any]:
     return {"keys": list(map(dotted, held.paths)), "lines": held.lines, "why": held.why, "give_again": held.lacks}
 
 
-def _lines(made: Made, unread: Sequence[GivenStore], commands: Sequence[str]) -> Iterator[str]:
+def _lines(made: Made, commands: Sequence[str]) -> Iterator[str]:
     settings = made.settings
     yield f"[bold]{escape(str(settings.folder))}[/] has the settings and the key of [bold]{settings.system.name}[/]."
     yield ""
@@ -238,20 +241,18 @@ def _lines(made: Made, unread: Sequence[GivenStore], commands: Sequence[str]) ->
         escape, held_lines(made.held, f"\nSwitched off in threefold.toml; to use a line, remove its {OFF}mark:")
     )
     if sum(each.answers for each in made.members) < QUORUM:
-        yield f"\n[yellow]{escape(wrapped(_printable(_one_store(made, unread))))}[/]"
+        yield f"\n[yellow]{escape(wrapped(_printable(_one_store(made))))}[/]"
     yield ""
     yield from (f"{'Next:' if number == 0 else '':7}{escape(each)}" for number, each in enumerate(commands))
 
 
-def _one_store(made: Made, unread: Sequence[GivenStore]) -> str:
+def _one_store(made: Made) -> str:
     (name,) = (each.name for each in made.members if each.answers)
-    text = f"Only {name} was read, and it may lack the last commits. "
-    if unread:
-        has_disk = any(each.folder for each in (*made.settings.store, *(each.store for each in unread)))
-        text += f"Check the address and the key of {' and of '.join(each.address for each in unread)}, "
-        text += f"{'delete the new folder, ' * has_disk}and repeat this command. "
-        text += f"Only if no second store is left, add --from {name} to `recover`. "
-    return f"{text}With one store, the recovered database needs a new log to be protected: {NEW_LOG_PAGE}"
+    return (
+        f"Only {name} was read, and it may lack the newest settings and the last commits. If a second store is left, "
+        "make a new folder from both. With one store, the recovered database needs a new log to be protected: "
+        f"{NEW_LOG_PAGE}"
+    )
 
 
 def _summary(made: Made) -> Iterator[tuple[str, str]]:

@@ -18,6 +18,7 @@ from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.sigv4 import Signer
 
 _TIMEOUT_S: Final = 30.0
+_AGAIN: Final = "run the command again, or leave that folder out"
 
 
 async def located(given: GivenStore, name: str | None, clock: Clock) -> GivenStore:
@@ -28,7 +29,7 @@ async def located(given: GivenStore, name: str | None, clock: Clock) -> GivenSto
     systems = [
         f"{bucket}/{path}".rpartition("/")[::2]
         for bucket in buckets
-        for path in (await search_store(replace(given.config(), url=bucket))).paths
+        for path in await _paths(given, bucket)
         if path.isprintable() and NAME.fullmatch(path.rpartition("/")[2])
     ]
     systems = [(url, system) for url, system in systems if system == name] or systems
@@ -42,6 +43,14 @@ async def located(given: GivenStore, name: str | None, clock: Clock) -> GivenSto
     return given.changed(url=next(iter(urls or buckets), given.store.url))
 
 
+async def _paths(given: GivenStore, bucket: str) -> list[str]:
+    """List the paths of a bucket's systems. Raises Unavailable if the search was incomplete, and has found none."""
+    found = await search_store(replace(given.config(), url=bucket))
+    if found.trouble and not found.paths:
+        raise Unavailable(f"cannot search {given.address}: {found.trouble.reason}", hint=_AGAIN)
+    return found.paths
+
+
 def _buckets(given: GivenStore, now: datetime) -> list[str]:
     """Ask the server that `serving_disks` has started on this machine. Raises Unavailable."""
     host = (given.store.endpoint or "").removeprefix("http://")
@@ -49,6 +58,10 @@ def _buckets(given: GivenStore, now: datetime) -> list[str]:
     try:
         with closing(http.client.HTTPConnection(host, timeout=_TIMEOUT_S)) as connection:
             connection.request("GET", "/", headers=signer.sign("GET", "/", "", {}, hashlib.sha256().hexdigest(), now))
-            return re.findall(r"<Name>([^<]+)</Name>", connection.getresponse().read().decode())
+            response = connection.getresponse()
+            if response.status == http.client.OK:
+                return re.findall(r"<Name>([^<]+)</Name>", response.read().decode())
+            reason = f"its server answered {response.status}"
     except (OSError, http.client.HTTPException) as error:
-        raise Unavailable(f"cannot list the buckets in {given.address}: {error}", hint="run it again") from None
+        reason = str(error)
+    raise Unavailable(f"cannot list the buckets in {given.address}: {reason}", hint=_AGAIN)

@@ -17,6 +17,7 @@ from threefold.assembly.local.from_stores.given import GivenStore
 from threefold.assembly.local.from_stores.reading import Reading
 from threefold.assembly.settings.toml_tables import Tables
 from threefold.kernel.errors import BadInput, Refused
+from threefold.storage.quorum.membership import Membership
 from threefold.storage.quorum.store_status import Format
 from threefold.storage.stores.address import StoreConfig, location_of
 
@@ -77,6 +78,12 @@ def members_of(given: Sequence[GivenStore], reading: Reading) -> list[Member]:
         )
     answering = {name for name, each in chosen.items() if each.name in reading.answering}
     return [Member(table, chosen.get(table["name"]), table["name"] in answering) for table in tables]
+
+
+def voters_among(members: Sequence[Member], now: Membership) -> list[GivenStore]:
+    """List the given stores that answer and vote. During a replacement, the new and the old store may not."""
+    names = now.stores or [each.name for each in members if "replaces" not in each.table]
+    return [each.given for each in members if each.given and each.answers and each.name in names]
 
 
 def is_at(given: GivenStore, table: Tables) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from psycopg.conninfo import make_conninfo
@@ -53,8 +53,8 @@ class Promotion:
 class Reading:
     """``settings.number`` is 0 if the stores have none: the tables are then made from the log.
 
-    ``formats``: of the stores that answer and have the log, by their given names. ``sources``: the path from which each
-    set of files was last stored, if it was read.
+    ``formats``: of the stores that answer and have the log, by their given names. ``promotion``: None until
+    `with_last_switch`. ``sources``: the path from which each set of files was last stored, if it was read.
     """
 
     keyring: Keyring = field(repr=False)
@@ -71,9 +71,7 @@ class Reading:
 async def read_system(given: Sequence[GivenStore], name: str, opener: Callable[[], Opener], clock: Clock) -> Reading:
     """Open the keys with the passphrase or the shares, and read the system. Raises ThreefoldError."""
     async with AsyncExitStack() as closing:
-        opened = {each.name: open_store(each.config(name)) for each in given if not each.lacks_key}
-        for store in opened.values():
-            closing.push_async_callback(store.close)
+        opened = _opened([each for each in given if not each.lacks_key], name, closing)
         answers = dict(zip(opened, await asyncio.gather(*map(holds_system, opened.values())), strict=True))
         stores = {each: opened[each] for each, answer in answers.items() if answer is True}
         warnings = [_unusable(each, answers.get(each.name), name) for each in given if each.name not in stores]
@@ -84,8 +82,8 @@ async def read_system(given: Sequence[GivenStore], name: str, opener: Callable[[
         newest = await read_newest(stores, keyring, name)
         addresses = {each.name: each.address for each in given}
         warnings += _doubts(newest, [each for each in stores if each not in newest.silent], addresses)
-        vault, promotion = Vault(stores, keyring, clock), await _promotion(stores, keyring, clock, warnings)
-        sources = await _sources(stores, keyring, clock, warnings) if promotion or not newest.settings else {}
+        vault = Vault(stores, keyring, clock)
+        sources = {} if newest.settings else await _sources(stores, keyring, clock, warnings)
         settings = newest.settings or StoredSettings(name, await _tables_of_log(vault, sources))
         bodies = await asyncio.gather(*(store.read(object_keys.FORMAT) for store in stores.values()))
         return Reading(
@@ -95,10 +93,30 @@ async def read_system(given: Sequence[GivenStore], name: str, opener: Callable[[
             tuple(stores),
             await _membership(stores, keyring),
             await facts_of_snapshot(vault, settings.superuser),
-            promotion,
+            None,
             sources,
             tuple(warnings),
         )
+
+
+async def with_last_switch(reading: Reading, voters: Sequence[GivenStore], clock: Clock) -> Reading:
+    """Add the last fail-over, and the paths of the files at its site.
+
+    ``voters``: the given stores that vote today. A store that was replaced knows no later switch.
+    """
+    async with AsyncExitStack() as closing:
+        stores, warnings = _opened(voters, reading.settings.system, closing), list(reading.warnings)
+        promotion, sources = await _promotion(stores, reading, clock, warnings), reading.sources
+        if promotion and not sources:
+            sources = await _sources(stores, reading.keyring, clock, warnings)
+        return replace(reading, promotion=promotion, sources=sources, warnings=tuple(dict.fromkeys(warnings)))
+
+
+def _opened(given: Sequence[GivenStore], system: str, closing: AsyncExitStack) -> dict[str, ObjectStore]:
+    opened = {each.name: open_store(each.config(system)) for each in given}
+    for store in opened.values():
+        closing.push_async_callback(store.close)
+    return opened
 
 
 def _unusable(given: GivenStore, answer: bool | Unknown | None, system: str) -> str:
@@ -138,16 +156,17 @@ async def _membership(stores: Mapping[str, ObjectStore], keyring: Keyring) -> Me
 
 
 async def _promotion(
-    stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, warnings: list[str]
+    stores: Mapping[str, ObjectStore], reading: Reading, clock: Clock, warnings: list[str]
 ) -> Promotion | None:
     """Read the last fail-over. Adds a warning if there may have been one: its journal needs two stores."""
     listings = await asyncio.gather(*(store.list("switches", limit=1) for store in stores.values()))
     if not any(isinstance(page, Unknown) or page.objects for page in listings):
         return None
     if len(stores) >= QUORUM:
+        journal = SwitchJournal(stores, reading.keyring, clock, primary_site="primary", membership=reading.membership)
         with suppress(ThreefoldError, TimeoutError):
             async with asyncio.timeout(_JOURNAL_TIMEOUT_S):
-                switches = await SwitchJournal(stores, keyring, clock, primary_site="primary", by="").read()
+                switches = await journal.read()
             last = next((each for each in reversed(switches.all) if each.took_over), None)
             return Promotion(last.number, last.target, last.dsn or "") if last else None
     warnings.append(
