@@ -18,4 +18,6 @@ def test_only_a_running_up_is_stopped_before_it_is_started(tmp_path: Path) -> No
 
 def test_the_image_names_the_command_of_the_sheet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("THREEFOLD_IMAGE", "1")
-    assert up_step(tmp_path, "the database").endswith(":  docker compose up --detach db threefold threefold-guard")
+    step = up_step(tmp_path, "the database")
+    assert f"threefold up {tmp_path} --admin postgres" in step
+    assert step.endswith("docker-compose.md:  docker compose up --detach db threefold threefold-guard")

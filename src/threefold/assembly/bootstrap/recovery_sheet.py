@@ -33,6 +33,7 @@ from threefold.storage.vault.server_record import ServerRecord
 
 SHEET: Final = Path("recovery-sheet.html")
 COMPOSE_UP: Final = "docker compose up --detach db threefold threefold-guard"  # `threefold up`, for the image
+IN_COMPOSE_HOWTO: Final = "With the file of docs/howto/docker-compose.md"
 _APPLICATION: Final = "threefold sheet"
 _PRIMARY_TIMEOUT_S: Final = 10.0
 _IN_IMAGE: Final = "docker compose run --rm --no-deps threefold-recover"

@@ -12,7 +12,14 @@ from typing import Any, Final
 from psycopg.conninfo import conninfo_to_dict
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.recovery_sheet import COMPOSE_UP, ServerFacts, facts_of_primary, in_image, write_sheet
+from threefold.assembly.bootstrap.recovery_sheet import (
+    COMPOSE_UP,
+    IN_COMPOSE_HOWTO,
+    ServerFacts,
+    facts_of_primary,
+    in_image,
+    write_sheet,
+)
 from threefold.assembly.local.create import checked_passphrase, refuse_unless_new, store_ports
 from threefold.assembly.local.home import REPLICATION_USER
 from threefold.assembly.local.init_database.files import FileChoice, name_from
@@ -76,7 +83,7 @@ def init_database(given: InitOptions, database: str, own_passphrase: str | None,
 def _next_step(folder: Path) -> list[str]:
     up = f"threefold up {escape(shlex.quote(str(folder)))} --admin postgres"
     if in_image():
-        return [f"Next:  {COMPOSE_UP}", f"       The service threefold runs `{up}`."]
+        return [f"Next:  start the container that runs `{up}`.", f"       {IN_COMPOSE_HOWTO}:", f"       {COMPOSE_UP}"]
     return [f"Next:  {up}", "       Without --admin, it only shows what PostgreSQL needs."]
 
 

@@ -14,7 +14,7 @@ from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.bootstrap.files_secrets import all_excluded
-from threefold.assembly.bootstrap.recovery_sheet import COMPOSE_UP, in_image
+from threefold.assembly.bootstrap.recovery_sheet import COMPOSE_UP, IN_COMPOSE_HOWTO, in_image
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.up_lock import is_free
 from threefold.assembly.settings.sections import Settings
@@ -156,8 +156,10 @@ def up_step(folder: Path, what: str) -> str:
     """`up` makes commits wait only at its start. A running one may be waiting for this server, or be past that."""
     name = escape(shlex.quote(str(folder)))
     command = f"threefold up {name} --admin postgres"
+    if is_free(folder) and in_image():
+        return f"To protect {what} again, start the container that runs `{command}`. {IN_COMPOSE_HOWTO}:  {COMPOSE_UP}"
     if is_free(folder):
-        return f"To protect {what} again:  {COMPOSE_UP if in_image() else command}"
+        return f"To protect {what} again:  {command}"
     return (
         "`threefold up` is running. Unless it was started after the old server stopped, "
         f"restart it to protect {what} again:  threefold down {name}; {command}"
