@@ -28,9 +28,7 @@ _FILE_HINTS = {
 _GRANT = 'on the primary: ALTER ROLE "<role>" LOGIN REPLICATION; GRANT pg_monitor TO "<role>";'
 _CREATE = 'CREATE ROLE "<role>" LOGIN REPLICATION PASSWORD \'...\'; GRANT pg_monitor TO "<role>";'
 # PostgreSQL gives the same answer to a wrong password and to a role that does not exist.
-_OR_CREATE = (
-    f"`up --admin` sets only a new role's password; if the role does not exist yet, run on the primary:\n{_CREATE}"
-)
+_OR_CREATE = f"if the role does not exist yet, run on the primary:\n{_CREATE}"
 _HBA = (
     "allow it in the primary's pg_hba.conf: a line `host replication <role> <our address> scram-sha-256`, then reload"
     "; with Patroni or CloudNativePG, add it to their pg_hba list"

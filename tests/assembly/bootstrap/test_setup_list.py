@@ -72,8 +72,8 @@ def test_two_stores_in_one_place_are_not_independent(tmp_path: Path, stores: tup
 def test_a_store_that_does_not_answer_is_replaced_before_a_survivor(tmp_path: Path) -> None:
     _items(tmp_path, Host(), tuple(map(LOCAL.format, (1, 2, 3))))
     config = tmp_path / "threefold.toml"
-    for silent, command in (([], "replace S3"), (["S2"], "replace S2"), (["S1", "S2"], "store status")):
-        assert command in decide(load(config), config, Host(), [], None, silent=silent)[2].command
+    for silent, command in {"": "replace S3", "S2": "replace S2", "S1 S2": "status", "S1 S2 S3": "status"}.items():
+        assert f"store {command}" in decide(load(config), config, Host(), [], None, silent=silent.split())[2].command
 
 
 def test_hints_name_the_way_in_which_this_user_starts_threefold(tmp_path, monkeypatch) -> None:

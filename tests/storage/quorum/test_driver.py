@@ -72,7 +72,7 @@ class _Refusing(MemoryStore):
 
 async def test_two_empty_stores_do_not_hide_the_error_of_the_third() -> None:
     stores = {"S1": MemoryStore("S1"), "S2": _Refusing("S2"), "S3": MemoryStore("S3")}
-    with pytest.raises(Unavailable, match=r"S1 and S3 answer, but are empty \(S2: 403 SignatureDoesNotMatch\)"):
+    with pytest.raises(Unavailable, match="S1: answers, but is empty; S2: 403 SignatureDoesNotMatch; S3: answers"):
         await Driver(stores, SystemClock()).run(_read_formats_for_ever(), timeout_s=_TIMEOUT_S)
 
 

@@ -18,6 +18,7 @@ from threefold.storage.quorum.store_status import NEW_LOG_PAGE, read_store_statu
 from threefold.storage.stores.store import Page
 
 _TIMEOUT_S: Final = 10.0
+_IF_EMPTY: Final = "check each url and prefix; after an attack, run `threefold store unhide`"
 _RECOVER: Final = "recover from the remaining store, and then begin a new log: {page}"
 _NEW_LOG: Final = """\
 begin a new log, because one store cannot fill the others:
@@ -39,10 +40,12 @@ async def lone_store_refusal(settings: Settings, *, may_release: bool) -> Refuse
         return None
     reasons = [f"{name} is empty" for name in empty] + [f"{store.name} has no credentials" for store in keyless]
     hint = (_NEW_LOG if may_release else _RECOVER).format(folder=shlex.quote(str(settings.folder)), page=NEW_LOG_PAGE)
-    if keyless:
-        commands = "".join(f"  {how_to_give(settings, store)}\n" for store in keyless)
-        hint = f"if a second store still has the log, give its key:\n{commands}Otherwise {hint}"
-    return Refused(f"protection needs two stores with the log, but {' and '.join(reasons)}", hint=hint)
+    first = [_IF_EMPTY] * bool(empty) + [f"give its key: {how_to_give(settings, store)}" for store in keyless]
+    steps = "".join(f"  {each}\n" for each in first)
+    return Refused(
+        f"protection needs two stores with the log, but {' and '.join(reasons)}",
+        hint=f"a second store may still have the log:\n{steps}Only if both are lost for good, {hint}",
+    )
 
 
 async def _empty_beside_one(settings: Settings, names: list[str]) -> tuple[str, ...]:

@@ -163,12 +163,12 @@ def _stores(stores: Sequence[Store], silent: Sequence[str], option: str) -> Setu
     silent = [name for name in silent if name not in replaced]
     if len(silent) == 1:  # replacing another store now would leave one copy
         text = (
-            f"{silent[0]} does not answer. If it is lost, replace it first, by a bucket elsewhere: add a [[store]] "
-            f'with replaces = "{silent[0]}" to the settings, and restart Threefold.'
+            f"{silent[0]} does not answer, and `threefold store status` says why. If it is lost, replace it first, by "
+            f'a bucket elsewhere: add a [[store]] with replaces = "{silent[0]}" to the settings, and restart Threefold.'
         )
         command = f"threefold store replace {silent[0]} {option}"
-    elif len(silent) == QUORUM:
-        text = f"{' and '.join(silent)} do not answer. No store can be replaced until one of them is back."
+    elif len(silent) >= QUORUM:
+        text = f"{' and '.join(silent)} do not answer. No store can be replaced until two stores answer."
         command = f"threefold store status {option}"
     elif len(names) > 1:
         where = f"on {place}" if place == _THIS_MACHINE else f"at {place}"

@@ -36,20 +36,15 @@ def _lacks_format(fan_out: FanOut, answers: Mapping[int, Answer]) -> dict[str, b
     return {each.store: answer is ABSENT for each, answer in asked if isinstance(each, Read) and each.key == FORMAT}
 
 
-def _reasons(by_store: Mapping[str, str]) -> str:
-    return "; ".join(f"{store}: {reason}" for store, reason in sorted(by_store.items()))
-
-
 def _too_few(timeout_s: float | None, errors: Mapping[str, str], empty: Sequence[str]) -> Unavailable:
     """Return the error after a timeout, with each store's last error. An empty store answers, but does not vote."""
-    answering = [store for store in empty if store not in errors]
-    if len(answering) == QUORUM:
-        third = f" ({_reasons(errors)})" if errors else ""
+    if len(empty) == QUORUM and not errors:
         return Unavailable(
-            f"too few stores have the log: {' and '.join(answering)} answer, but are empty{third}",
+            f"too few stores have the log: {' and '.join(empty)} answer, but are empty",
             hint=f"check their urls; if they have lost their objects, see {NEW_LOG_PAGE}",
         )
-    reasons = _reasons(dict.fromkeys(answering, "answers, but is empty") | dict(errors))
+    known = dict.fromkeys(empty, "answers, but is empty") | dict(errors)
+    reasons = "; ".join(f"{store}: {reason}" for store, reason in sorted(known.items()))
     return Unavailable(
         f"too few stores answered in {timeout_s:g} s ({reasons or 'no answer'})",
         hint="two of the three stores are needed: see `threefold status`",
