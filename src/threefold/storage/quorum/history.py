@@ -16,6 +16,7 @@ import json
 import struct
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
+from itertools import zip_longest
 from typing import Any
 
 from threefold.kernel.errors import Damaged
@@ -93,7 +94,7 @@ def systems_of(log: int, earlier: Sequence[EarlierPart]) -> tuple[int, ...]:
 def pieces(spans: Sequence[Span]) -> Iterator[Piece]:
     """The log in order: bytes that a later fork overrides are cut off, adjacent spans of one timeline are joined."""
     start: Lsn | None = None
-    for this, following in zip(spans, [*spans[1:], None], strict=True):
+    for this, following in zip_longest(spans, spans[1:]):
         start = this.start if start is None else start
         if following is not None and following.timeline == this.timeline:
             continue
