@@ -26,7 +26,6 @@ async def play(folder: Path, narrator: Narrator, clock: Clock, *, seed: int, kee
     Raises the error of a process or an act. Whether every confirmed change was recovered is in the outcome.
     """
     narrator.doing("creating keys, passwords and three disks")
-    first, second = free_ports(2)
     await asyncio.to_thread(create_home, folder, ports=random_ports())
     async with _world(folder, narrator, clock, seed=seed, keep=keep) as world:
         async with world.watched() as watch:
@@ -35,9 +34,10 @@ async def play(folder: Path, narrator: Narrator, clock: Clock, *, seed: int, kee
             await suspend_store(world, watch)
             mistake = await delete_all_contacts(world)
             destroyed_at = await destroy_site(world, watch)
-            await recover_latest(world, destroyed_at, first)
-            await open_crm(world, destroyed_at, first)
-            await recover_contacts(world, mistake, second)
+            (port,) = free_ports(1)  # only now: another program can take a port that waits for its server
+            await recover_latest(world, destroyed_at, port)
+            await open_crm(world, destroyed_at, port)
+            await recover_contacts(world, mistake, *free_ports(1))
         return world, world.outcome
 
 
