@@ -159,7 +159,8 @@ async def test_duplicates_and_misplaced_rows_are_named_and_keep_the_server_close
             "partition public.late in database desk: a row belongs to another partition: (Zoe)",
         ]
         elsewhere = now.primary.folder / "as-on-debian.conf"
-        elsewhere.write_text(f"data_directory = '{now.into}'\nhba_file = '{now.into}/pg_hba.conf'\n")
+        own = f"data_directory = '{now.into}'\nhba_file = '{now.into}/pg_hba.conf'\n"
+        elsewhere.write_text(own + "max_prepared_transactions = 2\n")  # otherwise the start fails for that reason
         for settings in (QUICK | {"config_file": str(elsewhere)}, QUICK):
             now.here.server.settings = settings
             check_invariant(not await now.can_be_started(), "a server with wrong indexes can be started")
