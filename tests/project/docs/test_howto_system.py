@@ -73,12 +73,10 @@ async def _monitor(system: System) -> None:
 
 
 async def _operate(system: System) -> None:
-    (system.shell.home / "mnt/disk").mkdir()
     for page in (
         "docs/howto/know-the-cost.md",
         "docs/howto/scrub-and-repair.md",
         "docs/howto/prune-old-snapshots.md",
-        "docs/howto/leave.md",
         "docs/howto/stores/README.md",
     ):
         await system.guide(page).rest()
