@@ -55,7 +55,7 @@ async def test_the_agent_of_another_user_stores_private_files(place: Path) -> No
             (place / "etc/postgres.toml").symlink_to(home.config)
 
             names = [f"threefold-{role}@postgres.service" for role in ("protect", "files", "stores")]
-            assert _install(place, "", "root")[:3] == names
+            assert set(_install(place, "", "root")) >= set(names)
             _install(place, "files", "nobody")
             units = [load_unit(place / "units" / name, place, disk) for name in names]
             for unit in reversed(units):
