@@ -48,6 +48,7 @@ class Machine:
 
     def start(self, *arguments: str | Path, environment: Mapping[str, str] | None = None) -> Process:
         variables = {"THREEFOLD_METRICS_LISTEN": "off", "THREEFOLD_SYSTEMS_DIR": str(self.place / "none")}
+        variables |= {f"S{n}_{part}": "" for n in "1234" for part in ("KEY", "SECRET")}  # other tests leave theirs set
         log, enter = self.place / f"{len(self.processes)}.log", partial(os.chdir, self.place)
         self.processes.append(
             Process(["-c", VERB, *arguments], log, variables | dict(environment or {}), prepare=enter)
