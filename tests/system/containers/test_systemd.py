@@ -34,6 +34,7 @@ class Host:
     def __init__(self, net: Network, shop: Shop, installation: str) -> None:
         self.name, self.shop = f"{net.name}_host", shop
         mounts = [f"--volume={installation}/opt/threefold:/opt/threefold:ro", f"--volume={shop.files}:/srv/uploads"]
+        mounts += [f"--volume={installation}/usr/lib/locale:/usr/lib/locale:ro"]  # a drill needs the database's locale
         # Without SYS_ADMIN, systemd would leave out the units' mount namespaces.
         rights = ["--cap-add=SYS_ADMIN,DAC_READ_SEARCH", "--systemd=always"]
         subnet = json.loads(podman("network", "inspect", net.default))[0]["subnets"][0]["subnet"]

@@ -10,7 +10,6 @@ from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.sql_text import plain_literal
@@ -18,6 +17,7 @@ from threefold.postgres.binaries import Binaries
 from threefold.postgres.collations import create_collation, digests_query
 from threefold.postgres.server.process import Server
 from threefold.postgres.server.single_user import SingleUser
+from threefold.postgres.server.temporary_folder import folder_for_server
 from threefold.storage.vault.server_record import Collation
 
 
@@ -28,10 +28,7 @@ async def measure_here(
     found: dict[Collation, Collation] = {}
     if not definitions:
         return found
-    with (
-        suppress(ThreefoldError, OSError),
-        TemporaryDirectory(prefix="threefold-sort-", dir="/tmp", ignore_cleanup_errors=True) as folder,
-    ):
+    with suppress(ThreefoldError, OSError), folder_for_server("threefold-sort-") as folder:
         await asyncio.to_thread(Path(folder).chmod, 0o711)
         server = Server(binaries, Path(folder, "data"), 0, run_as=run_as)
         await server.initdb(wal_segment_size=2**20, sync=False)

@@ -10,13 +10,13 @@ import math
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from tempfile import TemporaryDirectory
 from typing import Final
 
 from threefold.engine.recover.conf_files.settings_files import effective
 from threefold.engine.recover.folder.destination import Destination
 from threefold.engine.recover.settings.isolation import PRELOADED, WORKERS_OFF, libraries_kept
 from threefold.postgres.server.process import Server
+from threefold.postgres.server.temporary_folder import folder_for_server
 
 # The server takes no rows from publishers, and keeps the WAL that it has to archive.
 NO_OUTBOUND: Final = {**WORKERS_OFF, "archive_command": "", "archive_library": ""}
@@ -27,7 +27,7 @@ _PRIVATE: Final = {**NO_OUTBOUND, "listen_addresses": "", "autovacuum": "off"}
 async def privately(server: Server) -> AsyncIterator[None]:
     """In the block, the server starts with only a private socket, and connects to nothing. Afterwards it is stopped."""
     own, libraries = server.settings, libraries_kept(effective(server.data_dir).get(PRELOADED, ""))
-    with TemporaryDirectory(prefix="threefold-", dir="/tmp") as folder:  # a socket needs a short path
+    with folder_for_server("threefold-") as folder:
         if os.geteuid() == 0:
             os.chown(folder, server.account.uid, server.account.gid)
         # A drill's sandbox lets the server write only into the drill's folder, where its socket is private too.
