@@ -44,7 +44,7 @@ async def lone_store_refusal(settings: Settings, *, may_release: bool) -> Refuse
     steps = "".join(f"  {each}\n" for each in first)
     return Refused(
         f"protection needs two stores with the log, but {' and '.join(reasons)}",
-        hint=f"a second store may still have the log:\n{steps}Only if both are lost for good, {hint}",
+        hint=f"a second store may still have the log:\n{steps}Only if both are permanently lost, {hint}",
     )
 
 
