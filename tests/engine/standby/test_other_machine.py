@@ -18,9 +18,11 @@ from tests.support.sites.warm_standby import cluster_of, fence_log, running_stan
 from tests.support.undo.site import records_site
 from threefold.engine.health import replica_order
 from threefold.engine.recover.folder.reservation import is_reserved
+from threefold.engine.recover.machine import offer
 from threefold.engine.standby import machine_fit
 from threefold.engine.standby.machine_fit import OPEN_ANYWAY, machine_faults
 from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.postgres.server import single_user
 from threefold.postgres.server.process import Server
 
 pytestmark = pytest.mark.long
@@ -107,7 +109,7 @@ async def test_a_switch_checks_the_indexes_if_the_list_of_databases_is_unknown(m
 
 
 @pytest.mark.extra
-async def test_a_switch_waits_for_a_locale_of_the_agents_own_database():
+async def test_a_switch_waits_for_a_locale_of_the_agents_own_database(monkeypatch):
     async with site() as env, running_standby(env) as standby:
         await move_to_other_machine(env.primary)
         protect = await env.protect()
@@ -122,6 +124,14 @@ async def test_a_switch_waits_for_a_locale_of_the_agents_own_database():
         with pytest.raises(BadInput, match=rf"lacks the locale {MISSING} \(for database postgres\)"):
             await standby.promotion.promote(settings=NO_WAIT)
         assert is_reserved(standby.data_dir)
+
+        environment = standby.server._environment() | {"LOCPATH": str(env.primary.folder / "locales")}
+        monkeypatch.setenv("LOCPATH", environment["LOCPATH"])  # as if it had been installed
+        monkeypatch.setattr(standby.server, "_environment", lambda: environment)
+        monkeypatch.setattr(single_user, "_ENVIRONMENT", (*single_user._ENVIRONMENT, "LOCPATH"))
+        monkeypatch.setattr(offer, "rejected_settings", lambda *_: [])
+        await standby.promotion.promote(settings=NO_WAIT)
+        assert await missed_logins(cluster_of(standby)) == 0
 
 
 @pytest.mark.extra

@@ -92,7 +92,8 @@ class IndexRebuild:
         settings = {**server.settings, **_SETTINGS}
         self._single = SingleUser(server.binaries, server.data_dir, server.account, settings, server.before_exec)
         await self.machine.differences()
-        for database, collations in (await self._inspect()).items():
+        usable = await self._inspect()
+        for database, collations in usable.items():
             await self._make_right(database, collations)
         if not self.open_anyway and any(each.kind != "database" for each in self.faults):
             more = len(self.faults) - _SHOWN_FAULTS
@@ -103,6 +104,9 @@ class IndexRebuild:
                 hint="use a machine or an image that sorts like the old server"
                 + (f"; or {self.way_out}, correct these rows, and run REINDEX" if self.way_out else ""),
             )
+        # Only now: after an error, the locale may be installed, and the next attempt would not open them again.
+        if unusable := [each.name for each in self.faults if each.kind == "database"]:
+            await self._single.run(next(iter(usable)), [*PREPARE, text_indexes.close_databases(unusable)])
         for sentence in self.outcome():
             self.progress.note(sentence)
 
@@ -132,7 +136,7 @@ class IndexRebuild:
     async def _usable(self, databases: Sequence[DatabaseNeeds]) -> list[DatabaseNeeds]:
         """The databases that can be used here. Raises BadInput if some cannot, unless the check tolerates lacks.
 
-        Then those are closed instead, because their indexes are unchecked when the locale is installed later.
+        Then `run` closes those, because their indexes are unchecked when the locale is installed later.
         """
         usable, reasons = [], {}
         for each in databases:
@@ -143,9 +147,7 @@ class IndexRebuild:
             else:
                 usable.append(each)
         await self.machine.require(self._record(usable or databases))
-        if reasons:
-            await self._single.run(usable[0].name, [*PREPARE, text_indexes.close_databases(reasons)])
-            self.faults += (Fault(name, "database", name, reason, "") for name, reason in reasons.items())
+        self.faults += (Fault(name, "database", name, reason, "") for name, reason in reasons.items())
         return usable
 
     def _record(self, databases: Sequence[DatabaseNeeds]) -> ServerRecord:
