@@ -137,6 +137,7 @@ async def test_the_errors_name_what_the_stores_hold(place: Path) -> None:
         typed = ["init", "typed", "--from-stores", *store_options(first, second)]
         mistyped = await here.run(*typed, code=1, **secrets | {"S2_SECRET": "x"})
         assert f"127.0.0.1:{second.port}, and repeat the command" in mistyped["hint"]
+        await here.run(*typed, code=1, **secrets | {"S2_KEY": "", "S2_SECRET": ""})
         assert not (place / "typed").exists()
         recover, up = map(shlex.split, (await here.run(*typed, **secrets))["next_steps"])
         assert ("--from" in recover, "--service" in up) == (False, systemd_runs())

@@ -132,7 +132,8 @@ async def make_folder(
     reading = replace(reading, warnings=(*reading.warnings, *left_out))
     for warning in reading.warnings:
         output.warn(escape(warning))
-    _refuse_unread(stores, members, reading)
+    if not request.for_drill:  # a drill refuses every single store
+        _refuse_unread(stores, members, reading)
     draft = draft_of(folder, reading, members, port=request.port, served=request.for_drill)
     offered = [each for each in draft.held if each.may_use and (each.concerns_drill or not request.for_drill)]
     accepted = _accepted(offered, request, dialogue, output)
@@ -176,7 +177,7 @@ def _accepted(offered: Sequence[Held], request: Request, dialogue: Dialogue, out
 def _refuse_unread(stores: Sequence[GivenStore], members: Sequence[Member], reading: Reading) -> None:
     """Raise Unavailable if only one store was read although more were given: a typing error must not cost commits."""
     read = [each.given.address for each in members if each.given and each.answers]
-    unread = [each.address for each in stores if not each.lacks_key and each.name not in reading.answering]
+    unread = [each.address for each in stores if each.name not in reading.answering]
     if unread and len(read) < QUORUM:
         raise Unavailable(
             f"only {read[0]} was read, and it may lack the newest settings and the last commits; no folder was made",
@@ -233,14 +234,15 @@ def _lines(made: Made, commands: Sequence[str]) -> Iterator[str]:
     yield f"[bold]{escape(str(settings.folder))}[/] has the settings and the key of [bold]{settings.system.name}[/]."
     yield ""
     yield from (escape(wrapped(_printable(text), label)) for label, text in _summary(made))
+    has_quorum = sum(each.answers for each in made.members) >= QUORUM
     for store in settings.store:
-        if lacks_credentials(settings, store):
+        if has_quorum and lacks_credentials(settings, store):
             yield f"\nTo use {store.name} too (if it is lost: docs/howto/replace-a-store.md):"
             yield f"  {escape(_printable(how_to_give(settings, store)))}"
     yield from map(
         escape, held_lines(made.held, f"\nSwitched off in threefold.toml; to use a line, remove its {OFF}mark:")
     )
-    if sum(each.answers for each in made.members) < QUORUM:
+    if not has_quorum:
         yield f"\n[yellow]{escape(wrapped(_printable(_one_store(made))))}[/]"
     yield ""
     yield from (f"{'Next:' if number == 0 else '':7}{escape(each)}" for number, each in enumerate(commands))
