@@ -118,8 +118,12 @@ async def test_a_held_back_feature_is_named_and_the_attributes_follow(
         access = access_in(root)
         if os.geteuid() == 0:
             os.chown(root / "in/shared", 4001, 4001)
+            os.setxattr(root / "large", attributes.CAPABILITY, BIND_PORTS)
+            os.utime(root / "large", (1, 1))
         await _restore(stores, root, existing=Existing.ADOPT, trusted_before_ns=0)
-        assert (root / "in/shared").stat().st_uid == os.geteuid()
+        if os.geteuid() == 0:
+            assert (root / "in/shared").stat().st_uid == 0
+            os.removexattr(root / "large", attributes.CAPABILITY)  # it fails if the restore has removed it
         assert access_in(root) == access, "a file lost the ACL that the stores lack"
         before = _stored_bytes(stores)
         reasons.clear()

@@ -56,6 +56,20 @@ class AttributeWriter:
             self.count_lost_bits(wanted.mode, os.fstat(descriptor).st_mode)
         os.utime(descriptor, ns=(wanted.mtime_ns, wanted.mtime_ns))
 
+    def apply_beside_own(self, descriptor: int, wanted: Attributes, names: list[bytes], path: bytes) -> None:
+        """Correct a file that keeps its extended attributes ``names``, because the stores lack them.
+
+        An ACL includes the mode. Each chown(2) removes a capability, so such a file changes only for another owner.
+        """
+        found = os.fstat(descriptor)
+        if attributes.CAPABILITY in names:
+            if (found.st_uid, found.st_gid) == (wanted.uid, wanted.gid):
+                return
+            with self._lock:
+                self._result.without_attributes.add(path, _described((attributes.CAPABILITY, "")))
+        mode = wanted.mode & ~0o777 | found.st_mode & 0o777 if attributes.ACCESS_ACL in names else wanted.mode
+        self.apply(descriptor, wanted._replace(mode=mode, extended=None), path)
+
     def apply_to_link(self, folder: int, name: bytes, wanted: Attributes) -> None:
         try:
             os.chown(name, wanted.uid, wanted.gid, dir_fd=folder, follow_symlinks=False)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -26,11 +27,8 @@ def free_bytes(place: int | Path) -> int | None:
     return disk.f_frsize * (disk.f_bavail if os.geteuid() else disk.f_bfree) if disk.f_blocks else None
 
 
-def _free_if_visible(place: Path) -> int | None:
-    try:
-        return free_bytes(place)
-    except OSError:  # the set may have no file there
-        return None
+def _reserve_for(needed: int, free: int | None) -> int | None:
+    return None if free is None or needed <= free else min(_RESERVE_BYTES, free // 20)
 
 
 class Room:
@@ -38,8 +36,8 @@ class Room:
 
     def __init__(self) -> None:
         self.given_up: dict[bytes, str] = {}
-        self._may_not_fit = False
-        self._reserves: dict[int, int] = {}  # by device
+        self._reserve: int | None = None  # of the target's disk; None: everything fits
+        self._mounted_reserves: dict[int, int | None] = {}  # the same for each device that is mounted below it
         self._unfinished: dict[bytes, int] = {}  # the large files that are being written, with their sizes
         self._freed = 0  # how many of them were given up
         self._tried_after: dict[bytes, int] = {}  # the value of ``_freed`` at a file's last failed write
@@ -51,13 +49,15 @@ class Room:
         ``mounted``: the mount points below ``target``. With any, only a write shows which disk a file needs.
         """
         free, (least, most) = free_bytes(target), work.needed_bytes()
-        spaces = [free, *map(_free_if_visible, mounted)]
-        self._may_not_fit = any(each is not None and each < most for each in spaces)
-        if free is None or mounted or not self._may_not_fit:
+        self._reserve = _reserve_for(most, free)
+        for place in mounted:
+            with suppress(OSError):  # a mount that this user cannot see gets no file
+                self._mounted_reserves[place.stat().st_dev] = _reserve_for(most, free_bytes(place))
+        if free is None or self._reserve is None or mounted:
             return
-        reserve, left_out = self._reserve_of(target, free), {}
+        left_out = {}
         for path, at_least in work.largest_files():  # read to its end, because the list is changed afterwards
-            if least <= free - reserve:
+            if least <= free - self._reserve:
                 continue
             least, left_out[path] = (
                 least - at_least,
@@ -68,13 +68,12 @@ class Room:
 
     def is_short(self, descriptor: int, data: bytes) -> bool:
         """Whether writing this chunk would use the reserve. Raises OSError."""
-        if not self._may_not_fit or (free := free_bytes(descriptor)) is None:
+        reserve = self._reserve
+        if self._mounted_reserves:
+            reserve = self._mounted_reserves.get(os.fstat(descriptor).st_dev, reserve)
+        if reserve is None or (free := free_bytes(descriptor)) is None:
             return False
-        return free < self._reserve_of(descriptor, free) + sum(end - start for start, end in data_ranges(data))
-
-    def _reserve_of(self, place: int | Path, free: int) -> int:
-        """Return the reserve of a disk, which the first look at its free space decides."""
-        return self._reserves.setdefault(os.stat(place).st_dev, min(_RESERVE_BYTES, free // 20))  # noqa: PTH116 - also a descriptor
+        return free < reserve + sum(end - start for start, end in data_ranges(data))
 
     def begin(self, path: bytes, length: int) -> None:
         with self._lock:

@@ -31,7 +31,7 @@ from threefold.engine.files.restore_list import Piece, Placing, Read, WorkList
 from threefold.engine.files.restore_result import Restored
 from threefold.engine.files.restore_room import Room
 from threefold.kernel.errors import Damaged
-from threefold.storage.files.attributes import ACCESS_ACL, DEFAULT_ACL
+from threefold.storage.files.attributes import DEFAULT_ACL
 from threefold.storage.files.objects import Place
 from threefold.storage.files.version import Flag, Kind, Version
 from threefold.storage.vault.chunker import CHUNK_BYTES
@@ -210,16 +210,15 @@ class Writer:
         """
         same_time = found.st_mtime_ns == wanted.mtime_ns
         trusted = same_time and version.changed_us * 1000 < found.st_ctime_ns < self._trusted_before_ns
-        as_wanted = _plain_attributes(found) == wanted[:4]
+        as_wanted = same_time and (stat.S_IMODE(found.st_mode), found.st_uid, found.st_gid) == wanted[:3]
         if trusted and as_wanted and not wanted.extended:
             return True
         with suppress(PermissionError), disk.opened_file(*folders.entry(path), os.O_RDONLY) as (descriptor, opened):
             if not trusted and self._differing(descriptor, version):
                 return False
             if version.flags & Flag.ATTRIBUTES_OMITTED and (names := xattrs.names_of(descriptor)):
-                kept = _beside_own_attributes(wanted, opened, names)
-                if self._existing.adopts and opened.st_nlink == 1 and _plain_attributes(opened) != kept[:4]:
-                    self._attributes.apply(descriptor, kept, self.set_path(path))
+                if self._existing.adopts and opened.st_nlink == 1:
+                    self._attributes.apply_beside_own(descriptor, wanted, names, self.set_path(path))
             elif self._existing.adopts and not (as_wanted and has_extended(descriptor, wanted)):
                 if opened.st_nlink > 1:  # its other name may be outside the target
                     return not self._existing.replaces
@@ -359,16 +358,6 @@ class Writer:
                     result.unwritable += 1
         result.no_room += len(given_up)
         result.unknown_owners, result.renumbered = sorted(self._owners.unknown), self._owners.renumbered
-
-
-def _plain_attributes(found: os.stat_result) -> tuple[int, int, int, int]:
-    return stat.S_IMODE(found.st_mode), found.st_uid, found.st_gid, found.st_mtime_ns
-
-
-def _beside_own_attributes(wanted: Attributes, found: os.stat_result, names: list[bytes]) -> Attributes:
-    """Decide what a file gets that keeps extended attributes which the stores lack. Its ACL includes the mode."""
-    mode = wanted.mode & ~0o777 | found.st_mode & 0o777 if ACCESS_ACL in names else wanted.mode
-    return wanted._replace(mode=mode, extended=None)
 
 
 def _discard_partial(folders: Folders, path: bytes) -> None:
