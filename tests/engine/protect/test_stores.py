@@ -10,8 +10,6 @@ from tests.support.sites.protect_process import NAMES, Site, commit_clients, sit
 from tests.support.waiting import outlast
 from threefold.kernel.lsn import Lsn
 
-MEMORY_MAX = 300 * 10**6
-
 
 async def _write_without_waiting(env: Site, megabytes: int) -> None:
     """Write this much WAL with commits that do not wait for the stores."""
@@ -29,6 +27,7 @@ async def _write_without_waiting(env: Site, megabytes: int) -> None:
 async def test_commits_wait_in_bounded_memory_without_two_stores_and_continue_when_one_returns() -> None:
     async with site(settings={"max_wal_size": "1GB"}) as env:
         protecting = await env.protect()
+        at_start = protecting.rss()  # a forked process includes the modules of all tests
         async with commit_clients(env) as clients:
             await clients.progress(50)
             env.stores["S2"].stop()
@@ -58,13 +57,13 @@ async def test_commits_wait_in_bounded_memory_without_two_stores_and_continue_wh
                 "SELECT restart_lsn::text, pg_current_wal_lsn()::text FROM pg_replication_slots"
             )
             assert Lsn.parse(written) - Lsn.parse(restart) > 100 * 10**6
-            assert protecting.rss() < MEMORY_MAX
+            assert protecting.rss() - at_start < 60 * 10**6
             env.stores["S3"].resume()
             await protecting.wait_for_output("two stores answer again: commits go on")
             await clients.progress(50)
             clients.pause()
             await env.same_as_primary()
-            assert protecting.rss() < MEMORY_MAX
+            assert protecting.rss() - at_start < 140 * 10**6  # less than the WAL that it has caught up on
             assert protecting.code is None
             env.stores["S2"].resume()
             clients.resume()
@@ -90,6 +89,7 @@ async def _stores_are_identical(env: Site) -> None:
 async def test_stopped_store_does_not_slow_commits_and_is_filled_when_it_returns() -> None:
     async with site(settings={"max_wal_size": "1GB"}) as env:
         protecting = await env.protect()
+        at_start = protecting.rss()
         async with commit_clients(env) as clients:
             await env.whole()
             await clients.progress(300)
@@ -105,7 +105,7 @@ async def test_stopped_store_does_not_slow_commits_and_is_filled_when_it_returns
             assert leader is not None
             assert (leader.state, leader.epoch) == ("streaming", 1)
             assert next(line for line in leader.stores if line.name == "S3").state == "silent"
-            assert protecting.rss() < MEMORY_MAX
+            assert protecting.rss() - at_start < 110 * 10**6
             env.stores["S3"].resume()
             await env.whole(90)
             clients.pause()

@@ -19,9 +19,9 @@ async def _until_new_commit(clients: CommitClients) -> None:
 
 async def _leader_is_stable(env: Site, leading: Process, waiting: Process, clients: CommitClients) -> None:
     """The replaced server waits, and does not take over again while the other one streams."""
-    leader = await env.leader()
-    assert leader is not None
-    assert leader.pid == leading.pid
+    async for _ in Polls("the new leader's beacon"):  # one that the other server had in transit can overwrite it once
+        if (leader := await env.leader()) is not None and leader.pid == leading.pid:
+            break
     epoch, beat = leader.epoch, leader.beat
     await clients.progress(100)
     async for _ in Polls("three more beacons", every=1):
