@@ -40,12 +40,14 @@ def _read(keys: Iterator[str]) -> Procedure[str]:
     return "read"
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_a_long_log_on_a_slow_store_is_read_completely() -> None:
     driver = Driver({"S1": _SlowStore("S1")}, SystemClock())
     slots = (f"log/00000001/{slot:012x}" for slot in range(10))
     assert await driver.run(_read(slots), timeout_s=_TIMEOUT_S) == "read"
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_a_procedure_without_progress_times_out() -> None:
     driver = Driver({"S1": _SlowStore("S1")}, SystemClock())
     with pytest.raises(Unavailable, match="S1: no reply"):
@@ -58,6 +60,7 @@ def _read_formats_for_ever() -> Procedure[None]:
         yield Pause(0.01)
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_an_empty_store_is_not_reported_as_silent() -> None:
     stores = {name: MemoryStore(name) for name in ("S1", "S2", "S3")}
     await stores["S3"].create("format", b"{}")

@@ -9,11 +9,12 @@ import threading
 from functools import partial
 from hashlib import sha256
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from tests.support.storage.engines import open_engine, put
-from tests.support.waiting import HANG_S, delay_thread, until
+from tests.support.waiting import HANG_S, until
 from threefold.kernel.errors import ThreefoldError, Unavailable
 
 
@@ -21,22 +22,24 @@ async def test_event_loop_writes_single_requests_unless_the_disk_is_slow(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     engine = await open_engine(tmp_path)
-    engine.journal.quick_s = 0.5
     writers: list[bool] = []
-    real, delay = os.fdatasync, 0.0
+    writes_s: list[float] = []  # the journal's clock advances only by these
+    real, write_s = os.fdatasync, 0.0
 
     def watched(fd: int) -> None:
         writers.append(threading.current_thread() is threading.main_thread())
-        delay_thread(delay)
+        writes_s.append(write_s)
         real(fd)
 
+    monkeypatch.setattr(engine.journal, "_clock", SimpleNamespace(monotonic=lambda: sum(writes_s)))
+    await put(engine, "first", b"v")  # replaces the duration that the real clock measured
     monkeypatch.setattr(os, "fdatasync", watched)
     await put(engine, "alone", b"v")
     await asyncio.gather(put(engine, "one", b"v"), put(engine, "of", b"v"), put(engine, "three", b"v"))
-    delay = 0.6
+    write_s = 2 * engine.journal.quick_s
     await put(engine, "slow", b"v")  # the first slow write cannot be predicted
     await put(engine, "wary", b"v")
-    delay = 0.0
+    write_s = 0.0
     await put(engine, "still", b"v")
     await put(engine, "quick again", b"v")
     assert writers == [True, False, True, False, False, True]

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.storage.engines import OPTIONS, crash, journal_files, open_engine, put
-from tests.support.waiting import HANG_S, delay
+from tests.support.waiting import HANG_S, until
 from threefold.storage.server.compaction import compact_oldest
 from threefold.storage.server.engine import Engine
 from threefold.storage.server.entries import INLINE
@@ -167,10 +167,11 @@ async def start_engine(folder: Path) -> tuple[Engine, Contents]:
 
 
 async def in_one_batch(engine: Engine, operations: list[Operation], patch: pytest.MonkeyPatch) -> None:
-    """Hold up the write of one batch, so that the operations gather in the next one."""
-    gate, real = threading.Event(), os.fdatasync
+    """Hold up the write of one batch, so that the operations gather in the next one, in their order."""
+    held, gate, real = threading.Event(), threading.Event(), os.fdatasync
 
     def held_up(fd: int) -> None:
+        held.set()
         gate.wait(HANG_S)
         real(fd)
 
@@ -178,10 +179,11 @@ async def in_one_batch(engine: Engine, operations: list[Operation], patch: pytes
     with patch.context() as patched:
         patched.setattr(os, "fdatasync", held_up)
         tasks = [asyncio.create_task(put(engine, "kept", b"held up"))]
-        await delay(0.02)
+        await until(held.is_set, "write of the first batch")
         for operation in operations:
+            used = engine.journal.bytes_used
             tasks.append(asyncio.ensure_future(operation.do(engine)))  # type: ignore[arg-type]
-            await delay(0.05 if operation.kind == RecordKind.PUT_FILE else 0.005)
+            await until(lambda used=used: engine.journal.bytes_used > used, f"record of {operation.key}", every=0.001)
         gate.set()
         await asyncio.gather(*tasks)
 
