@@ -116,20 +116,48 @@ async def test_a_held_back_feature_is_named_and_the_attributes_follow(
         done = await _restore(stores, early := root.with_name("early"))
         assert ((early / "in/shared").stat().st_mode & 0o777, done.without_attributes.count) == (0o600, 2)
         access = access_in(root)
-        if os.geteuid() == 0:
-            os.chown(root / "in/shared", 4001, 4001)
-            os.setxattr(root / "large", attributes.CAPABILITY, BIND_PORTS)
-            os.utime(root / "large", (1, 1))
         await _restore(stores, root, existing=Existing.ADOPT, trusted_before_ns=0)
-        if os.geteuid() == 0:
-            assert (root / "in/shared").stat().st_uid == 0
-            os.removexattr(root / "large", attributes.CAPABILITY)  # it fails if the restore has removed it
         assert access_in(root) == access, "a file lost the ACL that the stores lack"
         before = _stored_bytes(stores)
         reasons.clear()
         await running.until(lambda: _stored_bytes(stores) > before and running.keeper.idle, "the next scan")
     await _restore(stores, root.with_name("copy"))
     assert access_in(root.with_name("copy")) == access_in(root)
+
+
+@as_root
+@pytest.mark.parametrize("change", ["nothing", "mode and time", "owner", "owner that cannot be set"])
+async def test_a_capability_that_the_stores_lack_goes_only_with_a_wrong_owner(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, change: str
+) -> None:
+    async def gate(_: object) -> str:
+        return "an older standby"
+
+    def refused(*_: object) -> None:
+        raise OSError(errno.EPERM, "Operation not permitted")
+
+    write_files(root := tmp_path / "root", {"program": b"1"})
+    (program := root / "program").chmod(0o750)
+    os.setxattr(program, attributes.CAPABILITY, BIND_PORTS)
+    async with keeping(stores := memory_set(), root, gate=gate):
+        stored = program.stat()
+    if change == "mode and time":
+        program.chmod(0o755)
+        os.utime(program, (1, 1))
+    elif change != "nothing":
+        os.chown(program, 4001, 4001)
+        os.setxattr(program, attributes.CAPABILITY, BIND_PORTS)
+    if change != "owner":
+        monkeypatch.setattr(os, "fchown", refused)
+    before = program.stat()
+
+    done = await _restore(stores, root, existing=Existing.ADOPT, trusted_before_ns=0)
+
+    found, lost = program.stat(), change == "owner"
+    assert (found.st_mode, found.st_mtime_ns) == (stored.st_mode, stored.st_mtime_ns)
+    assert found.st_uid == (4001 if change == "owner that cannot be set" else 0)
+    assert ("security.capability" not in os.listxattr(program), done.without_attributes.count) == (lost, lost)
+    assert change != "nothing" or found.st_ctime_ns == before.st_ctime_ns
 
 
 @as_root

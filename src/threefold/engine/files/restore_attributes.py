@@ -48,27 +48,25 @@ class AttributeWriter:
                 return  # an existing folder of another user
         if wanted.extended is not None:
             mode = self._apply_extended(descriptor, wanted.extended, mode, path, owned=owned)
-        try:
-            os.fchmod(descriptor, mode)
-        except PermissionError:  # as in a service with RestrictSUIDSGID
-            os.fchmod(descriptor, mode & ~_SET_ID)
-        if path is not None and wanted.mode & _SET_ID:
-            self.count_lost_bits(wanted.mode, os.fstat(descriptor).st_mode)
-        os.utime(descriptor, ns=(wanted.mtime_ns, wanted.mtime_ns))
+        self._apply_mode_and_time(descriptor, wanted, mode, path)
 
     def apply_beside_own(self, descriptor: int, wanted: Attributes, names: list[bytes], path: bytes) -> None:
         """Correct a file that keeps its extended attributes ``names``, because the stores lack them.
 
-        An ACL includes the mode. Each chown(2) removes a capability, so such a file changes only for another owner.
+        An ACL includes the mode. Each chown(2) removes a capability, so only a wrong owner is changed.
         """
         found = os.fstat(descriptor)
-        if attributes.CAPABILITY in names:
-            if (found.st_uid, found.st_gid) == (wanted.uid, wanted.gid):
-                return
+        mode = wanted.mode & ~0o777 | found.st_mode & 0o777 if attributes.ACCESS_ACL in names else wanted.mode
+        same_owner = (found.st_uid, found.st_gid) == (wanted.uid, wanted.gid)
+        if same_owner and (stat.S_IMODE(found.st_mode), found.st_mtime_ns) == (mode, wanted.mtime_ns):
+            return
+        if same_owner and os.geteuid() in {0, found.st_uid}:
+            self._apply_mode_and_time(descriptor, wanted, mode, path)
+            return
+        self.apply(descriptor, wanted._replace(mode=mode, extended=None), path)
+        if attributes.CAPABILITY in names and attributes.CAPABILITY not in xattrs.names_of(descriptor):
             with self._lock:
                 self._result.without_attributes.add(path, _described((attributes.CAPABILITY, "")))
-        mode = wanted.mode & ~0o777 | found.st_mode & 0o777 if attributes.ACCESS_ACL in names else wanted.mode
-        self.apply(descriptor, wanted._replace(mode=mode, extended=None), path)
 
     def apply_to_link(self, folder: int, name: bytes, wanted: Attributes) -> None:
         try:
@@ -76,6 +74,15 @@ class AttributeWriter:
         except OSError as error:
             self._refuse(error, counted=True)
         os.utime(name, ns=(wanted.mtime_ns, wanted.mtime_ns), dir_fd=folder, follow_symlinks=False)
+
+    def _apply_mode_and_time(self, descriptor: int, wanted: Attributes, mode: int, path: bytes | None) -> None:
+        try:
+            os.fchmod(descriptor, mode)
+        except PermissionError:  # as in a service with RestrictSUIDSGID
+            os.fchmod(descriptor, mode & ~_SET_ID)
+        if path is not None and wanted.mode & _SET_ID:
+            self.count_lost_bits(wanted.mode, os.fstat(descriptor).st_mode)
+        os.utime(descriptor, ns=(wanted.mtime_ns, wanted.mtime_ns))
 
     def _apply_extended(self, descriptor: int, packed: bytes, mode: int, path: bytes | None, *, owned: bool) -> int:
         """Returns the mode that the entry may have with the ACL that it got."""

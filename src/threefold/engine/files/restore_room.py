@@ -28,6 +28,7 @@ def free_bytes(place: int | Path) -> int | None:
 
 
 def _reserve_for(needed: int, free: int | None) -> int | None:
+    """Return the bytes that a restore leaves free on a disk. None: everything fits, or the free space is unknown."""
     return None if free is None or needed <= free else min(_RESERVE_BYTES, free // 20)
 
 
