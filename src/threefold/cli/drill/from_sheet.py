@@ -39,7 +39,10 @@ async def folder_from_stores(given: RunOptions) -> AsyncIterator[tuple[Settings,
         async with serving_disks(stores, SystemClock()):
             made = await make_folder(Path(temporary, "dr"), stores, request, dialogue, given.output)
             if sum(each.answers for each in made.members) < QUORUM:
-                raise Unavailable("a drill needs two stores, and only one was read", hint="give another with --store")
+                raise Unavailable(
+                    "a drill needs two stores, and only one was read",
+                    hint="check the address and the key of each store, or give another with --store",
+                )
             if held := [each for each in made.held if each.concerns_drill]:
                 given.output.note("\n".join(held_lines(held, "Not used in this drill (see --trust-settings):")))
             given.output.note("afterwards, `threefold drill list --fetch` copies the report into the system's folder")

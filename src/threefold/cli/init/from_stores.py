@@ -132,7 +132,7 @@ async def make_folder(
     reading = replace(reading, warnings=(*reading.warnings, *left_out))
     for warning in reading.warnings:
         output.warn(escape(warning))
-    if not request.for_drill:  # a drill refuses every single store
+    if not request.for_drill:  # a drill needs two stores in any case, and says so itself
         _refuse_unread(stores, members, reading)
     draft = draft_of(folder, reading, members, port=request.port, served=request.for_drill)
     offered = [each for each in draft.held if each.may_use and (each.concerns_drill or not request.for_drill)]
