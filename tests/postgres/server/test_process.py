@@ -1,6 +1,7 @@
 """PostgreSQL servers that Threefold manages: create, start, kill, promote, and find a running one again."""
 
 import asyncio
+import contextlib
 import os
 import shutil
 import signal
@@ -16,7 +17,7 @@ import pytest
 
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import BOTH, binaries, cluster, folder
-from tests.support.waiting import next_poll, until
+from tests.support.waiting import until
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.postgres.server.process import Server
 
@@ -87,19 +88,20 @@ async def test_initdb_does_not_change_an_existing_folder(home: Path) -> None:
 
 
 async def test_cancelled_initdb_ends_with_its_child_processes(home: Path) -> None:
-    def running() -> list[psutil.Process]:
-        each = psutil.process_iter(["cmdline"])
-        return [process for process in each if str(home / "data") in (process.info["cmdline"] or [])]
-
-    initialising = asyncio.create_task(Server(binaries(18), home / "data", 1).initdb(sync=False))
-    while not running():
-        assert not initialising.done()
-        await next_poll(0.01)
+    """The real initdb's children end too soon to be observed. This one's child stays until it is killed."""
+    server, named, popen = Server(binaries(18), home / "data", 1), home / "data/processes", subprocess.Popen
+    command = ["sh", "-c", 'sleep 600 & echo $$ $! > "$0"; wait', named]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(subprocess, "Popen", lambda _, **options: popen(command, **options))
+        initialising = asyncio.create_task(server.initdb(sync=False))
+        await until(lambda: named.exists() and named.read_text().endswith("\n"), "child of initdb")
+    processes = [psutil.Process(int(pid)) for pid in named.read_text().split()]
     initialising.cancel()
     with pytest.raises(asyncio.CancelledError):
         await initialising
-    assert "initdb" not in {Path(process.info["cmdline"][0]).name for process in running()}
-    await until(lambda: not running(), "end of its child processes")
+    for process in processes:
+        with contextlib.suppress(psutil.NoSuchProcess):
+            assert process.status() == psutil.STATUS_ZOMBIE
 
 
 @pytest.mark.parametrize("major", BOTH)

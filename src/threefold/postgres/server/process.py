@@ -125,7 +125,7 @@ class Server:
             while process.poll() is None:
                 await self._clock.sleep(_POLL_S)
         except BaseException:
-            process.kill()  # the caller was cancelled: do not leave initdb running
+            _kill_with_children(process.pid)  # the caller was cancelled: nothing may go on writing into the folder
             process.wait()
             raise
         output = process.stdout.read().decode(errors="replace") if process.stdout else ""
@@ -303,15 +303,7 @@ class Server:
         pid = self.pid
         if pid is None:
             return
-        with contextlib.suppress(psutil.NoSuchProcess):
-            # Suspend the postmaster first, so that it cannot start another child.
-            postmaster = psutil.Process(pid)
-            postmaster.suspend()
-            processes = [postmaster, *postmaster.children(recursive=True)]
-            for process in processes:
-                with contextlib.suppress(psutil.NoSuchProcess):
-                    process.kill()
-            _wait_for_end(processes, _KILL_ATTEMPTS)
+        _kill_with_children(pid)
         if self._process is not None:
             self._process.wait(timeout=10)
 
@@ -399,6 +391,18 @@ class Server:
             if not found.st_mode & bit:
                 return f"{folder} has no execute permission for others: chmod o+x it, or choose another data folder"
         return ""
+
+
+def _kill_with_children(pid: int) -> None:
+    """Kill a process and all its descendants, and wait for their end."""
+    with contextlib.suppress(psutil.NoSuchProcess):
+        parent = psutil.Process(pid)
+        parent.suspend()  # so that it cannot start another child
+        processes = [parent, *parent.children(recursive=True)]
+        for process in processes:
+            with contextlib.suppress(psutil.NoSuchProcess):
+                process.kill()
+        _wait_for_end(processes, _KILL_ATTEMPTS)
 
 
 def _wait_for_end(processes: list[psutil.Process], attempts: int) -> None:
