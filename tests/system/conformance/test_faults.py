@@ -6,6 +6,7 @@ import asyncio
 import time
 import uuid
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 
 import obstore
@@ -34,7 +35,16 @@ def proxy(server: Server) -> Iterator[FaultProxy]:
 @pytest.fixture
 def store(server: Server, proxy: FaultProxy) -> ObjectStore:
     config = server.through(proxy.port)
-    return open_store(replace(config, url=f"{config.url}/{uuid.uuid4().hex}", log_timeout=0.5, bulk_timeout=2.0))
+    return open_store(replace(config, url=f"{config.url}/{uuid.uuid4().hex}", log_timeout=60))
+
+
+@contextmanager
+def short_timeouts(store: ObjectStore) -> Iterator[None]:
+    """Shorten the timeouts for requests that get no answer. All others must also succeed on a slow machine."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(store, "_log_timeout", 0.5)
+        patch.setattr(store, "_bulk_timeout", 2.0)
+        yield
 
 
 async def test_after_a_lost_reply_the_object_exists(store: ObjectStore, proxy: FaultProxy) -> None:
@@ -103,12 +113,14 @@ async def test_without_any_reply_the_result_is_unknown_after_the_timeout(store: 
         lambda: store.read("packs/of-any-size"),
     ):
         began = time.monotonic()
-        answer = await request()
+        with short_timeouts(store):
+            answer = await request()
         assert isinstance(answer, Unknown)
         assert "did not answer in time" in answer.reason
         assert time.monotonic() - began > 0.4
     began = time.monotonic()
-    assert isinstance(await store.create("packs/1", bytes(2 << 20)), Unknown)
+    with short_timeouts(store):
+        assert isinstance(await store.create("packs/1", bytes(2 << 20)), Unknown)
     assert time.monotonic() - began > 1.5
     proxy.heal()
     assert await store.read("log/1") is ABSENT
@@ -136,8 +148,9 @@ async def test_polling_over_direct_connections_gives_only_definite_answers(
         assert isinstance(await store.write("beacons/1", b"x"), Unknown)
     for fault in (Fault.BLACK_HOLE, Fault.CUT, Fault.LOSE_REPLY):
         proxy.do(fault)
-        assert isinstance(await store.read("switches/1"), Unknown)
-        assert isinstance(await store.write("beacons/1", b"x"), Unknown)
+        with short_timeouts(store):
+            assert isinstance(await store.read("switches/1"), Unknown)
+            assert isinstance(await store.write("beacons/1", b"x"), Unknown)
     proxy.heal()
     for body in (b"first", bytes(range(256)) * 8192):
         # A pool can still hold a connection that the proxy has cut. The answer is then Unknown, which is correct.
@@ -151,17 +164,21 @@ async def test_polling_over_direct_connections_gives_only_definite_answers(
 async def test_a_late_first_byte_is_accepted_until_the_timeout(store: ObjectStore, proxy: FaultProxy) -> None:
     proxy.do(Fault.SLOW_FIRST, times=1, seconds=0.2)
     assert await store.create("log/1", b"x") is CreateResult.CREATED
-    proxy.do(Fault.SLOW_FIRST, times=1, seconds=0.8)
-    assert isinstance(await store.create("log/2", b"ours"), Unknown)
+    proxy.do(Fault.SLOW_FIRST, seconds=HANG_S)
+    with short_timeouts(store):
+        assert isinstance(await store.create("log/2", b"ours"), Unknown)
+    proxy.heal()
     assert await create_confirmed(store, "log/2", b"ours") == Stored()
 
 
 async def test_a_stalled_body_is_unknown_after_the_timeout(store: ObjectStore, proxy: FaultProxy) -> None:
     assert await store.create("log/1", b"x" * 200_000) is CreateResult.CREATED
-    proxy.do(Fault.STALL, times=1)
+    proxy.do(Fault.STALL)
     began = time.monotonic()
-    assert isinstance(await store.read("log/1"), Unknown)
+    with short_timeouts(store):
+        assert isinstance(await store.read("log/1"), Unknown)
     assert time.monotonic() - began > 0.4
+    proxy.heal()
     assert await store.read("log/1") == b"x" * 200_000
 
 
@@ -196,8 +213,9 @@ async def test_requests_succeed_after_the_connection_is_restored(store: ObjectSt
 async def test_a_slow_connection_is_accepted_until_the_timeout(store: ObjectStore, proxy: FaultProxy) -> None:
     proxy.do(Fault.DELAY, seconds=0.2)
     assert await store.create("log/1", b"x") is CreateResult.CREATED
-    proxy.do(Fault.DELAY, seconds=0.8)
-    assert isinstance(await store.read("log/1"), Unknown)
+    proxy.do(Fault.DELAY, seconds=HANG_S)
+    with short_timeouts(store):
+        assert isinstance(await store.read("log/1"), Unknown)
 
 
 async def _all_operations(store: ObjectStore) -> list[object]:
