@@ -284,6 +284,7 @@ async def test_commits_do_not_wait_for_a_large_file_which_is_named_as_pending(st
         hold(stores, "packs")
         write_files(root, {"video": (video := os.urandom(3_000_000)), "small": b"s"})
         assert "video" not in await stored_contents(stores, await running.commit())
+        await running.until(lambda: running.keeper.status().pending_paths, "the start of the upload")
         status = running.keeper.status()
         assert (status.pending_files, status.pending_bytes, status.pending_paths) == (1, 3_000_000, ("video",))
         write_files(root, {"video": b"short now"})  # overtakes the upload

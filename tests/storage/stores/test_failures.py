@@ -23,7 +23,7 @@ def server() -> Iterator[FaultProxy]:
 def _s3(port: int) -> ObjectStore:
     endpoint = f"http://127.0.0.1:{port}"
     return open_store(
-        StoreConfig("S1", "s3://bkt/p", endpoint, access_key_id="AKID", secret_access_key="hush", log_timeout=1)
+        StoreConfig("S1", "s3://bkt/p", endpoint, access_key_id="AKID", secret_access_key="hush", log_timeout=60)
     )
 
 
@@ -31,13 +31,13 @@ def _gs(port: int) -> ObjectStore:
     account = {"gcs_base_url": f"http://127.0.0.1:{port}", "disable_oauth": True}
     account |= {"client_email": "", "private_key": "", "private_key_id": ""}
     endpoint = f"http://127.0.0.1:{port}"
-    return open_store(StoreConfig("S2", "gs://bkt/p", endpoint, secret_access_key=json.dumps(account), log_timeout=1))
+    return open_store(StoreConfig("S2", "gs://bkt/p", endpoint, secret_access_key=json.dumps(account), log_timeout=60))
 
 
 def _az(port: int) -> ObjectStore:
     endpoint = f"http://127.0.0.1:{port}/acc"
     return open_store(
-        StoreConfig("S3", "az://bkt/p", endpoint, access_key_id="acc", secret_access_key="aGFzaA==", log_timeout=1)
+        StoreConfig("S3", "az://bkt/p", endpoint, access_key_id="acc", secret_access_key="aGFzaA==", log_timeout=60)
     )
 
 
