@@ -73,6 +73,7 @@ class _Refusing(MemoryStore):
         return Unknown("403 SignatureDoesNotMatch")
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_two_empty_stores_do_not_hide_the_error_of_the_third() -> None:
     stores = {"S1": MemoryStore("S1"), "S2": _Refusing("S2"), "S3": MemoryStore("S3")}
     with pytest.raises(Unavailable, match="S1: answers, but is empty; S2: 403 SignatureDoesNotMatch; S3: answers"):
@@ -94,6 +95,7 @@ class _Hanging(MemoryStore):
         return ABSENT
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_reads_of_a_hanging_store_are_limited() -> None:
     """Each read needs a connection, of which a process has about 1000. The procedure continues with two stores."""
     hanging = _Hanging("S3")
