@@ -147,7 +147,7 @@ async def test_a_capability_that_the_stores_lack_goes_only_with_a_wrong_owner(
     elif change != "nothing":
         os.chown(program, 4001, 4001)
         os.setxattr(program, attributes.CAPABILITY, BIND_PORTS)
-    if change != "owner":
+    if change == "owner that cannot be set":
         monkeypatch.setattr(os, "fchown", refused)
     before = program.stat()
 

@@ -104,7 +104,7 @@ async def test_without_the_right_to_set_an_owner_there_is_a_note_and_no_set_id_b
     monkeypatch.setattr(os, "fchown", refuse)
     done = await _restore(await _stored({b"": b"1"}, user=b"root", group=b"root", mode=0o6755), tmp_path / "t")
     assert (done.complete, (tmp_path / "t").stat().st_mode & 0o7777) == (True, 0o755)
-    assert "the owner or group of 1 entry was not restored" in done.notes()[0]
+    assert "the owner, group, mode or time of 1 entry was not restored" in done.notes()[0]
 
 
 async def test_set_id_bits_that_a_service_may_not_set_are_left_out(

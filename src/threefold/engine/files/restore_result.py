@@ -101,8 +101,8 @@ class Restored:
         notes = [f"{plural(each.count, 'file')} {_EXTRA[why]}: {each.names()}" for why, each in self.extra.items()]
         if self.wrong_owners:
             notes.append(
-                f"the owner or group of {plural(self.wrong_owners, 'entry', 'entries')} was not restored, because this "
-                "user may not set it: use chown, or restore as root"
+                f"the owner, group, mode or time of {plural(self.wrong_owners, 'entry', 'entries')} was not restored, "
+                "because this user may not set it: use chown, or restore as root"
             )
         elif self.unknown_owners:
             notes.append(f"this machine has no {', no '.join(self.unknown_owners)}: the stored numbers are used")
