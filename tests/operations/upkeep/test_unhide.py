@@ -268,6 +268,7 @@ async def test_a_replaced_passphrase_stays_replaced(system: System) -> None:
     system.delete(FIRST_KEY)
     assert not await system.shows_signs()
     assert await system.unhide() == StoreOutcome("S1")
+    await next_second()  # a copy counts as the attacker's only if it is newer than the change
     for key in (FIRST_KEY, second, object_keys.wrapped_key(KEYRING.key_id, "00000003")):
         system.put(key, WRAPPED)
     with pytest.raises(WrongOpener):
