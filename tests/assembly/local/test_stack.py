@@ -9,6 +9,7 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -179,6 +180,17 @@ def test_an_existing_database_is_not_recovered(home: Home, stack: Stack, monkeyp
     asyncio.run(stack.recover_primary(True, notes.append))
     assert notes == [f"{home.primary} exists: nothing to recover"]
     assert children == []
+
+
+@pytest.mark.parametrize("late", ["trouble", "sites_trouble"])
+async def test_a_first_start_asks_slow_stores_again(stack: Stack, monkeypatch: pytest.MonkeyPatch, late: str) -> None:
+    empty = dict.fromkeys(("trouble", "sites_trouble", "log", "snapshots", "damaged", "leader"))
+    silent = empty | {late: "too few stores answer"}
+    monkeypatch.setattr(stack, "run", AsyncMock(side_effect=[silent, silent, empty]))
+    await stack.recover_primary(False, print)
+    monkeypatch.setattr(stack, "run", AsyncMock(return_value=silent))
+    with pytest.raises(Unavailable, match="too few stores answer"):
+        await stack.recover_primary(False, print)
 
 
 def test_a_store_whose_port_is_in_use_is_not_created(home: Home, stack: Stack, monkeypatch: pytest.MonkeyPatch) -> None:

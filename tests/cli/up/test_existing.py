@@ -1,11 +1,11 @@
-"""When `threefold up` continues the protection of an existing database without one of its stores."""
+"""What `threefold up` decides about an existing database when a store is lost or slow."""
 
 from __future__ import annotations
 
 from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -15,6 +15,18 @@ from threefold.cli.up.options import UpOptions
 from threefold.kernel.errors import NotFound, Refused, Unavailable
 
 
+def _stack(answers: dict[str, Any]) -> Any:
+    verbs = []
+
+    async def run(verb: str, **_: Any) -> Any:
+        verbs.append(verb)
+        if isinstance(answer := answers[verb], Exception):
+            raise answer
+        return answer
+
+    return SimpleNamespace(run=run, verbs=verbs)
+
+
 @pytest.mark.parametrize("listed", [{"log": {"timeline": 1}}, {"log": None}, NotFound("no log"), Unavailable("silent")])
 async def test_two_stores_continue_a_log_also_if_the_status_runs_out_of_time(
     monkeypatch: pytest.MonkeyPatch, listed: Any
@@ -22,14 +34,33 @@ async def test_two_stores_continue_a_log_also_if_the_status_runs_out_of_time(
     lost = {"name": "store S2: answers", "level": "failed", "detail": "S2 cannot be reached", "remedy": ""}
     answers = {"check": {"findings": [lost]}, "status": {"log": None, "trouble": "too few answer"}, "list": listed}
 
-    async def run(verb: str, **_: Any) -> Any:
-        if isinstance(answer := answers[verb], Exception):
-            raise answer
-        return answer
-
     monkeypatch.setattr(existing_database, "configured_primary", lambda _: AsyncMock())
     home: Any = SimpleNamespace(settings=SimpleNamespace(system=SimpleNamespace(max_wait=None), model_fields_set=set()))
-    stack: Any = SimpleNamespace(run=run)
     has_log = isinstance(listed, dict) and listed["log"]
     with nullcontext() if has_log else pytest.raises(Refused, match="failed checks: store S2"):
-        await _Protection(home, UpOptions(), None)._check(stack, refuse=True)
+        await _Protection(home, UpOptions(), None)._check(_stack(answers), refuse=True)
+
+
+def _listed(*timelines: int) -> dict[str, Any]:
+    return {"log": {"timeline": 2}, "snapshots": [{"timeline": each, "unusable": None} for each in timelines]}
+
+
+@pytest.mark.parametrize(
+    ("listed", "outcome"),
+    [
+        (NotFound("no log and no snapshot"), "done"),
+        (_listed(), "done"),
+        (_listed(1), "done"),
+        (_listed(1, 2), None),
+        (Unavailable("silent"), "failed"),
+    ],
+)
+async def test_the_first_snapshot_is_not_skipped_because_the_status_runs_out_of_time(
+    monkeypatch: pytest.MonkeyPatch, listed: Any, outcome: str | None
+) -> None:
+    late = {"leader": None, "log": None, "snapshots": [], "trouble": "too few stores answer"}
+    monkeypatch.setattr(existing_database, "configured_primary", lambda _: AsyncMock())
+    stack, schedule = _stack({"status": late, "list": listed, "snapshot": {}}), Mock()
+    await _Protection(Mock(), UpOptions(), None)._first_snapshot(stack, schedule)
+    assert [name for name, *_ in schedule.method_calls] == [outcome] * bool(outcome)
+    assert ("snapshot" in stack.verbs) == (outcome == "done")

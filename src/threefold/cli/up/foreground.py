@@ -138,7 +138,7 @@ async def run_with_own_primary(
         awaited = [name for name in started if name in stack.home.settings.files_standbys]
         await ExistingPrimary(stack.primary.conninfo()).until_confirming(awaited, SystemClock(), output.note)
         await stack.primary.make_synchronous()
-    if not (await stack.run("status"))["snapshots"]:
+    if not (await stack.status())["snapshots"]:
         output.note("taking the first snapshot")
         await stack.run("snapshot")
     console = UpConsole(stack, output)
