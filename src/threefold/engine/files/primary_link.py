@@ -18,6 +18,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from threefold.engine.files.observer import Primary
 from threefold.engine.health import beacon
 from threefold.engine.health.agent_links import CUT_OFF
+from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.hosts import next_primary_dsn, unless_superseded
@@ -33,6 +34,7 @@ from threefold.storage.files.version import microseconds
 _SENDER_TIMEOUT: Final = "-c wal_sender_timeout=20s"
 _LEADER_WAIT_S: Final = 3 * beacon.PERIOD_S
 _LEADER_POLL_S: Final = 0.25
+_CLOCK_SAMPLES: Final = 3
 _NOWHERE: Final = Lsn(0)
 
 
@@ -123,12 +125,20 @@ async def connect(
                 f"another agent is connected as {standby}",
                 hint="run one agent for each standby name; the connection of a lost host ends within 20 s",
             )
-        ahead_us = _ahead(await link.now(), clock.now())
+        ahead_us = await measure_ahead(link, clock)
         at = await link.identify()
         history = parse_history(at.timeline, await link.timeline_history(at.timeline))
         await link.start_streaming(slot=None, start=at.flushed, timeline=at.timeline)
         forks = tuple((each.timeline, each.at) for each in history.switches)
         yield PrimaryLink(link, Primary(clock, part, at.timeline, forks, at.flushed, ahead_us), dsn, at.system_id)
+
+
+async def measure_ahead(link: ReplicationLink, clock: Clock) -> int:
+    """Measure by how many microseconds the primary's clock is ahead.
+
+    An answer that is read late gives too little, which would date every version too early. So the largest one counts.
+    """
+    return max([_ahead(await link.now(), clock.now()) for _ in range(_CLOCK_SAMPLES)])
 
 
 async def _part(link: ReplicationLink, stores: SetStores) -> int:
