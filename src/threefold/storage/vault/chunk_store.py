@@ -110,7 +110,9 @@ class Vault:
                 notes.append(f"snapshot {snapshot}: {summary.message}")
         lost = tuple(snapshot for snapshot in damaged if original(snapshot) not in latest)
         where = {key.rpartition("/")[2]: frozenset(names) for key, names in found_on.items()}
-        return Catalogue(tuple(latest.values()), where, lost, tuple(notes))
+        # An id has the start in whole seconds, and then random digits.
+        oldest_first = sorted(latest.values(), key=lambda each: (each.id.partition("-")[0], each.stopped))
+        return Catalogue(tuple(oldest_first), where, lost, tuple(notes))
 
     async def manifest(self, snapshot: str) -> Manifest:
         """Read the manifest with this id. Raises NotFound, Damaged, Unavailable."""
