@@ -100,9 +100,10 @@ def given_stores(texts: Sequence[str], dialogue: Dialogue) -> list[GivenStore]:
     if len(set(filter(None, named))) < len(list(filter(None, named))):
         raise BadInput("two stores have the same name", hint="give each store once")
     unused = iter(_default_names(named))
+    ports = free_ports(len(texts))  # for the folders; separate calls could give one port twice
     return [
-        _given(name or next(unused), _NAME_IN_QUERY.sub("", text), dialogue, is_named=bool(name))
-        for name, text in zip(named, texts, strict=True)
+        _given(name or next(unused), _NAME_IN_QUERY.sub("", text), dialogue, port, is_named=bool(name))
+        for name, text, port in zip(named, texts, ports, strict=True)
     ]
 
 
@@ -121,9 +122,9 @@ def _default_names(named: Sequence[str]) -> list[str]:
     return with_key if len(with_key) == named.count("") else free
 
 
-def _given(name: str, text: str, dialogue: Dialogue, *, is_named: bool) -> GivenStore:
+def _given(name: str, text: str, dialogue: Dialogue, port: int, *, is_named: bool) -> GivenStore:
     if "://" not in text:
-        return _disk(name, text)
+        return _disk(name, text, port)
     bucket = bucket_of(name, text, _AboutStore(dialogue, name, text, is_named=is_named))
     store = bucket.store
 
@@ -147,7 +148,7 @@ def _referenced(reference: str) -> str:
     return text_file.stripped(os.environ[rest])
 
 
-def _disk(name: str, text: str) -> GivenStore:
+def _disk(name: str, text: str, port: int) -> GivenStore:
     """A storage server gets its key at its start, so a disk needs none: it gets a new one."""
     if text.partition(":")[0].lower() in IDENTITY:
         raise BadInput(f"invalid URL of store {name}", hint="write s3://BUCKET/PREFIX, gs://... or az://...")
@@ -156,8 +157,7 @@ def _disk(name: str, text: str) -> GivenStore:
         is_store = (folder / "journal").is_dir()
     except OSError as error:
         raise text_file.cannot_read(folder, error, "run the command as the owner of that folder") from None
-    endpoint = f"http://127.0.0.1:{free_ports(1)[0]}"
-    store = Store(name=name, url=f"s3://{BUCKET}", endpoint=endpoint, folder=folder)
+    store = Store(name=name, url=f"s3://{BUCKET}", endpoint=f"http://127.0.0.1:{port}", folder=folder)
     return GivenStore(store, False, secrets.token_hex(10), secrets.token_urlsafe(32), lacks_key=not is_store)
 
 
