@@ -13,12 +13,14 @@ import inspect
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime, tzinfo
 from functools import cache
 
 HANG_S = 240.0  # what does not happen in this time counts as hung; two cores are shared by many
 _FIRST_POLL_S = 0.01
 _POLL_S = 0.05
 _MAX_FURTHER_PAUSE_S = 0.2
+_BEFORE_MIDNIGHT_S = 60
 
 
 class Failed(AssertionError):
@@ -120,6 +122,14 @@ def delay_thread(seconds: float) -> None:
 async def outlast(seconds: float) -> None:
     """Lets a period pass that the product measures by a real clock, such as a lock. Longer is never wrong."""
     await asyncio.sleep(max(0.0, seconds))
+
+
+def pass_midnight(zone: tzinfo = UTC) -> None:
+    """Waits for the next day if it is about to begin, so that the test and the product read the same date."""
+    now = datetime.now(zone)
+    left_s = 24 * 3600 - (now - now.replace(hour=0, minute=0, second=0, microsecond=0)).total_seconds()
+    if left_s < _BEFORE_MIDNIGHT_S:
+        time.sleep(left_s + 1)
 
 
 async def observe(seconds: float) -> None:

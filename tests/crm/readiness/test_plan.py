@@ -15,7 +15,7 @@ import pytest_asyncio
 
 from tests.support.crm.database import crm
 from tests.support.crm.plan_world import Office, open_office, pdf_words, words
-from tests.support.waiting import until
+from tests.support.waiting import pass_midnight, until
 from threefold.crm.datalog import verification
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.protection import ProtectionState
@@ -223,6 +223,7 @@ async def test_approval_makes_a_version_and_later_changes_show(office: Office) -
 
 
 async def test_findings_name_what_is_missing_and_what_ends(office: Office) -> None:
+    pass_midnight()
     office.add("board", name="Alan")
     office.do(f"/plan/scripts/{office.add('scripts', **SCRIPT)}/approve", version=1)
     for partner, days in (("Past", -1), ("Soon", 30), ("Later", 91)):

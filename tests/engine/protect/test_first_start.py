@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.sites.protect_process import NAMES, site
+from tests.support.waiting import Polls
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.history import pieces
 
@@ -27,4 +28,6 @@ async def test_a_log_whose_first_entry_reached_only_one_store_is_continued() -> 
         env.stores["S3"].kill()  # so that the next server reads S1
         await env.protect("--take-over")
         await env.primary.sql("CREATE TABLE t (x int)")
-        assert (await env.leader()).epoch > 1
+        async for _ in Polls("the new leader's beacon"):
+            if (await env.leader()).epoch > 1:
+                break

@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.fault_proxy import Fault, FaultProxy
 from tests.support.sites.protect_process import NAMES, Site, commit_clients, site, until
-from tests.support.waiting import outlast
+from tests.support.waiting import Polls, outlast
 from threefold.kernel.lsn import Lsn
 
 
@@ -36,9 +36,9 @@ async def test_commits_wait_in_bounded_memory_without_two_stores_and_continue_wh
             await _write_without_waiting(env, 150)
             await protecting.wait_for_output("commits wait: too few stores answer")
             assert clients.acked <= tried
-            leader = await env.leader()
-            assert leader is not None
-            assert leader.state == "waiting-for-stores"
+            async for _ in Polls("a beacon that says so"):
+                if (leader := await env.leader()) and leader.state == "waiting-for-stores":
+                    break
             assert "S2" in leader.reason
             assert "did not answer in time" in leader.reason
             assert {line.name: line.state for line in leader.stores} == {

@@ -15,6 +15,7 @@ from tests.support.sites.protect_process import PASSPHRASE, Site, site, until
 from tests.support.storage.files import write_files
 from tests.support.storage.seaweedfs import SECRET
 from tests.support.storage.versioned_bucket import ADMINISTRATOR, BUCKET, VersionedBucket, versioned_bucket
+from tests.support.waiting import Polls
 from threefold.kernel.wrapped_keys import Passphrase, wrap
 
 LOCKED = ("S1", "S2")
@@ -82,13 +83,18 @@ async def test_a_lost_site_comes_back_from_hidden_objects() -> None:
             files = await protect_and_lose(here, bucket)
             for name in LOCKED:
                 attack(bucket, f"crm/{name}/crm")
-            refused = await here.refused("list")
+            async for _ in Polls("the signs of both stores"):  # a command looks for them for a few seconds only
+                if "S1, S2" in (refused := await here.refused("list"))["error"]:
+                    break
             assert refused["error"].startswith("objects on S1, S2 are hidden behind delete markers or newer versions")
             assert "threefold store unhide --config" in refused["hint"]
 
             urls = [f"s3://{BUCKET}/crm/{name}?endpoint={bucket.endpoint}" for name in LOCKED]
             stores = [word for url in urls for word in ("--store", url)]
-            refused = await on_new_machine(here, "init", here.home / "dr", "--from-stores", *stores)
+            async for _ in Polls("the hint of a new machine"):
+                refused = await on_new_machine(here, "init", here.home / "dr", "--from-stores", *stores)
+                if "unhide" in refused["hint"]:
+                    break
             assert "threefold store unhide --name crm" in refused["hint"], refused
             done = await on_new_machine(here, "store", "unhide", *stores)
             assert [each["hidden"] for each in done["stores"]] == [["epochs/ffffffff", "log/00000002/000000000000"]] * 2

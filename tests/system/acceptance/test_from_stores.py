@@ -48,6 +48,7 @@ async def test_the_sheet_brings_back_a_lost_site_on_another_port(place: Path) ->
         (uploads := place / "srv/uploads").mkdir(parents=True)
         old = await here.init(primary, "--files", uploads)
         async with here.up("old", *ADMIN, THREEFOLD_RETENTION__WEEKLY="9") as up:
+            await up.wait_for_output("version=1")
             (old / "threefold.toml").write_text((old / "threefold.toml").read_text() + EDIT)
             await up.wait_for_output("version=2")
             (uploads / "offer.pdf").write_text("offer")
@@ -56,7 +57,9 @@ async def test_the_sheet_brings_back_a_lost_site_on_another_port(place: Path) ->
             await here.from_stores("look", first, second)
             refusal = await here.run("up", "look", *ADMIN, code=3, PGPASSWORD=PASSWORD)
             assert "its site is alive" in refusal["error"]
-            await here.run("status", "--check", "--config", old / "threefold.toml")  # its password still works
+            async for _ in Polls("protection with the old password"):
+                if await here.start("status", "--check", "--config", old / "threefold.toml").ended() == 0:
+                    break
             primary.server.kill()
         init, recover, protect = sheet_commands((old / "recovery-sheet.html").read_text())
         second.kill()

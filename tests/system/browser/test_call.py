@@ -12,6 +12,7 @@ import pytest_asyncio
 from playwright.async_api import Browser, expect
 
 from tests.support.browser.world import CrmServer, Person
+from tests.support.waiting import pass_midnight
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -45,6 +46,7 @@ async def test_a_call_takes_at_most_five_clicks(crm: CrmServer, emil: Person) ->
     await keys.press("Tab")
     await keys.type("She needs it by Monday.")
     await page.get_by_label("High").click()
+    pass_midnight(BERLIN)
     for text in ("Ask the carrier", "tomorrow 9:00"):
         await keys.press("Tab")
         await keys.type(text)

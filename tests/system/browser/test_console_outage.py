@@ -95,6 +95,7 @@ async def test_the_recovery_of_a_lost_site_leads_and_says_what_may_be_missing(br
                 await person.press("Use this folder")
                 await _sees(person, shown)
                 await _check(person, f"recover-application-{'refused' if shown == 'own folder' else 'folder'}")
+            await person.page.wait_for_load_state()  # the page's script copies the field
             await person.page.get_by_label("Folder for the production database").fill(f"{here.home}-newer")
             await expect(person.page.locator(".confirm [name=into]")).to_have_value(f"{here.home}-newer")
         for path in ("/points/axis", "/actions/recover"):

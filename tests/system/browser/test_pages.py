@@ -15,6 +15,7 @@ from playwright.async_api import Browser, ViewportSize, expect
 
 from tests.support.browser.internals import INTERNALS, expect_no_internals
 from tests.support.browser.world import CrmServer, Person
+from tests.support.waiting import pass_midnight
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.records import service as records
@@ -82,6 +83,7 @@ async def _long_records(crm: CrmServer) -> dict[str, Row]:
 
 
 async def test_last_weeks_numbers_are_one_click_away(crm: CrmServer, company: Company) -> None:
+    pass_midnight()
     ada, page = company.ada, company.ada.page
     ((new,),) = await crm.cluster.sql(
         "SELECT count(*) FROM (SELECT created_at FROM crm.queries UNION ALL SELECT created_at FROM crm.requests) c,"

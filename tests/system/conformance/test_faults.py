@@ -232,7 +232,7 @@ async def _all_operations(store: ObjectStore) -> list[object]:
 async def test_surplus_connections_are_closed(server: Server, proxy: FaultProxy) -> None:
     """A burst of creates opens many connections. The server could reach its limit, and close some that are in use."""
     config = server.through(proxy.port)
-    store = open_store(replace(config, url=f"{config.url}/{uuid.uuid4().hex}"))
+    store = open_store(replace(config, url=f"{config.url}/{uuid.uuid4().hex}", log_timeout=60))
     for burst in range(3):
         made = await asyncio.gather(*(store.create(f"log/{burst}-{n}", b"x") for n in range(30)))
         assert made == [CreateResult.CREATED] * 30

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.sites.drill_reports import Machine, drill_result
+from tests.support.waiting import pass_midnight
 from threefold.assembly.bootstrap.components import open_parts
 from threefold.assembly.settings.sections import load
 from threefold.kernel.errors import Unavailable
@@ -23,6 +24,7 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture
 def machines(stores, tmp_path: Path) -> list[Machine]:
+    pass_midnight()
     return [Machine(tmp_path / name, stores, tmp_path.name) for name in ("main", "second")]
 
 
