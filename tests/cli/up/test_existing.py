@@ -45,6 +45,7 @@ def _listed(*timelines: int) -> dict[str, Any]:
     return {"log": {"timeline": 2}, "snapshots": [{"timeline": each, "unusable": None} for each in timelines]}
 
 
+@pytest.mark.parametrize("leader", [None, {"timeline": 1}])
 @pytest.mark.parametrize(
     ("listed", "outcome"),
     [
@@ -56,9 +57,9 @@ def _listed(*timelines: int) -> dict[str, Any]:
     ],
 )
 async def test_the_first_snapshot_is_not_skipped_because_the_status_runs_out_of_time(
-    monkeypatch: pytest.MonkeyPatch, listed: Any, outcome: str | None
+    monkeypatch: pytest.MonkeyPatch, listed: Any, outcome: str | None, leader: Any
 ) -> None:
-    late = {"leader": None, "log": None, "snapshots": [], "trouble": "too few stores answer"}
+    late = {"leader": leader, "log": None, "snapshots": [], "trouble": "too few stores answer"}
     monkeypatch.setattr(existing_database, "configured_primary", lambda _: AsyncMock())
     stack, schedule = _stack({"status": late, "list": listed, "snapshot": {}}), Mock()
     await _Protection(Mock(), UpOptions(), None)._first_snapshot(stack, schedule)

@@ -165,7 +165,7 @@ class Stack:
         """
         for place in places_of(self.home)[1:]:
             was_used = major_of(place.folder) is not None or agent_lock(place.folder).exists()
-            if was_used and is_active(place.folder, place.site, await self.status()):
+            if was_used and is_active(place.folder, place.site, await self._status()):
                 note(f"the active site is {place.site}: its database is in {place.folder}")
                 self.primary.place = place
         found = FolderContents.DATABASE if self.primary.failed_over else check_primary_folder(self.home.primary)
@@ -173,7 +173,7 @@ class Stack:
             if requested:
                 note(f"{self.primary.place.folder} exists: nothing to recover")
             return
-        status = await self.status()
+        status = await self._status()
         site = self.home.settings.sites()[0].name
         if wants_recovery(found, self.home.primary, status, site=site, requested=requested):
             await self._recover_primary(note)
@@ -388,7 +388,7 @@ class Stack:
             self.home.pid_file(name).unlink(missing_ok=True)
         return output.result(child.last_line, despite_error=despite_error)
 
-    async def status(self) -> dict[str, Any]:
+    async def _status(self) -> dict[str, Any]:
         """Run `threefold status`, and again if it got no answer: stores that have just started can miss its timeout."""
         for _ in range(_STATUS_ATTEMPTS):
             status = await self.run("status")

@@ -37,7 +37,7 @@ from threefold.cli.shared.common import execute
 from threefold.cli.status import view
 from threefold.cli.up import existing_text as text
 from threefold.cli.up.console import UpConsole
-from threefold.cli.up.foreground import begin_store, renew_sheet, run, run_job, start_agents
+from threefold.cli.up.foreground import begin_store, renew_sheet, run, run_job, snapshots_and_timeline, start_agents
 from threefold.cli.up.options import UpOptions
 from threefold.cli.up.services import Installer, missing_lines
 from threefold.engine.check.cluster_rules import SLOT
@@ -45,7 +45,7 @@ from threefold.engine.health import manager_advice as advice
 from threefold.engine.health.active_site import APPLICATION_NAME
 from threefold.engine.recover.folder.running_mark import is_present
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import NotFound, Refused, ThreefoldError, Unavailable
+from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.operations.status.json_form import status_json
 from threefold.operations.status.system_status import SystemStatus
@@ -287,7 +287,7 @@ class _Protection:
     async def _first_snapshot(self, stack: Stack, schedule: Schedule | None) -> None:
         """Take a snapshot unless this timeline has one: a recovery then need not replay an earlier timeline."""
         try:
-            snapshots, timeline = await _snapshots_and_timeline(stack)
+            snapshots, timeline = await snapshots_and_timeline(stack)
             if any(not each["unusable"] and each["timeline"] == timeline for each in snapshots):
                 return
             self._output.note(f"taking {'a' if snapshots else 'the first'} snapshot")
@@ -379,15 +379,6 @@ class _Protection:
             if not settle or status.protection.assessment.protected or self._clock.monotonic() > deadline:
                 return status
             await self._clock.sleep(_POLL_S)
-
-
-async def _snapshots_and_timeline(stack: Stack) -> tuple[list[dict[str, Any]], int | None]:
-    """List the snapshots, and find the current timeline. `list` waits for stores that are too slow for `status`."""
-    status = await stack.run("status")
-    if status["trouble"]:
-        with suppress(NotFound):  # neither a log nor a snapshot
-            status |= await stack.run("list")
-    return status["snapshots"], (status["leader"] or status["log"] or {}).get("timeline")
 
 
 async def _has_log(stack: Stack) -> bool:

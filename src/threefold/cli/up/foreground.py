@@ -33,7 +33,7 @@ from threefold.cli.up.console import UpConsole
 from threefold.cli.up.guard import ensure_guard, keep_guard, runs_guard
 from threefold.cli.up.services import Installer, give_up_servers, missing_lines
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.errors import NotFound, ThreefoldError, Unavailable
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.service.notify import notify_ready
@@ -138,7 +138,8 @@ async def run_with_own_primary(
         awaited = [name for name in started if name in stack.home.settings.files_standbys]
         await ExistingPrimary(stack.primary.conninfo()).until_confirming(awaited, SystemClock(), output.note)
         await stack.primary.make_synchronous()
-    if not (await stack.status())["snapshots"]:
+    snapshots, _ = await snapshots_and_timeline(stack)
+    if not snapshots:
         output.note("taking the first snapshot")
         await stack.run("snapshot")
     console = UpConsole(stack, output)
@@ -199,6 +200,17 @@ async def renew_sheet(home: Home, dsn: str, output: Output) -> Path | None:
     except ThreefoldError as error:
         output.warn(escape(error.message))
         return None
+
+
+async def snapshots_and_timeline(stack: Stack) -> tuple[list[dict[str, Any]], int | None]:
+    """List the snapshots, and find the current timeline. `list` waits for stores that are too slow for `status`."""
+    status = await stack.run("status")
+    if status["trouble"]:
+        with suppress(NotFound):  # neither a log nor a snapshot
+            status |= await stack.run("list")
+    # A beacon can be outdated, and the log can lack its first entry on a new timeline.
+    timelines = [each["timeline"] for each in (status["leader"], status["log"]) if each]
+    return status["snapshots"], max(timelines, default=None)
 
 
 async def run_job(stack: Stack, job: Job) -> str:
