@@ -13,6 +13,7 @@ from typing import Any, Final
 from threefold.engine.failover.detection.monitor_report import CALM_INTERVAL_S
 from threefold.kernel.clock import Clock
 from threefold.kernel.keys import Keyring
+from threefold.kernel.majority import QUORUM
 from threefold.kernel.sealed_document import DocumentFormat, nonce_from
 from threefold.storage.stores.beacons import read_beacon, write_beacon
 from threefold.storage.stores.store import ObjectStore
@@ -76,8 +77,16 @@ async def write_agent(stores: Mapping[str, ObjectStore], status: AgentStatus, ke
 
 async def read_agent(stores: Mapping[str, ObjectStore], site: str, keyring: Keyring) -> AgentStatus | None:
     """The newest status that any store returns, by the agent's own wall-clock time; None if no store has one."""
+    status, _ = await _find_agent(stores, site, keyring)
+    return status
+
+
+async def _find_agent(
+    stores: Mapping[str, ObjectStore], site: str, keyring: Keyring
+) -> tuple[AgentStatus | None, bool]:
+    """Read as `read_agent` does, and return also whether two stores certainly have no beacon."""
     copies = await read_beacon(stores, key_of(site), lambda body: decode(body, site, keyring))
-    return copies.newest(lambda status: (status.at, status.beat))
+    return copies.newest(lambda status: (status.at, status.beat)), copies.absent >= QUORUM
 
 
 class BeaconWatch:
@@ -112,16 +121,20 @@ class BeaconWatch:
 async def wait_for_agent(
     stores: Mapping[str, ObjectStore], site: str, keyring: Keyring, clock: Clock, timeout_s: float = 2.5 * PERIOD_S
 ) -> AgentStatus | None:
-    """The agent's status if its beacon changes within ``timeout_s`` seconds; None otherwise."""
+    """The agent's status if its beacon changes within ``timeout_s`` seconds; None otherwise.
+
+    A read that the stores do not answer in time is repeated: it does not show that there is no agent.
+    """
     pulse, until = BeaconWatch(clock), clock.monotonic() + timeout_s
     while True:
-        status = await read_agent(stores, site, keyring)
-        if status is None:
+        status, is_absent = await _find_agent(stores, site, keyring)
+        if status is not None:
+            pulse.observe(status.run, status.beat)
+            if pulse.alive:
+                return None if status.role == "stopped" else status
+        elif is_absent:
             return None
-        pulse.observe(status.run, status.beat)
-        if pulse.alive:
-            return None if status.role == "stopped" else status
-        may_be_calm = status.state == "protected" and status.role != "stopped"
+        may_be_calm = status is None or (status.state == "protected" and status.role != "stopped")
         if clock.monotonic() > until + (CALM_INTERVAL_S - PERIOD_S if may_be_calm else 0):
             return None
         await clock.sleep(PERIOD_S / 4)
