@@ -60,6 +60,7 @@ _PRIMARY_POLL_S: Final = 2.0
 _ACTIVE_SITE_TIMEOUT_S: Final = 15.0
 _RELOAD_S: Final = 5.0
 _SETTLE_S: Final = 20.0  # the DRaaS server reports a changed setting within seconds
+_DEGRADED_MEASUREMENTS: Final = 3
 _POLL_S: Final = 0.5
 
 
@@ -372,11 +373,15 @@ class _Protection:
         return setup
 
     async def _measure(self, *, settle: bool) -> SystemStatus:
-        deadline = self._clock.monotonic() + _SETTLE_S
+        """Measure the state. With ``settle``, repeat that while it may only show that the servers have just started."""
+        deadline, protected = self._clock.monotonic() + _SETTLE_S, 0
         while True:
             async with open_for_status(self._home.settings, None) as parts:
                 status = await read_status(parts, used_s=0)
-            if not settle or status.protection.assessment.protected or self._clock.monotonic() > deadline:
+            assessment = status.protection.assessment
+            protected += assessment.protected  # also if degraded, as by a store that is a moment late
+            is_settled = protected >= _DEGRADED_MEASUREMENTS or (assessment.protected and not assessment.reasons)
+            if not settle or is_settled or self._clock.monotonic() > deadline:
                 return status
             await self._clock.sleep(_POLL_S)
 
