@@ -15,7 +15,7 @@ from tests.support.fault_proxy import Fault, FaultProxy
 from tests.support.processes import VERB, Process
 from tests.support.sites.protect_process import MASTER, PASSPHRASE, Site, site
 from tests.support.sites.two_sites import AWAY, two_sites
-from tests.support.waiting import HANG_S, outlast, until
+from tests.support.waiting import HANG_S, Polls, outlast, until
 from threefold.console import systems
 from threefold.console.systems import CURRENT_S, System, Systems
 from threefold.engine.failover.agent_beacon import AgentStatus, write_agent
@@ -101,9 +101,13 @@ async def test_no_kept_answer_hides_a_fault(monkeypatch: pytest.MonkeyPatch) -> 
                 await outlast(systems.CURRENT_S)
                 await system.status()
             await change
-            for _ in range(2):
+            complete = 0
+            async for _ in Polls("two measurements in a row with all answers"):
                 await outlast(systems.CURRENT_S)
                 status = await system.status()
+                answered = status.commits.problems is not None and all(each.answers for each in status.stores)
+                if (complete := complete + 1 if answered else 0) == 2:
+                    break
             return "; ".join(each.text for each in status.assessment.reasons)
 
         async def fail_to_archive() -> None:

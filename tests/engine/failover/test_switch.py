@@ -125,7 +125,7 @@ async def test_automatic_failover_and_rebuild_of_the_old_primary() -> None:
             old.server.settings.update({"synchronous_standby_names": SYNC, "fsync": "off"})
             await old.server.start()
             writing = await old.begin_unconfirmed("CREATE TABLE never_confirmed ()")
-            status = await sites.here.done("status")
+            status = await sites.here.status_when(lambda status: status["active_site"])
             assert status["active_site"] == AWAY
             assert status["former_primary"]["site"] == HOME
             refused = await sites.here.refused("failback")
@@ -137,7 +137,7 @@ async def test_automatic_failover_and_rebuild_of_the_old_primary() -> None:
 
             await sites.step("protected")
             await sites.agent(HOME, "--rebuild")
-            status = await sites.here.done("status")
+            status = await sites.here.status_when(lambda status: HOME in status["agents"])
             assert status["former_primary"] is None
             assert status["agents"][HOME]["copy_ready"]
             await until(_has_no_deficiency(sites), "nothing missing")

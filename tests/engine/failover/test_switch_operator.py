@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.sites.protect_process import SYNC, CommitClients, Process, until
 from tests.support.sites.two_sites import AWAY, DIES, HOME, THIRD, TwoSites, steps_of, two_sites
-from tests.support.waiting import HANG_S
+from tests.support.waiting import HANG_S, Polls
 
 pytestmark = pytest.mark.long
 
@@ -23,9 +23,10 @@ async def test_failover_command_refuses_unsafe_requests_without_changes() -> Non
         assert refused["exit_code"] == 3
         assert f"threefold standby --site {AWAY}" in refused["hint"]
         await sites.agent()
-        plan = await sites.here.done("failover", "--dry-run")
+        async for _ in Polls("a healthy primary", output=sites.output):
+            if (plan := await sites.here.done("failover", "--dry-run"))["detector"]["verdict"] == "healthy":
+                break
         assert (plan["from"], plan["to"]) == (HOME, AWAY)
-        assert plan["detector"]["verdict"] == "healthy"
         assert plan["lost"] == "nothing that was confirmed"
         assert f"{HOME} looks healthy" in plan["refused"]["error"]
         refused = await sites.here.refused("failover", "--dry-run", "--to", HOME)
@@ -54,13 +55,13 @@ async def test_confirm_policy_asks_the_operator_and_shows_the_evidence() -> None
             return status is not None and status.action == "ask"
 
         await until(confirmation_requested, "a request for confirmation", HANG_S, sites.output)
-        seen = (await sites.here.done("status"))["agents"][AWAY]
+        seen = (await sites.here.status_when(lambda status: AWAY in status["agents"]))["agents"][AWAY]
         assert seen["give_up"]
         assert any("refuses" in fact or "refused" in fact for fact in seen["evidence"]), seen["evidence"]
-        text_status = sites.here.run("status")
-        await text_status.ended()
-        status_text = " ".join(text_status.output.split())
-        assert f"{AWAY} asks for a decision:" in status_text
+        async for _ in Polls("the request in the text of the status"):
+            await (text_status := sites.here.run("status")).ended()
+            if f"{AWAY} asks for a decision:" in (status_text := " ".join(text_status.output.split())):
+                break
         assert "confirm with: threefold failover" in status_text
         assert f"Evidence at {AWAY}:" in status_text
         assert await sites.switches() == (), "no switch may begin before the confirmation"

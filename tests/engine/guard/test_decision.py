@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.postgres.cluster import PASSWORD
 from tests.support.sites.guarded import declared, guard_is_ready, guarded
-from tests.support.waiting import until
+from tests.support.waiting import Polls, until
 from threefold.assembly.bootstrap.guard import guard_pid
 from threefold.assembly.settings.sections import load
 
@@ -29,9 +29,10 @@ async def test_a_decision_lasts_until_the_protection_is_back() -> None:
         assert "threefold guard --now" in last["hint"]
         await system.protect.ended()
         waiting = await here.primary.begin_unconfirmed("INSERT INTO uploads VALUES ('waits')")
-        status = here.run("status")
-        await status.ended()
-        assert "Nobody can save. crm: unprotected" in status.output
+        async for _ in Polls("a status that says so"):
+            await (status := here.run("status")).ended()
+            if "Nobody can save. crm: unprotected" in status.output:
+                break
         assert "threefold guard --now" in status.output
         assert "--release" in status.output
 

@@ -35,7 +35,7 @@ async def test_work_goes_on_without_the_stores_and_all_of_it_is_recovered_later(
         assert guard.memory_info().rss < 40e6
         async with uploads.running(here.primary, system.uploads):
             await uploads.progress()
-            assert (await here.done("status"))["protection"] == "protected"
+            await here.status_when(lambda status: status["protection"] == "protected")
             for name in ("S2", "S3"):
                 here.stores[name].stop()
             alert = await system.alert("fault_began", "guard")
@@ -44,7 +44,7 @@ async def test_work_goes_on_without_the_stores_and_all_of_it_is_recovered_later(
             await here.primary.sql(BULK)
             ((in_period,),) = await here.primary.sql("SELECT now()")
             await uploads.progress()
-            status = await here.done("status")
+            status = await here.status_when(lambda status: status["guard_stands_in"])
             assert (status["protection"], status["guard_stands_in"], status["way_out"]) == ("unprotected", True, "")
             assert not any("commits wait" in each["text"] for each in status["reasons"])
             for name in ("S2", "S3"):

@@ -12,6 +12,7 @@ import signal
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
+from unittest.mock import patch
 
 import psycopg
 import pytest
@@ -38,6 +39,12 @@ SETTINGS = [
 ]
 
 
+async def _run(options: StatusOptions) -> None:
+    """The command subtracts its processor time from its timeout. Here that is the time of all earlier tests."""
+    with patch("threefold.assembly.bootstrap.status._MIN_TIMEOUT_S", 3.0):
+        await status._status(options)
+
+
 class StatusCommand:
     """The text and JSON output of `threefold status` for a site."""
 
@@ -48,7 +55,7 @@ class StatusCommand:
 
     async def facts(self) -> dict[str, Any]:
         self._capsys.readouterr()
-        await status._status(StatusOptions(config=self._env.config, as_json=True))
+        await _run(StatusOptions(config=self._env.config, as_json=True))
         answer: dict[str, Any] = json.loads(self._capsys.readouterr().out.splitlines()[-1])
         assert answer["protected"] == (answer["state"] == "protected"), answer
         assert not answer["protected"] or answer["protection"] in {"protected", "degraded"}, answer
@@ -61,7 +68,7 @@ class StatusCommand:
         """Neither output claims protection. Returns the reasons."""
         answer = await self.facts()
         assert not answer["protected"], answer
-        await status._status(StatusOptions(config=self._env.config))
+        await _run(StatusOptions(config=self._env.config))
         text = self._capsys.readouterr().out
         state = text.removeprefix("Nobody can save. ")
         assert state.startswith(("crm: unprotected", "crm: unknown", "crm: degraded")), text

@@ -59,7 +59,7 @@ async def test_recovered_primary_continues_the_log_and_the_old_one_does_not(mega
         env.primary = Cluster(Server(old.server.binaries, copy, old.server.port, settings=old.server.settings), copy)
         await env.primary.server.start()
         protecting = await env.protect()
-        assert "does not descend from the log's timeline" in protecting.output
+        await protecting.wait_for_output("does not descend from the log's timeline")
         protecting.kill()
         await env.primary.server.stop("immediate")
         (copy / "standby.signal").touch()
@@ -104,7 +104,8 @@ async def test_incomplete_record_longer_than_log_segments() -> None:
                 await env.primary.sql(
                     "SELECT pg_logical_emit_message(false, 'load', repeat(md5(random()::text), 40000))"
                 )
-            clients.pause()
+            await clients.quiet()
+            await env.whole()  # a commit needs only two stores, and S2 alone is read
             env.destroy_primary()
             for process in env.processes:
                 process.kill()

@@ -8,6 +8,7 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import SUPERUSER, Cluster, folder
 from tests.support.sites.protect_process import SYNC, Process, Site, commit_clients, site, until
+from tests.support.waiting import Polls
 from threefold.assembly.bootstrap.components import journal_of
 from threefold.engine.failover.switching.steps import StepKind
 from threefold.postgres.server.process import Server
@@ -91,8 +92,9 @@ async def test_server_waits_during_a_switch_and_leads_for_the_new_site(old: str)
             env.primary = promoted
             await _says_times(protecting, '"streaming"', 2)
             await env.primary.set(synchronous_standby_names=SYNC)
-            leader = await env.leader()
-            assert leader is not None
+            async for _ in Polls("the beacon for the new site"):
+                if (leader := await env.leader()) and leader.switch and leader.state == "streaming":
+                    break
             assert (leader.site, leader.switch, leader.pid) == ("cloud", 1, protecting.pid)
             assert leader.timeline == 2
             assert leader.epoch > fence_epoch

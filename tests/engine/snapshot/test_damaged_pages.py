@@ -77,8 +77,8 @@ async def test_status_shows_the_damage_until_a_snapshot_finds_it_gone() -> None:
         changes = await here.done("snapshot")
         assert changes["changes_since"]
         assert not changes["damaged_pages"]
-        status = await here.done("status")
-        assert (status["protection"], status["protected"]) == ("degraded", True)
+        status = await here.status_when(lambda status: status["protected"] and status["damaged_pages"])
+        assert status["protection"] == "degraded"
         assert [each["blocks"] for each in status["damaged_pages"]] == [[3]]
 
         marked = await here.done("snapshot", "--full", "--allow-damaged-pages")
@@ -92,4 +92,4 @@ async def test_status_shows_the_damage_until_a_snapshot_finds_it_gone() -> None:
 
         await here.primary.sql("DROP TABLE archive")
         assert not (await here.done("snapshot"))["damaged_pages"]
-        assert (await here.done("status"))["damaged_pages"] == []
+        assert (await here.status_when(lambda status: status["damaged_pages"] is not None))["damaged_pages"] == []

@@ -196,4 +196,4 @@ async def test_a_cluster_in_sql_ascii_is_checked_and_protected():
         await env.protect()
         await env.done("snapshot")
         assert (await env.done("check"))["ready"]
-        assert (await env.done("status"))["protection"] == "protected"
+        await env.status_when(lambda status: status["protection"] == "protected")

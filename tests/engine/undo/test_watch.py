@@ -16,6 +16,7 @@ import pytest
 from tests.support.postgres.cluster import BOTH
 from tests.support.postgres.wal_log import commit, flushed
 from tests.support.sites.protect_process import Process, Site, site, until
+from tests.support.waiting import Polls
 from threefold.engine.undo.alerts.beacon import read_state
 from threefold.engine.undo.alerts.follower import LogFollower
 from threefold.kernel.webhook import sign
@@ -81,6 +82,17 @@ async def _watch(env: Site) -> Process:
     return watcher
 
 
+async def _watched_status(env: Site) -> dict:
+    return await env.status_when(lambda status: status["watcher"]["state"] != "unknown")
+
+
+async def _status_shows(env: Site, *texts: str) -> None:
+    async for _ in Polls(f"status with {texts}", output=lambda: env.processes[-1].output):
+        shown = await _text(env, "status")
+        if all(text in shown for text in texts):
+            break
+
+
 async def _until_saved(env: Site, condition) -> None:
     async with env.parts() as parts:
 
@@ -125,16 +137,14 @@ async def test_mass_changes_reach_log_status_and_webhook(major, receiver) -> Non
         assert headers["Authorization"] == "Basic bWU6cHc="
 
         await _until_saved(env, lambda state: len(state.alerts) == 4)
-        status = await env.done("status")
+        status = await _watched_status(env)
         assert (status["watcher"]["state"], status["alerts"][-1]["command"]) == ("watching", command)
         listed = await _text(env, "records", "changes", "--table", "large", "--since", "2020-01-01 14:05")
         assert f"  public.large: 2,900 updated\n  {command}\n" in listed
         assert max(len(line) for line in listed.splitlines() if "--config" not in line) <= 80
         watcher.signal(signal.SIGTERM)
         assert await watcher.ended() == 0
-        shown = await _text(env, "status")
-        assert "Mass changes are not watched" in shown
-        assert f"threefold records undo {xids[3]}" in shown
+        await _status_shows(env, "Mass changes are not watched", f"threefold records undo {xids[3]}")
 
 
 @pytest.mark.long
@@ -151,7 +161,7 @@ async def test_an_undo_is_marked_and_an_unreadable_catalog_is_reported(receiver)
         await _text(env, "records", "undo", str(wrong), "--apply")
         assert f"This is an undo of transaction {wrong}." in (await receiver.alerts(2, watcher))[1]["text"]
         await _until_saved(env, lambda state: state.alerts and state.alerts[0].marks)
-        assert "taken back by transaction" in await _text(env, "status")
+        await _status_shows(env, "taken back by transaction")
         assert watcher.output.count("cannot read table names") == 1
 
 
@@ -168,7 +178,7 @@ async def test_no_alert_is_lost_in_a_kill_or_an_outage(receiver) -> None:
             watcher.kill()
             long.execute("DELETE FROM large WHERE id <= 200")
         assert "hidden-path" not in watcher.output
-        seen = (await env.done("status"))["watcher"]
+        seen = (await _watched_status(env))["watcher"]
         assert (seen["state"], seen["webhook_trouble"]) == ("stopped", "HTTP status 302")
         receiver.status = 200
         watcher = await _watch(env)
@@ -186,7 +196,7 @@ async def test_no_alert_is_lost_in_a_kill_or_an_outage(receiver) -> None:
         env.stores["S1"].start()
         await env.stores["S1"].ready()
         await _until_saved(env, lambda state: str(env.primary.server.port) in state.trouble)
-        assert (await env.done("status"))["watcher"]["state"] == "behind"
+        assert (await _watched_status(env))["watcher"]["state"] == "behind"
         await env.primary.server.start()
         assert (await receiver.alerts(3, watcher))[2]["transaction"] == last
 

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.fault_proxy import FaultProxy
 from tests.support.sites.protect_process import NAMES, Site, commit_clients, site
-from tests.support.waiting import delay
+from tests.support.waiting import delay, until
 from threefold.operations.cost.traffic import TrafficRecord
 from threefold.operations.cost.traffic_recorder import read_record
 from threefold.storage.stores.health import StoreOperation
@@ -68,6 +68,7 @@ async def test_request_counts_match_wire() -> None:
             async with commit_clients(env) as clients:
                 await clients.progress(60)
                 await env.primary.sql("CREATE TABLE fill AS SELECT i, md5(i::text) FROM generate_series(1, 300000) i")
+                await until(lambda: all(requests_on_wire(each)["delete"] for each in proxies.values()), "a trim")
                 await delay(4)
             protect.signal(signal.SIGTERM)
             assert await protect.ended() == 0

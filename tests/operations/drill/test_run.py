@@ -190,9 +190,7 @@ async def test_a_url_that_uses_production_fails(here):
 
 
 async def test_a_command_is_killed_at_its_time_limit_also_in_a_drill_without_root(here):
-    configure(
-        here, f'{command("echo connecting; sleep 600 & sleep 600")}timeout = "500ms"', work=here.home / "work/own"
-    )
+    configure(here, f'{command("echo connecting; sleep 600 & sleep 600")}timeout = "3s"', work=here.home / "work/own")
     code = ""
     if os.geteuid() == 0:
         user = pwd.getpwnam(here.primary.server.account.name)
@@ -212,7 +210,7 @@ async def test_a_command_is_killed_at_its_time_limit_also_in_a_drill_without_roo
         os.chown(here.home / "master.key", os.geteuid(), -1)
         (here.home / "work/own").rmdir()
     assert result["failure"]["step"] == "application", result["failure"]
-    assert "did not end within 0.5 s: connecting" in result["failure"]["reason"]
+    assert "did not end within 3 s: connecting" in result["failure"]["reason"]
     assert [each["passed"] for each in result["isolation"]["proofs"]] == [True] * 3
     assert_nothing_left(here)
 

@@ -15,6 +15,7 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster
 from tests.support.sites.lagging import copy_now, counted, replace_primary
 from tests.support.sites.protect_process import Site, site, until
+from tests.support.waiting import Polls
 from threefold.engine.health.loss import LossState, marked
 from threefold.engine.health.stored_losses import StoredLosses
 from threefold.postgres.server.process import Server
@@ -59,10 +60,13 @@ async def test_a_loss_is_reported_and_recoverable_until_it_is_accepted() -> None
             (loss,) = (await counted(here, protecting))["losses"]
             assert (loss["state"], loss["transactions"], loss["exact"]) == ("open", 2, True)
             assert _tables(loss) == {("postgres", "public.notes"): 2}
-            code, line = await _check(here)
+            async for _ in Polls("a check that is not unknown"):
+                code, line = await _check(here)
+                if code != 3:
+                    break
             assert code == 2
             await answers(protecting, "/metrics", 200, 'threefold_lost_transactions{system="crm"} 2.0')
-            state = (await here.done("status"))["protection"]
+            state = (await here.status_when(lambda status: status["protection"] != "unknown"))["protection"]
             assert state != "protected"
             await answers(protecting, "/metrics", 200, f'threefold_protection_state{{state="{state}",system="crm"}} 1')
 
@@ -100,7 +104,7 @@ async def test_the_alert_and_the_snapshot_outlast_a_restart_and_prune() -> None:
             protecting.kill()
             await server.fires("ProcessDown")
             assert "CommitsLost" in await server.firing()
-            assert (await here.done("status"))["losses"] == [loss]
+            assert (await here.status_when(lambda status: status["losses"]))["losses"] == [loss]
             await start(here, "protect").wait_for_output("streaming")
             for _ in range(2):
                 await here.done("snapshot")

@@ -12,6 +12,7 @@ import pytest
 from tests.support.sites.protect_process import Process, commit_clients, site, until
 from tests.support.sites.two_sites import AWAY, two_sites
 from tests.support.sites.upgrading import RELEASED, Build, earlier_build
+from tests.support.waiting import Polls
 
 _ORDERS = list(permutations(("stores", "sentinel", "protect")))
 
@@ -63,7 +64,10 @@ async def test_rolling_upgrade_loses_nothing_and_holds_new_formats_back(order: t
                 assert "incremental-snapshots is unknown to" in (await new.run("snapshot"))["full_reason"]
             listed = await old.run("list")
             assert (len(listed["snapshots"]), listed["damaged"]) == (4, [])
-            assert (await old.run("status", code=None))["leader"]["pid"] == running["protect"].pid
+            async for _ in Polls("leader in the old status"):
+                if leader := (await old.run("status", code=None))["leader"]:
+                    break
+            assert leader["pid"] == running["protect"].pid
 
             await new.run("upgrade", "forget", "earlier-builds")
             await _until_unregistered(new, set())

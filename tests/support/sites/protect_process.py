@@ -17,7 +17,7 @@ import os
 import shutil
 import signal
 from base64 import b64encode
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -26,11 +26,11 @@ from tests.support.invariant import check_invariant
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster, folder
 from tests.support.postgres.commit_clients import CommitClients, commit_clients
 from tests.support.processes import VERB, Process, Storage
-from tests.support.waiting import HANG_S, Failed, TimedOut, delay, next_poll, until
+from tests.support.waiting import HANG_S, Failed, Polls, TimedOut, delay, next_poll, until
 from threefold.assembly.bootstrap.components import Components, open_parts
 from threefold.assembly.bootstrap.idle_leader import awake_leader
 from threefold.assembly.settings.sections import load
-from threefold.engine.health.beacon import LeaderStatus, read_leader
+from threefold.engine.health.beacon import LeaderStatus, find_leader
 from threefold.engine.recover.folder.destination import MARKER
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.server.process import Server
@@ -199,7 +199,7 @@ provider = "own-{name}"
         process = self.begin_protecting(*options)
         await process.wait_for_output('"streaming"', within)
         for _ in range(20):
-            if await self.leader() is not None:
+            if (leader := await self.leader()) is not None and leader.pid == process.pid:
                 break
             await next_poll(0.25)
         return process
@@ -208,7 +208,18 @@ provider = "own-{name}"
 
     async def leader(self) -> LeaderStatus | None:
         async with self.parts() as parts:
-            return await read_leader(parts.stores, parts.keyring)
+            for _ in range(5):  # a read gives the stores one second
+                leader, is_certain = await find_leader(parts.stores, parts.keyring)
+                if is_certain:
+                    break
+            return leader
+
+    async def status_when(self, shows: Callable[[dict[str, Any]], object]) -> dict[str, Any]:
+        """Repeats `threefold status` until it ``shows`` something: it gives the stores and the primary two seconds."""
+        async for _ in Polls("such a status", output=lambda: self.processes[-1].output, every=0.5):
+            if shows(found := await self.done("status")):
+                break
+        return found
 
     async def objects(self, name: str) -> dict[str, int]:
         """Returns all objects of a store except beacons."""

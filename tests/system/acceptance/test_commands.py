@@ -155,7 +155,7 @@ def test_up_starts_and_stops_all_processes(place: Path) -> None:
         answer = next(found for line in up.stdout if (found := json.loads(line))["type"] in {"result", "error"})
         assert answer["type"] == "result", answer
         config = str(home / "threefold.toml")
-        status = last_line(threefold("status", "--json", "--config", config))
+        status = _status(Home.at(home))
         assert status["leader"]["state"] == "streaming"
         assert len(status["snapshots"]) == 1
         checked = threefold("check", "--config", config)
@@ -300,8 +300,17 @@ def test_up_restores_a_lost_primary_and_a_lost_store_on_request(place: Path) -> 
         assert (leader["state"], leader["epoch"], leader["timeline"]) == ("streaming", 3, 2)
 
 
+def _status(home: Home) -> dict[str, Any]:
+    """A status for which the stores have answered in time."""
+    for _ in Polls("answer of the stores"):
+        status = last_line(threefold("status", "--json", "--config", str(home.config)))
+        if status["leader"] and not status["trouble"]:
+            break
+    return status
+
+
 def _leader(home: Home) -> dict[str, Any]:
-    return dict(last_line(threefold("status", "--json", "--config", str(home.config)))["leader"])
+    return dict(_status(home)["leader"])
 
 
 @contextmanager

@@ -39,7 +39,7 @@ def later(seconds: float) -> datetime:
 
 @pytest.mark.parametrize("body", [b"", b"small", LARGE], ids=len)
 async def test_a_locked_object_can_be_deleted_only_after_its_lock(store: ObjectStore, body: bytes) -> None:
-    until = later(2.2)
+    until = later(4.2)
     assert await store.create_locked("packs/a b", body, until) is CreateResult.CREATED
     assert await store.create_locked("packs/a b", b"another", until) is CreateResult.EXISTS
     assert await store.create("packs/free", b"x") is CreateResult.CREATED

@@ -216,8 +216,10 @@ class Site:
         """The primary and a store are lost. Without a standby, so is the DRaaS server."""
 
         async def complete() -> bool:  # `eject` reads one store
-            stores = (await self.result("status"))["leader"]["stores"]
-            return all(each["state"] == "voting" and not each["missing"] + each["waiting_bytes"] for each in stores)
+            leader = (await self.result("status"))["leader"]
+            return leader is not None and all(
+                each["state"] == "voting" and not each["missing"] + each["waiting_bytes"] for each in leader["stores"]
+            )
 
         await until(complete, "three complete stores", output=self.protect_output)
         await self.primary.pg_ctl("stop", "-m", "immediate")

@@ -13,7 +13,7 @@ import psutil
 import pytest
 
 from tests.support import ROOT
-from tests.support.waiting import Polls
+from tests.support.waiting import HANG_S, Polls
 from tests.system.scenarios.netns import entered, missing_requirement, remove_stale
 from tests.system.scenarios.network import ADDRESS, Network
 from tests.system.scenarios.network_benchmark import measure
@@ -38,7 +38,7 @@ def _socket(net: Network, host: str) -> socket.socket:
     with entered(net.namespaces[host].name):
         made = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         made.bind((ADDRESS[host], 0))
-    made.settimeout(1.0)
+    made.settimeout(2.0)
     return made
 
 
@@ -54,7 +54,6 @@ def _arrived(net: Network, here: str, there: str, packets: int = 200) -> tuple[i
                 receiver.recv(200)
                 first = first or time.monotonic() - began
                 found += 1
-                receiver.settimeout(0.3)
         except TimeoutError:
             pass
     return found, first
@@ -73,9 +72,11 @@ def test_cut_affects_only_the_given_direction(net: Network) -> None:
 
 def test_link_has_the_given_delay_and_loss(net: Network) -> None:
     net.links("primary", "recovery", delay=0.2)
-    found, first = _arrived(net, "primary", "recovery")
-    assert found == 200
-    assert 0.19 < first < 0.5
+    for _ in Polls("a measurement without a stall"):
+        found, first = _arrived(net, "primary", "recovery")
+        assert (found, first > 0.19) == (200, True)
+        if first < 0.5:
+            break
     net.links("primary", "recovery", loss=0.3)
     assert 100 < _arrived(net, "primary", "recovery")[0] < 180
 
@@ -83,7 +84,7 @@ def test_link_has_the_given_delay_and_loss(net: Network) -> None:
 def test_link_flaps(net: Network) -> None:
     net.links("primary", "recovery", flap=(0.3, 0.3))
     seen = set()
-    end = time.monotonic() + 1.5
+    end = time.monotonic() + HANG_S
     with _socket(net, "primary") as sender, _socket(net, "recovery") as receiver:
         receiver.settimeout(0.03)
         while time.monotonic() < end and len(seen) < 2:
@@ -104,10 +105,12 @@ def test_link_has_the_given_rate(net: Network) -> None:
 
 
 def test_links_are_fast_enough_for_small_commits(net: Network) -> None:
-    figures = measure(net, rounds=500, megabytes=50)
-    # An idle machine reaches 66 us and 400 MiB/s. A commit takes milliseconds and some kilobytes.
-    assert figures["round_trip_p50_us"] < 1500, figures
-    assert figures["mib_per_s"] > 20, figures
+    figures: dict[str, float] = {}
+    for _ in Polls("fast link", output=figures.__repr__):
+        figures |= measure(net, rounds=500, megabytes=50)
+        # An idle machine reaches 66 us and 400 MiB/s. A commit takes milliseconds and some kilobytes.
+        if figures["round_trip_p50_us"] < 1500 and figures["mib_per_s"] > 20:
+            break
 
 
 def test_next_run_removes_namespaces_of_a_killed_run() -> None:

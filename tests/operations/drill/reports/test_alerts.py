@@ -59,7 +59,7 @@ async def test_overdue_and_failed_drills_raise_alerts_until_one_passes(tmp_path)
             await _keep(here, drill_result("failed", days_ago=1))
             await announced(overdue, failed)
             await answers(protect, "/metrics", 200, 'threefold_drill_failed{system="crm"} 1')
-            status = await here.done("status")
+            status = await here.status_when(lambda status: status["drills"])
             assert (status["drills"]["overdue"], status["drills"]["failed"]) == (True, True)
 
             await _keep(here, drill_result(days_ago=0.5))
