@@ -32,7 +32,7 @@ class StallingStore(MemoryStore):
         return await super().read(key, **part)
 
 
-@pytest.mark.parametrize(("stalls", "found"), [(range(1, 2), True), (range(2, 4), True), (range(1000), False)])
+@pytest.mark.parametrize(("stalls", "found"), [(range(1, 3), True), (range(2, 4), True), (range(1000), False)])
 async def test_a_read_without_an_answer_is_repeated_until_the_timeout(stalls: range, found: bool) -> None:
     stores = {name: StallingStore(name, stalls) for name in NAMES}
 

@@ -125,10 +125,12 @@ async def wait_for_agent(
 
     A read that the stores do not answer in time is repeated: it does not show that there is no agent.
     """
-    pulse, until = BeaconWatch(clock), clock.monotonic() + timeout_s
+    pulse, until, has_seen = BeaconWatch(clock), clock.monotonic() + timeout_s, False
     while True:
         status, is_absent = await _find_agent(stores, site, keyring)
         if status is not None:
+            if not has_seen:  # a change can be seen only from now on
+                until, has_seen = clock.monotonic() + timeout_s, True
             pulse.observe(status.run, status.beat)
             if pulse.alive:
                 return None if status.role == "stopped" else status
