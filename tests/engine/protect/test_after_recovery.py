@@ -105,7 +105,7 @@ async def test_incomplete_record_longer_than_log_segments() -> None:
                     "SELECT pg_logical_emit_message(false, 'load', repeat(md5(random()::text), 40000))"
                 )
             await clients.quiet()
-            await env.whole()  # a commit needs only two stores, and S2 alone is read
+            await env.whole(waiting_bytes=0)  # a commit needs only two stores, and S2 alone is read
             env.destroy_primary()
             for process in env.processes:
                 process.kill()

@@ -38,7 +38,7 @@ async def test_commits_continue_with_damaged_entries_on_two_stores() -> None:
     async with site(15) as env:
         protecting = await env.protect()
         await env.primary.sql("CREATE TABLE t (x int)")
-        await env.whole()  # S1 has the end of the log
+        await env.whole(waiting_bytes=0)  # S1 has the end of the log
         await _damage_next_slots(env, 1)
         async with asyncio.timeout(WITHIN_S):
             await _insert_rows(env)

@@ -93,13 +93,14 @@ async def test_stopped_store_does_not_slow_commits_and_is_filled_when_it_returns
         async with commit_clients(env) as clients:
             await env.whole()
             await clients.progress(300)
+            healthy = sorted(took for _, took in clients.times[-300:])[150]
             env.stores["S3"].stop()
             await _write_without_waiting(env, 70)  # more than the send queue of a store may hold
             await env.done("snapshot")
             before = len(clients.times)
             await clients.progress(300)
             stopped = sorted(took for _, took in clients.times[before:])[150]
-            assert stopped < 1  # a commit that waited for the stopped store would take its timeout of 5 s
+            assert stopped < 5 * healthy + 0.2  # commits do not wait for the timeouts of the stopped store
             leader = await env.leader()
             assert leader is not None
             assert (leader.state, leader.epoch) == ("streaming", 1)

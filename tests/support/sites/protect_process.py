@@ -270,8 +270,8 @@ provider = "own-{name}"
                     )
                     done += len(theirs)
 
-    async def whole(self, within: float = HANG_S) -> LeaderStatus:
-        """Waits until all three stores vote and are complete, and the leader is alive."""
+    async def whole(self, within: float = HANG_S, *, waiting_bytes: int = 2**22) -> LeaderStatus:
+        """Waits until all three stores vote and lack at most ``waiting_bytes``, and the leader is alive."""
         async with self.parts() as parts:
             beats: set[tuple[int, int]] = set()
             seen: list[LeaderStatus] = []
@@ -285,7 +285,7 @@ provider = "own-{name}"
                 if leader is None or leader.state != "streaming":
                     return False
                 seen.append(leader)
-                if any(line.state != "voting" or line.missing or line.waiting_bytes > 2**22 for line in leader.stores):
+                if any(s.state != "voting" or s.missing or s.waiting_bytes > waiting_bytes for s in leader.stores):
                     beats.clear()
                     return False
                 beats.add((leader.epoch, leader.beat))

@@ -7,13 +7,14 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import psutil
 import pytest
 
 from tests.support import ROOT
-from tests.support.waiting import HANG_S, Polls
+from tests.support.waiting import Polls
 from tests.system.scenarios.netns import entered, missing_requirement, remove_stale
 from tests.system.scenarios.network import ADDRESS, Network
 from tests.system.scenarios.network_benchmark import measure
@@ -83,18 +84,15 @@ def test_link_has_the_given_delay_and_loss(net: Network) -> None:
 
 def test_link_flaps(net: Network) -> None:
     net.links("primary", "recovery", flap=(0.3, 0.3))
-    seen = set()
-    end = time.monotonic() + HANG_S
+    arrived: list[int] = []
     with _socket(net, "primary") as sender, _socket(net, "recovery") as receiver:
         receiver.settimeout(0.03)
-        while time.monotonic() < end and len(seen) < 2:
-            sender.sendto(b"x", receiver.getsockname())
-            try:
-                receiver.recv(10)
-                seen.add(True)
-            except TimeoutError:
-                seen.add(False)
-    assert seen == {True, False}
+        for number, _ in enumerate(Polls("lost datagram between two that arrive", every=0.01)):
+            sender.sendto(b"%d" % number, receiver.getsockname())
+            with suppress(TimeoutError):
+                arrived.append(int(receiver.recv(10)))
+            if arrived and arrived[-1] - arrived[0] >= len(arrived):
+                break
 
 
 def test_link_has_the_given_rate(net: Network) -> None:
