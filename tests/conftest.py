@@ -5,6 +5,7 @@ import gc
 import os
 import shutil
 import tempfile
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,7 +14,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from tests.support import certificates, conda, key_derivation
+from tests.support import certificates, conda, key_derivation, shared_memory
 
 pytest_plugins = [f"tests.support.{name}" for name in ("selection", "ci_rules", "time_limit", "virtual_time")]
 
@@ -65,6 +66,7 @@ if "TMPDIR" not in os.environ and _has_room():
 if key_derivation.RUN_FOLDER not in os.environ:
     _run_folder = os.environ[key_derivation.RUN_FOLDER] = tempfile.mkdtemp(prefix="tf-run-")
     atexit.register(shutil.rmtree, _run_folder, ignore_errors=True)
+    atexit.register(shared_memory.remove_left_segments, time.time())
     certificates.trust_one_authority(Path(_run_folder))
 key_derivation.install()
 
