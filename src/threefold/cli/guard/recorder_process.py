@@ -34,9 +34,13 @@ class RecorderProcess:
         self._clock = clock
         self._order: Order | None = None
         self._ordered = asyncio.Event()
+        self._pipe: asyncio.StreamWriter | None = None  # of the child that takes orders
+        self._sent: Order | None = None
 
     def set_order(self, order: Order | None) -> None:
+        """Pass the order to a running child before returning: the guard may confirm commits next, and then die."""
         self._order = order
+        self._write(order or Order())
         self._ordered.set()
 
     async def run(self) -> None:
@@ -72,15 +76,20 @@ class RecorderProcess:
 
     async def _send(self, pipe: asyncio.StreamWriter, plan: GuardPlan) -> None:
         pipe.write(plan.encode())
-        sent = None
-        while self.plan is plan:
-            if (order := self._order or Order()) != sent:
-                pipe.write(json.dumps(asdict(sent := order)).encode() + b"\n")
-            if self._order is None:
-                return
-            await self._ordered.wait()
-            self._ordered.clear()
-        pipe.write(json.dumps(asdict(Order())).encode() + b"\n")  # the next child continues
+        self._pipe, self._sent = pipe, None
+        try:
+            self._write(self._order or Order())
+            while self.plan is plan and self._order is not None:
+                await self._ordered.wait()
+                self._ordered.clear()
+            self._write(Order())  # after a changed plan, the next child continues
+        finally:
+            self._pipe = None
+
+    def _write(self, order: Order) -> None:
+        if self._pipe is not None and order != self._sent:
+            self._sent = order
+            self._pipe.write(json.dumps(asdict(order)).encode() + b"\n")
 
     async def _receive(self, pipe: asyncio.StreamReader) -> None:
         while line := await asyncio.wait_for(pipe.readline(), _SILENT_S):

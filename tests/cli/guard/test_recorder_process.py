@@ -1,0 +1,45 @@
+"""When the guard's recorder gets an order."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sys
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from tests.support.waiting import Polls, until
+from threefold.cli.guard import recorder_process
+from threefold.cli.guard.recorder_process import RecorderProcess
+from threefold.engine.guard.watch import Order
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.tasks import cancel_and_wait
+
+COPY = "import sys\nfor line in sys.stdin:\n    with open(sys.argv[1], 'a') as file: file.write(line)"
+
+
+async def test_an_order_reaches_the_child_although_the_guard_takes_no_further_step(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (received := tmp_path / "received").touch()
+    monkeypatch.setattr(recorder_process, "CHILD", (sys.executable, "-c", COPY, str(received)))
+    recorder = RecorderProcess(Mock(encode=lambda: b"{}\n"), SystemClock())
+
+    def confirms() -> list[bool]:
+        return [json.loads(line)["confirms"] for line in received.read_text().splitlines()[1:]]
+
+    running = asyncio.create_task(recorder.run())
+    try:
+        recorder.set_order(Order())
+        await until(confirms, "first order")
+        for _ in range(2):
+            recorder.set_order(Order(confirms=True))
+        for _ in Polls("second order"):  # this blocks the event loop
+            if confirms() == [False, True]:
+                break
+        recorder.set_order(None)
+        await until(lambda: confirms() == [False, True, False], "withdrawal")
+    finally:
+        await cancel_and_wait(running)
