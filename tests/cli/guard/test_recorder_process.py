@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.support.waiting import Polls, until
+from tests.support.waiting import HANG_S, Polls, until
 from threefold.cli.guard import recorder_process
 from threefold.cli.guard.recorder_process import RecorderProcess
 from threefold.engine.guard.watch import Order
@@ -25,6 +25,7 @@ async def test_an_order_reaches_the_child_although_the_guard_takes_no_further_st
 ) -> None:
     (received := tmp_path / "received").touch()
     monkeypatch.setattr(recorder_process, "CHILD", (sys.executable, "-c", COPY, str(received)))
+    monkeypatch.setattr(recorder_process, "_SILENT_S", HANG_S)
     recorder = RecorderProcess(Mock(encode=lambda: b"{}\n"), SystemClock())
 
     def confirms() -> list[bool]:

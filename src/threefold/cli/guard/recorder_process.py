@@ -38,7 +38,10 @@ class RecorderProcess:
         self._sent: Order | None = None
 
     def set_order(self, order: Order | None) -> None:
-        """Pass the order to a running child before returning: the guard may confirm commits next, and then die."""
+        """Pass the order to a running child before returning: the guard may confirm commits next, and then die.
+
+        Commits never wait for a child that is not running. The next one gets the order, also from the next guard.
+        """
         self._order = order
         self._write(order or Order())
         self._ordered.set()

@@ -121,7 +121,7 @@ class BeaconWatch:
 async def wait_for_agent(
     stores: Mapping[str, ObjectStore], site: str, keyring: Keyring, clock: Clock, timeout_s: float = 2.5 * PERIOD_S
 ) -> AgentStatus | None:
-    """The agent's status if its beacon changes within ``timeout_s`` seconds; None otherwise.
+    """The agent's status if its beacon changes within ``timeout_s`` seconds of its first reading; None otherwise.
 
     A read that the stores do not answer in time is repeated: it does not show that there is no agent.
     """
