@@ -1,4 +1,4 @@
-"""Scrubs that run at the same time as leaders never make a settled entry look absent."""
+"""Scrubs beside leaders: they never make a settled entry look absent, and do not report a trimmed one."""
 
 from __future__ import annotations
 
@@ -6,12 +6,15 @@ import asyncio
 import random
 from collections.abc import Sequence
 
+import pytest
+
 from tests.support.storage.memory import MemoryStore
-from tests.support.storage.scrubbing import damage
-from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, EpochWriter, create_stored_data
+from tests.support.storage.scrubbing import damage, scrub
+from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, SEGMENT, EpochWriter, create_stored_data, keys_of
 from tests.support.waiting import HANG_S
 from threefold.kernel.errors import Damaged
 from threefold.kernel.progress import NoProgress
+from threefold.operations.upkeep.repair import Repairer
 from threefold.operations.upkeep.scrub import Scrub
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.objects import SEAL_BYTES, Codec
@@ -127,3 +130,40 @@ async def test_concurrent_scrubs_never_make_settled_entries_look_absent() -> Non
     for seed in range(12):
         replaced += await _run_concurrently(seed)
     assert replaced > 20  # enough copies were replaced for a meaningful test
+
+
+@pytest.mark.parametrize(
+    ("deleted_on", "damaged_on", "is_in_segment", "expected"),
+    [
+        (NAMES, None, True, []),
+        (("S1",), None, True, []),
+        (("S1", "S2"), "S3", True, [("S3", "damaged")]),
+        (NAMES, None, False, [(name, "missing") for name in NAMES]),
+        (("S1", "S2"), "S3", False, [("", "lost"), ("S1", "missing"), ("S2", "missing"), ("S3", "damaged")]),
+    ],
+)
+async def test_an_entry_that_goes_after_the_listing_is_missing_only_if_no_segment_holds_it(
+    monkeypatch, deleted_on, damaged_on, is_in_segment, expected
+):
+    system = await create_stored_data(epochs=0)
+    writer = await EpochWriter(system.stores).begin()
+    await system.write(writer, SEGMENT - 1000)
+    entry = keys_of(system.stores, "log/")[1]
+    read_copies, pending = Repairer.read_copies, {entry}
+
+    async def read_after_the_trim(repairer, seen, **options):
+        if seen.key in pending:
+            pending.clear()
+            await system.write(writer, SEGMENT if is_in_segment else 1)
+            for name in deleted_on:
+                await system.stores[name].delete([entry])
+            if damaged_on:
+                damage(system.stores[damaged_on], entry, "last byte")
+        return await read_copies(repairer, seen, **options)
+
+    monkeypatch.setattr(Repairer, "read_copies", read_after_the_trim)
+    report = await scrub(system)
+    await writer.end()
+    assert not pending
+    assert [(each.store, each.what) for each in report.findings] == expected
+    assert all(("not needed" in each.why) == is_in_segment for each in report.findings)

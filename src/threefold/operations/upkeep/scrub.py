@@ -3,7 +3,8 @@
 A scrub goes through the prefixes one after the other, each in key order. A cursor (scrub_record.py) stores its
 progress, and an interrupted scrub resumes there. repair_plan.py explains which repairs are safe. The log is read once
 at the start: the facts about its slots stay true while leaders append, trim and take over, and newer slots are not
-checked. A copy that is not listed counts as missing only after the store reported it absent by key.
+checked. Only an entry that seems to have been trimmed makes the scrub read again how far the segments reach. A copy
+that is not listed counts as missing only after the store reported it absent by key.
 
 ``repair`` handles one store. It checks only the objects that this store lists differently from the others, and those
 that the last scrub found damaged there. That makes it fast.
@@ -14,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from threefold.kernel.clock import Clock
@@ -28,7 +29,7 @@ from threefold.operations.upkeep.file_sets import NeededFiles
 from threefold.operations.upkeep.listing import ListedCopies, holdings, union
 from threefold.operations.upkeep.lost_objects import RecoveryPoint, newest_point
 from threefold.operations.upkeep.repair import Defect, Repairer
-from threefold.operations.upkeep.repair_plan import PREFIXES, LogFacts, cursor_prefix, prefix_of
+from threefold.operations.upkeep.repair_plan import PREFIXES, LogFacts, cursor_prefix, position_of, prefix_of
 from threefold.operations.upkeep.scrub_record import ScrubRecord, read_record, write_record
 from threefold.operations.upkeep.wal_needs import WalNeeds, first_needed_lsns
 from threefold.storage.quorum import object_keys
@@ -260,6 +261,8 @@ class Scrub:
             # A scrub can take days. Prune may have deleted objects that were needed when the scrub began.
             if any(finding.what == "lost" for finding in findings) and await self._is_unneeded(batch[at].key):
                 found[at] = []
+            elif _may_be_trimmed(batch[at], findings) and await self._is_covered_now(batch[at].key):
+                found[at] = await repairer.repair(batch[at], self._facts, only=only)
         for finding in (each for findings in found for each in findings):
             self._record.add(finding)
             now = self._found_now.setdefault(finding.store, {})
@@ -335,6 +338,20 @@ class Scrub:
         begins = first_needed_lsns(needs.snapshot for needs in self._needed.values())
         newest = self._extent.part if self._extent is not None else 0
         return not WalNeeds(begins, newest).needs(key, self._segment_bytes)
+
+    async def _is_covered_now(self, key: str) -> bool:
+        """Whether a segment now holds the bytes of this entry. If that is unknown, the entry counts as needed."""
+        at = position_of(key)
+        if at is None or self._facts is None or self._extent is None or not self._facts.counts(*at):
+            return False
+        if not self._facts.is_covered(at):
+            try:
+                extent = await read_extent(self._all, self._keyring, self._clock, part=self._extent.part)
+            except (Damaged, NotFound, Unavailable):
+                return False
+            now = log_facts(extent, {})
+            self._facts = replace(self._facts, covered=now.covered, kept=now.kept)
+        return self._facts.is_covered(at)
 
     async def _needs_now(self) -> dict[str, SnapshotNeeds] | None:
         """What each snapshot needs, by manifest key.
@@ -432,6 +449,13 @@ def _covered(part: EarlierPart, extent: Extent | None) -> tuple[int, int]:
     if extent is None:
         return part.ended_by, 0
     return extent.found.segment.position if extent.found.segment else (0, 0)
+
+
+def _may_be_trimmed(seen: ListedCopies, findings: Sequence[Defect]) -> bool:
+    """Whether a trim could explain the findings about an entry: a listed copy is gone, or none was left to copy."""
+    return prefix_of(seen.key) == object_keys.LOG and any(
+        each.what == "missing" and (each.store in seen.sizes or not each.mended) for each in findings
+    )
 
 
 def _listed_with_same_size(seen: ListedCopies, only: str) -> bool:
