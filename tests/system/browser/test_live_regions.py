@@ -1,4 +1,4 @@
-"""What a user has opened stays open, and at its place, when a colleague's change reloads its part of the page."""
+"""A colleague's change reloads its part of the page. What a user has opened stays open, and at its place."""
 
 from __future__ import annotations
 
@@ -14,6 +14,10 @@ from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.records import service as records
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
+_HOLD_THE_NEXT_ANSWER = """region => region.addEventListener("htmx:beforeSend", ({ detail: { xhr } }) => {
+    const show = xhr.onload;
+    xhr.onload = () => { window.releaseAnswer = show; };
+}, { once: true })"""
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -43,6 +47,22 @@ async def test_the_menu_of_a_record(crm, emil):
     await entry.focus()
     await stays_through_a_change(crm, entry, "accounts", account["id"], name="Quay plc")
     await expect(entry).to_be_focused()
+
+
+async def test_a_change_during_a_reload_is_shown(crm, emil):
+    async def rename(name):
+        async with crm.database() as database, database.write(SYSTEM) as tx:
+            await records.update(tx, RECORD_TYPES["accounts"], account["id"], {"name": name}, None)
+
+    account = await crm.create("accounts", name="First name")
+    await emil.open_live(f"/records/accounts/{account['id']}")
+    top = emil.page.locator("#record-top")
+    await top.evaluate(_HOLD_THE_NEXT_ANSWER)
+    await rename("Second name")
+    await until(lambda: emil.page.evaluate("'releaseAnswer' in window"), "answer")
+    await rename("Third name")
+    await emil.page.evaluate("releaseAnswer()")
+    await expect(top).to_contain_text("Third name")
 
 
 async def test_the_menu_of_a_card_in_a_later_column(crm, emil):

@@ -21,10 +21,19 @@
       return;
     }
     clearTimeout(refreshTimers.get(region));
+    const wasReloading = isReloading(region); // that answer may have been rendered before this change
     refreshTimers.set(region, setTimeout(() => { // several changes often arrive together: reload once
       refreshTimers.delete(region);
-      if (region.isConnected) self.htmx?.trigger(region, "live");
+      if (wasReloading || isReloading(region)) refreshSuccessor(region);
+      else if (region.isConnected) self.htmx?.trigger(region, "live");
     }, 120));
+  };
+
+  // htmx drops a request that waits for another one if that one replaces the element.
+  const isReloading = (region) => region.isConnected && region.matches(".htmx-request");
+  const refreshSuccessor = (region) => {
+    const current = region.isConnected ? region : document.getElementById(region.id);
+    if (current?.matches("[data-live]")) refresh(current);
   };
 
   // A region can reload at any moment. Its open menu and sections are opened again, by their ids. The menu's button or
