@@ -71,6 +71,12 @@ class Child:
     def running(self) -> bool:
         return self._process.returncode is None
 
+    def has_exited(self) -> bool:
+        """Whether it has exited. This asks the system, because the event loop learns it later."""
+        with contextlib.suppress(psutil.NoSuchProcess):
+            return not self.running or psutil.Process(self.pid).status() == psutil.STATUS_ZOMBIE
+        return True
+
     async def ended(self) -> int:
         """Wait until it has ended and all its output was read. Returns the exit code."""
         code = await self._process.wait()
@@ -170,7 +176,8 @@ async def wait_until_ready(ready: Callable[[], bool], child: Child, what: str, w
             while not ended.done() and not ready():
                 await asyncio.wait({ended}, timeout=0.05)
             await asyncio.wait({ended}, timeout=0.05)  # the child may have ended while `ready` was called
-            if ended.done():
+            if child.has_exited():
+                await asyncio.wait({ended}, timeout=_LAST_OUTPUT_S)
                 error, hint = child.last_error
                 raise Unavailable(f"{child.name} ended before {what}: {error}", hint=hint)
     except TimeoutError:
