@@ -41,10 +41,13 @@ def _run(job: Job) -> tuple[State, int | None]:
     signalled: list[int] = []
     signal.signal(signal.SIGTERM, lambda number, _: signalled.append(number))
     signal.signal(signal.SIGINT, lambda number, _: signalled.append(number))  # a handler is not inherited; SIG_IGN is
+    # Python can lose a Ctrl-C during an import. The command inherits this mask, and lifts it after its first imports.
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     with (job.folder / OUTPUT).open("wb") as output, (job.folder / LOG).open("ab") as log:
         command = subprocess.Popen(
             _argv(job), stdin=subprocess.DEVNULL, stdout=output, stderr=log, start_new_session=True
         )
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
     (job.folder / _PID).write_text(str(command.pid))
     stopped: State | None = None
     while command.poll() is None:
