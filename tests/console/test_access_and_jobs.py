@@ -11,6 +11,7 @@ import pytest
 import pytest_asyncio
 
 from tests.support.console import RunningConsole, console, request
+from tests.support.processes import has_ended
 from tests.support.sites.protect_process import Site, site
 from tests.support.waiting import until
 
@@ -84,4 +85,4 @@ async def test_the_job_of_a_killed_console_is_interrupted(here: Site, with_runne
         await until(end.exists, "the clean-up")
         assert json.loads(end.read_text())["state"] == "interrupted"
         assert "The job was interrupted" in (await running.get(job)).text
-    assert not command.is_running() or command.status() == psutil.STATUS_ZOMBIE
+    assert has_ended(command)

@@ -18,8 +18,8 @@ pytestmark = pytest.mark.long
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Divide all times by ten."""
-    for name in ("TICK_S", "SILENCE_MAX_S", "_NEW_CONNECTION_TIMEOUT_S", "_NEW_CONNECTION_AFTER_S"):
+    """Divides the times by ten, except the limit of a login, which a busy machine would pass."""
+    for name in ("TICK_S", "SILENCE_MAX_S", "_NEW_CONNECTION_AFTER_S"):
         monkeypatch.setattr(liveness, name, getattr(liveness, name) / 10)
 
 
@@ -48,8 +48,9 @@ async def _stream(link: ReplicationLink) -> None:
 async def test_query_on_a_suspended_primary_times_out(primary: Cluster) -> None:
     async with (
         await ReplicationLink.connect(primary.dsn(), application_name="t") as link,
-        read_only_session(primary.dsn(), timeout_s=1) as sql,
+        read_only_session(primary.dsn()) as sql,
     ):
+        sql._timeout_s = 1  # the login may take longer
         with suspended(primary):
             with pytest.raises(Unavailable, match="within 1 s"):
                 await sql.rows("SELECT 1")

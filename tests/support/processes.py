@@ -106,6 +106,19 @@ class Process:
         await until(printed, f"{text!r} in {self._log.name}", within, lambda: self.output, raises=TimedOut)
 
 
+def has_ended(process: psutil.Process) -> bool:
+    """Whether the process is gone or a zombie. Its parent may reap it between two questions."""
+    with suppress(psutil.NoSuchProcess):
+        return not process.is_running() or process.status() == psutil.STATUS_ZOMBIE
+    return True
+
+
+def pid_has_ended(pid: int) -> bool:
+    with suppress(psutil.NoSuchProcess):
+        return has_ended(psutil.Process(pid))
+    return True
+
+
 def _interpreter(arguments: Sequence[str | Path], log: Path, environment: Mapping[str, str]) -> subprocess.Popen[bytes]:
     with log.open("ab") as file:
         return subprocess.Popen(

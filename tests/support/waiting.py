@@ -132,6 +132,11 @@ def pass_midnight(zone: tzinfo = UTC) -> None:
         time.sleep(left_s + 1)
 
 
+def midday_zone() -> str:
+    """Returns a value of TZ in which it is 13 o'clock, so that `up` starts no regular job of crm or shop in a test."""
+    return f"Etc/GMT{datetime.now(UTC).hour - 13:+d}"
+
+
 async def observe(seconds: float) -> None:
     """Gives the product time to do something wrong, where no event shows that it had its chance.
 

@@ -44,7 +44,7 @@ async def test_a_job_runs_once_a_day_whatever_the_restarts_and_a_missed_one_at_t
     for _ in range(8):
         await _run(tmp_path / "schedule.json", execute, hours=6)
     assert [ran.count(verb) for verb in ("snapshot", "prune", "drill run")] == [2, 2, 2]
-    await CLOCK.sleep(40 * 86400)
+    await CLOCK.sleep(40 * 86400 + (12 - CLOCK.now().astimezone().hour) * 3600)  # no job is due at noon
     for expected in ({job.verb for job in JOBS.values()}, {"store scrub"}):  # the scrub was interrupted
         ran.clear()
         await _run(tmp_path / "schedule.json", execute, hours=0.001)

@@ -199,7 +199,7 @@ async def test_changes_are_returned_once_and_wake_waiting_readers(env: Api) -> N
         ("tags", created["id"], "create")
     ]
     await env.ask("PATCH", f"/tags/{created['id']}", {"colour": "red"}, match='"1"')
-    more = (await env.ask("GET", "/changes", after=changes["next"])).json()["items"]
+    more = (await env.ask("GET", "/changes", after=changes["next"], wait=20)).json()["items"]
     assert [(one["version"], one["changes"]["colour"]) for one in more] == [(2, ["", "red"])]
     seen: list[tuple[str, int]] = []
     cursor: dict[str, str] = {}

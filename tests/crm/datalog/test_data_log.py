@@ -23,7 +23,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH)
 async def env(request: pytest.FixtureRequest) -> AsyncIterator[Crm]:
-    async with crm(request.param) as running:
+    async with crm(request.param, settings={"autovacuum": "off"}) as running:
         yield running
 
 

@@ -38,7 +38,7 @@ OK = b"HTTP/1.1 204 No Content\r\n\r\n"
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def crm_env() -> AsyncIterator[Crm]:
-    async with crm() as running:
+    async with crm(settings={"autovacuum": "off"}) as running:
         yield running
 
 

@@ -168,7 +168,8 @@ async def test_open_pages_are_notified_of_changes_that_their_user_may_see(env: C
 
 
 async def _until_listening(env: Crm, count: int) -> None:
-    listening = "SELECT FROM pg_stat_activity WHERE application_name = 'threefold live' OFFSET %s"
+    has_run_listen = "state = 'idle' AND query <> ''"
+    listening = f"SELECT FROM pg_stat_activity WHERE application_name = 'threefold live' AND {has_run_listen} OFFSET %s"
     await until(lambda: env.pg.sql(listening, (count - 1,)), "process that listens for changes")
 
 

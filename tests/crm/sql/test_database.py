@@ -82,7 +82,7 @@ async def test_commit_continues_when_its_request_is_cancelled() -> None:
 
 
 async def test_lost_connection_is_reported_and_the_pool_recovers() -> None:
-    async with crm(size=3, wait=1.0) as env:
+    async with crm(size=3, wait=HANG_S) as env:
 
         async def interrupted() -> None:
             async with env.database.write(SYSTEM) as tx:
@@ -102,6 +102,7 @@ async def test_lost_connection_is_reported_and_the_pool_recovers() -> None:
         )
         made = await asyncio.gather(*(env.create("tags", name=f"m{number}") for number in range(6)))
         await asyncio.gather(*(env.get("tags", tag["id"]) for tag in made))
+        env.database._writers.timeout = 1.0
         await env.pg.server.stop("immediate")
         with pytest.raises(Unavailable):
             await asyncio.wait_for(env.create("tags", name="down"), HANG_S)
@@ -116,7 +117,7 @@ async def test_lost_connection_is_reported_and_the_pool_recovers() -> None:
 async def test_request_cancelled_during_a_connection_check_returns_the_connection(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async with crm(size=1, wait=1) as env:
+    async with crm(size=1, wait=HANG_S) as env:
         checking = asyncio.Event()
 
         async def slow(_: object) -> bool:
@@ -183,8 +184,8 @@ async def test_statement_timeout_does_not_apply_to_commit() -> None:
 
                 async def make() -> None:
                     async with database.write(SYSTEM) as tx:
-                        await tx.connection.execute("SET LOCAL statement_timeout = 300")
                         await records.create(tx, TAGS, {"name": "slow"})
+                        await tx.connection.execute("SET LOCAL statement_timeout = 300")
 
                 task = group.create_task(make())
                 await waiting_backend(env)

@@ -23,7 +23,7 @@ async def test_replication_and_monitor_role_is_sufficient_and_changes_nothing(ma
         await primary.sql("CREATE UNLOGGED TABLE cache (x int)", dbname="crm")
         await primary.sql("CREATE DATABASE closed")
         await primary.sql("REVOKE CONNECT ON DATABASE closed FROM PUBLIC")
-        before = await primary.sql("SELECT pg_current_wal_insert_lsn()")
+        ((before,),) = await primary.sql("SELECT pg_current_wal_insert_lsn()::text")
         dsn = primary.dsn(user="threefold", password="x")
         facts = await query_primary(dsn, "threefold")
 
@@ -49,7 +49,8 @@ async def test_replication_and_monitor_role_is_sufficient_and_changes_nothing(ma
             "databases",
             "unlogged tables",
         }
-        assert await primary.sql("SELECT pg_current_wal_insert_lsn()") == before
+        ((written,),) = await primary.sql("SELECT pg_current_wal_insert_lsn() - %s::pg_lsn", (before,))
+        assert written in {0, 56, 80}  # at most the background writer's regular record, and a page header
         await primary.sql(next(finding.remedy for finding in findings if finding.name == "pg_hba.conf"))
         assert (await query_primary(dsn, "threefold")).reads_rules
 

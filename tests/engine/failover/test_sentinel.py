@@ -16,6 +16,7 @@ import pytest_asyncio
 
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, cluster
+from tests.support.postgres.suspended import suspended
 from tests.support.sites.protect_process import Site, site, until
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import Polls
@@ -95,21 +96,6 @@ def postmaster(primary: Cluster) -> psutil.Process:
 
 
 @contextmanager
-def suspended_postgres(primary: Cluster) -> Iterator[None]:
-    """Suspend all processes of the server, as if its disk hung."""
-    head = postmaster(primary)
-    every = [head, *head.children(recursive=True)]
-    for process in every:
-        process.suspend()
-    try:
-        yield
-    finally:
-        for process in every:
-            with suppress(psutil.NoSuchProcess):
-                process.resume()
-
-
-@contextmanager
 def unresponsive_address() -> Iterator[str]:
     """The address of a host that does not answer: its connection queue is full, so the kernel drops new connections."""
     with socket.socket() as listener:
@@ -132,7 +118,7 @@ async def test_stalled_host_is_distinguished_from_a_failed_one_with_a_full_conne
         await until_diagnosis(diagnoser, lambda verdict: verdict.kind is DiagnosisKind.HEALTHY)
         waiting = []
         try:
-            with suspended_postgres(primary):
+            with suspended(primary):
                 for _ in range(400):
                     waiting.append(each := socket.socket())
                     each.setblocking(False)
@@ -286,7 +272,7 @@ async def test_sentinel_stops_on_sigterm_while_everything_hangs() -> None:
         await sentinel.wait_for_output("answers")
         for store in env.stores.values():
             store.stop()
-        with suspended_postgres(env.primary):
+        with suspended(env.primary):
             await sentinel.wait_for_output("hangs")
             sentinel.signal(signal.SIGTERM)
             assert await sentinel.ended() == 0

@@ -67,8 +67,8 @@ async def test_planned_failover_and_failback() -> None:
             assert [step["step"] for step in failover["steps"]] == [*PLANNED, "protected"]
             sites.move_to(AWAY)
             await clients.progress(30)
-            seen = await sites.ready(HOME, process=home_agent)
-            assert seen.deficiency["lacks"] == []
+            await sites.ready(HOME, process=home_agent)
+            await until(_has_no_deficiency(sites), "nothing missing")
             failback = await sites.here.done("failback", "--until", "serving")
             assert [step["step"] for step in failback["steps"]] == PLANNED
             sites.move_to(HOME)

@@ -359,12 +359,12 @@ async def test_a_fenced_keeper_confirms_no_further_file(stores, root):
 
 
 async def test_a_long_journal_is_replaced_by_a_manifest(stores, root, monkeypatch):
-    monkeypatch.setattr(recorder, "JOURNAL_ENTRIES", (5, 5))
     files = {f"{n}": b"%d" % n for n in range(5)}
     async with keeping(stores, root) as running:
         for name, content in files.items():
             write_files(root, {name: content})
             await running.commit()
+        monkeypatch.setattr(recorder, "JOURNAL_ENTRIES", (5, 5))  # only now, so that no entry follows the manifest
         await running.until(lambda: any("manifests" in key for key in stores.stores["S1"].objects), "a manifest")
     async with open_catalogue(stores) as catalogue:
         assert catalogue.entries == 0

@@ -35,9 +35,12 @@ async def test_work_goes_on_without_the_stores_and_all_of_it_is_recovered_later(
         assert guard.memory_info().rss < 40e6
         async with uploads.running(here.primary, system.uploads):
             await uploads.progress()
-            await here.status_when(lambda status: status["protection"] == "protected")
-            for name in ("S2", "S3"):
-                here.stores[name].stop()
+        # The alert names the first standby that is behind. After this commit, neither is.
+        await here.primary.sql("SELECT pg_logical_emit_message(true, '', '')")
+        await here.status_when(lambda status: status["protection"] == "protected")
+        for name in ("S2", "S3"):
+            here.stores[name].stop()
+        async with uploads.running(here.primary, system.uploads):
             alert = await system.alert("fault_began", "guard")
             assert "work goes on unprotected: the DRaaS server did not confirm" in alert["summary"]
             assert "pg_wal grows without a limit" in alert["summary"] or "has room for" in alert["summary"]

@@ -14,12 +14,9 @@ import pytest
 
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import folder
+from tests.support.processes import pid_has_ended
 from tests.support.sites.protect_process import Process, Site, site, until
 from threefold.engine.protect.agent_process import is_locked
-
-
-def _runs(pid: int) -> bool:
-    return psutil.pid_exists(pid) and psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
 
 
 async def _until_agent_started(protecting: Process, times: int) -> int:
@@ -62,7 +59,7 @@ async def test_agent_is_restarted_when_it_ends_and_stopped_with_the_server(copy:
         await until(lambda: is_locked(lock), "the agent's lock")
         protecting.signal(signal.SIGTERM)
         assert await protecting.ended() == 0
-        assert not _runs(second)
+        assert pid_has_ended(second)
         assert not is_locked(lock)
 
 
@@ -75,7 +72,7 @@ async def test_agent_survives_a_killed_server_and_the_next_server_finds_it(copy:
         agent = await _until_agent_started(protecting, 1)
         await until(lambda: is_locked(lock), "the agent's lock")
         protecting.kill()
-        assert _runs(agent)
+        assert not pid_has_ended(agent)
         again = await env.protect()
         await again.wait_for_output("an agent runs already")
         assert "agent started" not in again.output
@@ -83,4 +80,4 @@ async def test_agent_survives_a_killed_server_and_the_next_server_finds_it(copy:
         new = await _until_agent_started(again, 1)
         again.signal(signal.SIGTERM)
         assert await again.ended() == 0
-        assert not _runs(new)
+        assert pid_has_ended(new)

@@ -16,9 +16,11 @@ async def test_recovery_from_one_store_restores_its_content_and_reports_the_limi
             await clients.progress(30)
             await env.done("snapshot")
             await clients.progress(30)
-            await env.whole()
+            await clients.quiet()
+            await env.whole(waiting_bytes=0)  # a commit needs only two stores, and S1 alone is read
             before = set(clients.acked)
             env.stores["S1"].stop()
+            clients.resume()
             await clients.progress(50)
             clients.pause()
         for process in env.processes:

@@ -93,8 +93,10 @@ async def test_the_record_after_a_position_is_found_without_reading_the_rest_of_
         await primary.sql("SELECT pg_switch_wal()")
         in_the_zeros = await flushed(primary) - 2**20
         await primary.sql("CREATE TABLE t AS SELECT generate_series(1, 200000)")
-        before_long_record = await flushed(primary)
-        await primary.sql("SELECT pg_logical_emit_message(false, 'test', repeat('x', 300000), true)")
+        long_record = "pg_logical_emit_message(false, 'test', repeat('x', 300000), true)"
+        # In one statement, so that no record of the server comes between them.
+        ((position, _),) = await primary.sql(f"SELECT pg_current_wal_insert_lsn()::text, {long_record}")
+        before_long_record = Lsn.parse(position)
         log = await wal_log(primary, start)
         assert await has_record_after(log, before_long_record)
         assert not await has_record_after(log, log.extent.end)

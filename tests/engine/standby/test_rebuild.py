@@ -38,7 +38,7 @@ def _configure(env: Site, port: int) -> None:
 
 @pytest.mark.parametrize("major", BOTH_IN_TURN)
 async def test_old_primary_is_rebuilt_without_its_unconfirmed_changes(major: int) -> None:
-    async with site(major) as env, running_standby(env) as standby:
+    async with site(major, settings={"autovacuum": "off"}) as env, running_standby(env) as standby:
         await env.protect()
         await env.primary.sql("CREATE TABLE t (x int, y text)")
         await env.primary.sql(_FILL)

@@ -15,6 +15,7 @@ import pytest
 import pytest_asyncio
 
 from tests.support.postgres.cluster import BOTH, BOTH_IN_TURN, SUPERUSER
+from tests.support.processes import has_ended
 from tests.support.undo.site import SILENT, records_site, transaction_id
 from tests.support.waiting import until
 from threefold.engine.undo.past.copy import Login, PastCopy
@@ -47,10 +48,6 @@ async def here(request):
 
 def postmaster(copy):
     return psutil.Process(int((copy / "data/postmaster.pid").read_text().split()[0]))
-
-
-def has_ended(process):
-    return not process.is_running() or process.status() == psutil.STATUS_ZOMBIE
 
 
 async def test_the_copy_is_a_private_standby_that_reaches_nothing(here):

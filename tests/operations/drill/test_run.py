@@ -22,6 +22,7 @@ import pytest_asyncio
 
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, small_disk
+from tests.support.processes import has_ended
 from tests.support.sites.drill_site import (
     answer,
     assert_nothing_left,
@@ -381,7 +382,7 @@ async def test_a_lost_store_does_not_stop_the_drill_and_a_switch_order_does(here
     running = processes(here)
     async with here.parts() as parts:
         await journal_of(parts, by="test").order(to="recovery", reason="the site is lost")
-        await until(lambda: not any(each.is_running() and each.status() != "zombie" for each in running), "the stop")
+        await until(lambda: all(map(has_ended, running)), "the stop")
     result = await finished(process, 3)
     assert (result["outcome"], result["failure"]["step"]) == ("stopped", "application")
     assert "switch 1 to recovery was ordered" in lines(process, "error")[0]["error"]

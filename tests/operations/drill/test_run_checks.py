@@ -59,7 +59,8 @@ async def copy():
     home = folder("tf-drill-")
     workspace = Workspace(home, "test")
     workspace.claim()
-    server = Server(binaries(18), workspace.data, PORT, "", socket_dir=workspace.sockets, settings=QUICK)
+    settings = QUICK | {"autovacuum": "off"}  # as in a drill
+    server = Server(binaries(18), workspace.data, PORT, "", socket_dir=workspace.sockets, settings=settings)
     try:
         await server.initdb(sync=False)
         await server.start()

@@ -179,7 +179,7 @@ async def test_rolled_back_work_and_maintenance_are_no_loss() -> None:
         await replace_primary(here, copy)
         status = await counted(here, protecting)
         assert [each["state"] for each in status["losses"]] == ["none"]
-        assert status["protection"] == "protected"
+        await here.status_when(lambda status: status["protection"] == "protected")
 
 
 @pytest.mark.extra
@@ -210,7 +210,7 @@ async def test_a_recovery_to_a_chosen_moment_is_decided_and_an_unreadable_count_
         await here.sync()
         status = await counted(here, protecting)
         assert [each["state"] for each in status["losses"]] == ["deliberate"]
-        assert status["protection"] == "protected"
+        await here.status_when(lambda status: status["protection"] == "protected")
 
         async with here.parts() as parts:
             (part,) = (await read_extent(parts.stores, parts.keyring, parts.clock)).earlier

@@ -40,8 +40,10 @@ async def test_a_second_writable_server_is_critical() -> None:
 
             await server.fires("SeveralPrimaries")
             await until(messages, "message")
-            checking = here.run("status", "--check")
-            assert await checking.ended() == 2
+            async for _ in Polls("check that reaches both servers"):
+                checking = here.run("status", "--check")
+                if await checking.ended() == 2 and f":{port} " in checking.output:
+                    break
             for text in (checking.output, messages()[0]["text"]):
                 assert "CRITICAL" in text
                 assert f":{port} " in text

@@ -36,7 +36,7 @@ async def test_a_failed_site_opens_one_incident_and_moves_the_calls(policy: str)
             await until(lambda: bool(hook.rejected), "a first switch of the calls", output=sites.output)
             hook.status = 204
             if policy == "confirm":
-                waiting = await one.status(lambda status: status["incidents"])
+                waiting = await one.status(lambda status: any(each["entries"][1:] for each in status["incidents"]))
                 assert "waits for a decision" in waiting["incidents"][0]["entries"][1]["text"]
                 one.process.kill()
                 await here.done("failover")

@@ -81,10 +81,11 @@ async def receive_to(link: ReplicationLink, start: Lsn, end: int, into: bytearra
 @pytest.mark.parametrize("major", BOTH)
 async def test_identity_settings_history_and_slot(major: int) -> None:
     async with cluster(major, wal_segment_size=MB) as primary, await connect(primary) as link:
+        before = await flushed(primary)  # the WAL writer can flush at any time
         identity = await link.identify()
         ((system_id,),) = await primary.sql("SELECT system_identifier FROM pg_control_system()")
         assert (identity.system_id, identity.timeline) == (system_id, 1)
-        assert identity.flushed == await flushed(primary)
+        assert before <= identity.flushed <= await flushed(primary)
         assert await link.show("wal_segment_size") == "1MB"
         assert await link.timeline_history(1) is None
         with pytest.raises(BadInput):
@@ -114,7 +115,7 @@ async def test_stream_is_identical_to_pg_wal(major: int) -> None:
         for at in range(start, end, MB):
             name = segment_name(1, segment_no(at, MB), MB)
             on_disk = (primary.server.data_dir / "pg_wal" / name).read_bytes()
-            assert got[at - start :][:MB] == on_disk[: min(MB, end - at)]
+            assert got[at - start : end - start][:MB] == on_disk[: min(MB, end - at)]  # more can have arrived
 
 
 @pytest.mark.parametrize("major", BOTH)

@@ -17,6 +17,7 @@ import pytest
 
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import BOTH, binaries, cluster, folder
+from tests.support.processes import has_ended
 from tests.support.waiting import until
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.postgres.server.process import Server
@@ -114,7 +115,7 @@ async def test_killed_server_has_no_processes_left_and_recovers_all_commits(majo
         processes = [psutil.Process(server.pid), *psutil.Process(server.pid).children(recursive=True)]
         assert len(processes) > 3
         server.kill()
-        assert not any(process.is_running() and process.status() != "zombie" for process in processes)
+        assert all(map(has_ended, processes))
         assert (server.data_dir / "postmaster.pid").exists()
         assert (server.pid, server.status(), server.ready()) == (None, None, False)
         await server.start()

@@ -13,6 +13,7 @@ from tests.support.docs.guide import Guide
 from tests.support.docs.terminal import UP, Terminal, Typed, terminal
 from tests.support.ports import free_port
 from tests.support.processes import until
+from tests.support.waiting import midday_zone
 from threefold.assembly.local.home import Home
 
 
@@ -45,7 +46,8 @@ class System:
 @pytest.mark.extra
 async def test_pages_about_a_running_system() -> None:
     async with terminal() as shell:
-        guide = Guide("docs/howto/run-the-crm.md", shell, {"init crm": f"init crm --port {free_port(10)}"})
+        words = {"init crm": f"init crm --port {free_port(10)}", "threefold up": f"TZ={midday_zone()} threefold up"}
+        guide = Guide("docs/howto/run-the-crm.md", shell, words)
         system = System(shell, await guide.start(UP))
         await guide.rest()
         for page in (_monitor, _operate, _recover, _keys, _locks):

@@ -170,10 +170,13 @@ def test_requests_do_not_create_a_missing_bucket(launch: Launch) -> None:
 def test_retention_lock_also_binds_the_owner_and_survives_a_restart(launch: Launch) -> None:
     server = launch()
     s3 = open_boto(server)
-    until = datetime.now(UTC) + timedelta(seconds=6)
+    until = datetime.now(UTC) + timedelta(days=1)
     locked = {"Bucket": BUCKET, "Key": "pack", "ObjectLockMode": "COMPLIANCE", "ObjectLockRetainUntilDate": until}
     s3.put_object(Body=b"v" * 100_000, **locked)
     s3.put_object(Body=b"v", **locked | {"Key": "small"})
+    for key, body in (("brief-pack", b"v" * 100_000), ("brief-small", b"v")):
+        soon = datetime.now(UTC) + timedelta(seconds=6)
+        s3.put_object(Body=body, **locked | {"Key": key, "ObjectLockRetainUntilDate": soon})
     server.kill()
     server.start()
     s3 = open_boto(server)
@@ -190,9 +193,9 @@ def test_retention_lock_also_binds_the_owner_and_survives_a_restart(launch: Laun
         head = s3.head_object(Bucket=BUCKET, Key=key)
         assert head["ObjectLockMode"] == "COMPLIANCE"
         assert abs(head["ObjectLockRetainUntilDate"] - until) < timedelta(seconds=1)
-    delay_thread(max(0.0, (until - datetime.now(UTC)).total_seconds() + 0.1))
-    s3.delete_object(Bucket=BUCKET, Key="pack")
-    s3.put_object(Bucket=BUCKET, Key="small", Body=b"w")
+    delay_thread(max(0.0, (soon - datetime.now(UTC)).total_seconds() + 0.1))
+    s3.delete_object(Bucket=BUCKET, Key="brief-pack")
+    s3.put_object(Bucket=BUCKET, Key="brief-small", Body=b"w")
 
 
 def test_retention_lock_can_only_be_extended_also_after_a_restart(launch: Launch) -> None:
@@ -400,6 +403,7 @@ def test_client_that_reads_no_responses_is_throttled(launch: Launch) -> None:
         with contextlib.suppress(TimeoutError):
             for _ in range(2000):
                 client.sendall(get_request)
+        client.settimeout(HANG_S)
         assert client.recv(12) == b"HTTP/1.1 200"
         delay_thread(2)
         assert psutil.Process(server.process.pid).memory_info().rss - before < 30 << 20

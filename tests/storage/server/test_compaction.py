@@ -91,6 +91,7 @@ async def test_object_with_a_damaged_record_is_written_again(tmp_path: Path, lar
 
 async def test_extended_lock_survives_removal_of_its_journal_files(tmp_path: Path) -> None:
     engine = await open_engine(tmp_path)
+    engine._tender.cancel()  # it would compact at the same time
     for key in ("small", "large"):
         await put(engine, key, b"x" * (10 if key == "small" else 1500))
         await engine.extend_lock("b-b", key, ("COMPLIANCE", 2**42))

@@ -32,6 +32,7 @@ async def test_path_of_a_lost_data_folder_is_not_in_responses(tmp_path: Path, mo
     app = App(engine, {"key": Credentials("key", "a secret of sixteen")}, SystemClock(), AppOptions())
     caller = SimpleNamespace(secure=False, address="192.0.2.1")
     request = Request(caller, "GET", "/b-b/k", headers={"host": "h"})  # type: ignore[arg-type]
+    engine.journal._spare.result()  # a thread creates the next file in this folder
     shutil.rmtree(tmp_path / "journal")
     unauthenticated = await app(request)
     assert unauthenticated.status == 403
@@ -78,6 +79,7 @@ async def test_too_many_open_files_is_not_reported_as_a_full_disk(
 
 def test_journal_file_that_cannot_be_opened_raises_one_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     unraisable: list[object] = []
+    gc.collect()  # the garbage of earlier tests
     monkeypatch.setattr(sys, "unraisablehook", unraisable.append)
     with suppress(FileNotFoundError):
         JournalFile(tmp_path / "none", FileHeader(1, bytes(8), 1))

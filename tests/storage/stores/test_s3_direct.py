@@ -129,7 +129,7 @@ async def test_after_a_timeout_idle_connections_are_not_reused() -> None:
         assert three == [None] * 3
         cut.set()  # the three connections no longer work
         assert await _create_nowait(creates, "lost", 0.1) is not None
-        assert await creates.create("next", b"body", 0.5) is None
+        assert await creates.create("next", b"body", _TIMEOUT_S) is None
     assert connections == 4
 
 

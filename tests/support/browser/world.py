@@ -29,7 +29,7 @@ from tests.support import ROOT
 from tests.support.forked import Forked
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
-from tests.support.waiting import Polls, TimedOut, outlast
+from tests.support.waiting import Polls, TimedOut, outlast, until
 from threefold.crm.datalog.change_hub import ChangeHub
 from threefold.crm.edge import invitations
 from threefold.crm.model.actor import SYSTEM
@@ -98,7 +98,8 @@ class CrmServer:
             live = ChangeHub(database, SystemClock())
             await live.open()
             yield database
-            await outlast(0.5)  # the changes are sent to the pages
+            await outlast(0.5)  # the pages reload
+            await until(lambda: not live._unsent, "notification of the pages")
             await live.close()
 
     async def create(self, kind: str, /, **values: Any) -> Row:

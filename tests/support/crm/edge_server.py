@@ -191,9 +191,9 @@ def serve(dsn: str, port: int, origin: str, settings: dict[str, Any]) -> None:
     gate.LINGER_SECONDS = settings.get("linger", gate.LINGER_SECONDS)
     clock = SystemClock()
     rates = Rates(
-        begin=Rate(settings.get("begin", 1e6), 1),
-        failures=Rate(settings.get("failures", 1e6), 1),
-        session=Rate(settings.get("session", 1e6), 1),
+        begin=Rate(settings.get("begin", 1e6), 0.001),
+        failures=Rate(settings.get("failures", 1e6), 0.001),
+        session=Rate(settings.get("session", 1e6), 0.001),
     )
     parts = AppDeps(
         Database(dsn, clock), clock, origin, rates=rates, title="Test", pages=Pages(router, lambda: b"<p>shell", ".")

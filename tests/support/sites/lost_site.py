@@ -14,9 +14,14 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster
 from tests.support.processes import VERB, Process, Storage
+from tests.support.waiting import midday_zone, until
+from threefold.assembly.bootstrap.components import open_stores
+from threefold.assembly.settings.sections import load
+from threefold.storage.stores.store import list_keys
 
 PASSPHRASE = "correct horse battery staple"
 RUNNING = "Threefold is running."
@@ -36,6 +41,21 @@ def keys_by_position(*stores: Storage) -> dict[str, str]:
 def store_options(*stores: Storage, prefix: str = "t") -> list[str]:
     urls = (f"s3://crm-dr/{prefix}?endpoint=http://127.0.0.1:{store.port}" for store in stores)
     return [word for url in urls for word in ("--store", url)]
+
+
+async def until_stores_agree(config: Path, **environment: str) -> None:
+    """Waits until all stores list the same objects. A write is confirmed by two of them, and the third can be later."""
+    with patch.dict(os.environ, environment):
+        async with open_stores(load(config)) as (stores, _, _):
+
+            async def agree() -> bool:
+                for prefix in ("keys", "epochs", "log", "wal", "snapshots", "packs", "documents"):
+                    found = [await list_keys(store, prefix) for store in stores.values()]
+                    if any(each is None or each != found[0] for each in found):
+                        return False
+                return True
+
+            await until(agree, "stores with the same objects")
 
 
 @dataclass
@@ -79,7 +99,7 @@ class Machine:
 
     @asynccontextmanager
     async def up(self, *arguments: str | Path, until: str = RUNNING, **environment: str) -> AsyncIterator[Process]:
-        process = self.start("up", *arguments, environment={"PGPASSWORD": PASSWORD} | environment)
+        process = self.start("up", *arguments, environment={"PGPASSWORD": PASSWORD, "TZ": midday_zone()} | environment)
         try:
             await process.wait_for_output(until)
             yield process

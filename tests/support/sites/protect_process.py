@@ -244,15 +244,16 @@ provider = "own-{name}"
             extent = await read_extent(parts.stores, parts.keyring, parts.clock)
             return extent.end, extent.timeline, extent.epoch
 
-    async def caught_up(self) -> None:
-        """Waits until the DRaaS server has reported all flushed WAL of the primary as stored."""
+    async def caught_up(self) -> str:
+        """Waits until the DRaaS server has reported all flushed WAL of the primary as stored, and returns its end."""
         ((flushed,),) = await self.primary.sql("SELECT pg_current_wal_flush_lsn()::text")
         stored = "SELECT FROM pg_stat_replication WHERE application_name = 'threefold' AND flush_lsn >= %s::pg_lsn"
         await until(lambda: self.primary.sql(stored, (flushed,)), f"log up to {flushed}")
+        return flushed
 
     async def same_as_primary(self) -> None:
         """Compares the log with the flushed WAL of the primary, which must have its whole pg_wal."""
-        ((flushed,),) = await self.primary.sql("SELECT pg_current_wal_flush_lsn()::text")
+        flushed = await self.caught_up()  # the primary also flushes WAL for which no client waits
         size = parse_size((await self.primary.sql("SHOW wal_segment_size"))[0][0])
         pg_wal = self.primary.server.data_dir / "pg_wal"
         async with self.parts() as parts:

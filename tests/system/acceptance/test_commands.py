@@ -25,9 +25,9 @@ from typer.core import TyperGroup
 from tests.support.command_line import last_line, place, threefold
 from tests.support.invariant import check_invariant
 from tests.support.ports import free_port
-from tests.support.waiting import HANG_S, Polls
+from tests.support.waiting import HANG_S, Polls, midday_zone
 from threefold.assembly.bootstrap.keys import keyring_from
-from threefold.assembly.local.create import create_home, random_ports
+from threefold.assembly.local.create import create_home, ports_with
 from threefold.assembly.local.home import Home
 from threefold.cli.main import make_app, run
 from threefold.kernel.wrapped_keys import Passphrase, unwrap
@@ -148,7 +148,10 @@ def test_up_starts_and_stops_all_processes(place: Path) -> None:
     for empty in ("run", "log"):  # as after a copy that skips empty folders
         (home / empty).rmdir()
     up = subprocess.Popen(
-        [sys.executable, "-m", "threefold", "up", str(home), "--json"], stdout=subprocess.PIPE, text=True
+        [sys.executable, "-m", "threefold", "up", str(home), "--json"],
+        stdout=subprocess.PIPE,
+        text=True,
+        env=os.environ | {"TZ": midday_zone()},
     )
     assert up.stdout is not None
     try:
@@ -220,7 +223,7 @@ def _until_all_vote(home: Home) -> None:
 
 @pytest.mark.long
 def test_up_ends_with_its_terminal_and_refuses_a_used_port(place: Path) -> None:
-    home = Home.at(create_home(place / "crm", ports=random_ports()).folder)
+    home = Home.at(create_home(place / "crm", ports=ports_with(free_port(10))).folder)
     assert home.settings.crm is not None
     with socket.create_server(("127.0.0.1", int(home.settings.crm.listen.rpartition(":")[2]))):
         refused = threefold("up", str(home.folder))

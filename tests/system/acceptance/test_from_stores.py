@@ -20,7 +20,14 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, cluster
 from tests.support.processes import VERB, Process
 from tests.support.service.command import write_certificate
-from tests.support.sites.lost_site import PASSPHRASE, keys_by_position, machine, sheet_commands, store_options
+from tests.support.sites.lost_site import (
+    PASSPHRASE,
+    keys_by_position,
+    machine,
+    sheet_commands,
+    store_options,
+    until_stores_agree,
+)
 from tests.support.sites.upgrading import earlier_build
 from tests.support.storage import store_servers
 from tests.support.waiting import Polls
@@ -105,6 +112,7 @@ async def test_the_errors_name_what_the_stores_hold(place: Path) -> None:
         (config.parent / "secrets/threefold.password").write_text(PASSWORD)
         protect = here.start("protect", "--config", config)
         await protect.wait_for_output("threefold.toml stored")
+        await until_stores_agree(config)
         protect.kill()
         secrets = {"THREEFOLD_PASSPHRASE": PASSPHRASE} | keys_by_position(first, second)
 
@@ -154,8 +162,10 @@ async def test_one_store_leads_to_a_protected_system(place: Path) -> None:
     async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary, machine(place) as here:
         first, second, third = here.stores
         old = await here.init(primary)
-        async with here.up("old", *ADMIN):
+        async with here.up("old", *ADMIN) as up:
+            await up.wait_for_output("version=1")
             await primary.sql("CREATE TABLE notes AS SELECT 1 AS id")
+            await until_stores_agree(old / "threefold.toml")
             primary.server.kill()
         init = sheet_commands((old / "recovery-sheet.html").read_text())[0]
         for each in (first, second, third):
@@ -243,6 +253,7 @@ async def test_two_systems_with_settings_by_hand_come_back_after_a_rotation(
         async def protect(name: str) -> None:
             process = here.start("protect", "--config", f"{name}.toml", environment=keys | {"DATABASE": PASSWORD})
             await process.wait_for_output("threefold.toml stored")
+            await until_stores_agree(place / f"{name}.toml", **keys)
             process.signal(signal.SIGTERM)
             await process.ended()
 

@@ -22,8 +22,9 @@ from psycopg.conninfo import make_conninfo
 
 from tests.support.command_line import last_line, place, threefold
 from tests.support.console import request
+from tests.support.ports import free_port
 from tests.support.waiting import HANG_S, Polls
-from threefold.assembly.local.create import create_home, random_ports
+from threefold.assembly.local.create import create_home, ports_with
 from threefold.assembly.local.home import Home
 
 __all__ = ["place"]  # a fixture
@@ -94,7 +95,7 @@ def _processes_of(folder: Path) -> list[list[str]]:
 
 @pytest.mark.long
 def test_the_console_and_the_plan_outlive_the_database(place: Path) -> None:
-    created = create_home(place / "crm", ports=random_ports())
+    created = create_home(place / "crm", ports=ports_with(free_port(10)))
     home, ports = Home.at(created.folder), created.ports
     config = f"--config={home.config}"
     with socket.create_server(("127.0.0.1", ports.console)), _run(place, "up", str(home.folder)) as up:
@@ -127,7 +128,7 @@ def test_the_console_and_the_plan_outlive_the_database(place: Path) -> None:
 
 @pytest.mark.extra
 def test_up_continues_after_a_recovery_and_starts_the_active_site(place: Path) -> None:
-    created = create_home(place / "crm", ports=random_ports())
+    created = create_home(place / "crm", ports=ports_with(free_port(10)))
     home, ports = Home.at(created.folder), created.ports
     config = f"--config={home.config}"
     with _run(place, "up", str(home.folder), THREEFOLD_IMAGE="1") as up:

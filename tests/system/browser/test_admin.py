@@ -144,6 +144,7 @@ async def test_administrators_cannot_remove_their_own_rights(ada: Person) -> Non
     page = ada.page
     await page.goto("/admin/people")
     await page.get_by_role("link", name="Ada Admin (you)").click()
+    await page.wait_for_load_state()
     await page.get_by_label("Role").select_option(label="Employee")
     await page.get_by_role("button", name="Save").click()
     await expect(page.get_by_text("You cannot remove your own administrator rights")).to_be_visible()
@@ -252,6 +253,7 @@ async def test_a_webhook_receives_changes_and_failed_deliveries_are_repeated(
     await ada.check_accessibility()
     await ada.check_layout("admin-webhooks")
     await page.get_by_role("link", name=receiver.url).click()
+    await page.wait_for_load_state()
     await page.get_by_role("button", name="Remove").click()
     await page.get_by_role("button", name="Remove webhook").click()
     await expect(page.get_by_role("heading", name="No webhooks yet")).to_be_visible()

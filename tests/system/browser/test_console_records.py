@@ -21,6 +21,7 @@ from playwright.async_api import Browser, expect
 from tests.support.browser.world import Person, browser_user
 from tests.support.console import Answer, RunningConsole, console, request
 from tests.support.ports import free_port
+from tests.support.processes import has_ended
 from tests.support.sites.attachments import SETTINGS, WAITS, protect_files
 from tests.support.sites.protect_process import Site, site
 from tests.support.undo.server import ADA, TOKEN, commit, finished, past_copies
@@ -176,7 +177,7 @@ async def test_a_killed_apply_is_interrupted_and_its_past_copy_is_removed(shop: 
         page = await second.ended(f"/jobs/{preview.rpartition('/')[2][:12]}", "interrupted")
         assert "The write may have committed" in page.text
         await until(lambda: not list((shop.home / "past2").iterdir()), "the removal of the past copy")
-        assert not server.is_running() or server.status() == psutil.STATUS_ZOMBIE
+        assert has_ended(server)
         _, refused = await _followed(second.url("/records/undo"), mistake)
         assert "Role weak lacks privileges" in refused.text
         assert "GRANT" not in refused.text  # a replication role gets no more rights

@@ -7,7 +7,7 @@ import re
 import shutil
 import zipfile
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import psutil
@@ -307,4 +307,6 @@ async def _has_begun(home: Path) -> bool:
 
 
 def _is_drill(process: psutil.Process) -> bool:
-    return process.cmdline()[1:4] == ["-m", "threefold", "drill"]
+    with suppress(psutil.NoSuchProcess):
+        return process.cmdline()[1:4] == ["-m", "threefold", "drill"]
+    return False

@@ -81,6 +81,7 @@ async def test_a_reply_appears_on_the_open_page_of_an_issue(crm: CrmServer, carl
     await expect(page.get_by_role("heading", name="It blinks <b>red</b>")).to_be_visible()
     assert carla.console_errors() == []
 
+    await carla.open_live(page.url)
     await page.get_by_label("Your reply").fill("half a sen")
     kind, id_ = page.url.rsplit("/", 2)[1:]
     async with crm.database() as database, database.write(SYSTEM) as tx:

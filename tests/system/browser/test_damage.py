@@ -20,7 +20,7 @@ async def test_the_damage_before_during_and_after_an_incident(crm: CrmServer, br
         await _estimate_for_the_plan(ada)
         incident = damage_example.load(crm.cluster.dsn())["incident"]
         page = ada.page
-        await page.goto(f"/incidents/{incident}/damage")
+        await ada.open_live(f"/incidents/{incident}/damage")
         await expect(page.get_by_text("Estimated loss, so far")).to_be_visible()
         await page.wait_for_load_state()
         async with crm.database() as database, database.write(SYSTEM) as tx:

@@ -90,6 +90,7 @@ async def test_a_restored_record_includes_its_related_records(crm: CrmServer, em
     deleted = "SELECT name FROM crm.deals WHERE deleted_at IS NOT NULL"
     await page.goto("/records/accounts")
     await page.get_by_role("link", name="Foundry Works").click()
+    await page.wait_for_load_state()
     await page.get_by_role("button", name="More actions").click()
     await page.get_by_role("button", name="Move to the recycle bin").click()
     await page.wait_for_url("**/records/accounts")

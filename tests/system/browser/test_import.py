@@ -52,6 +52,7 @@ async def test_a_known_export_takes_three_clicks_and_is_undone(crm: CrmServer, e
     await page.goto("/import")
     await emil.check_layout("employee-import-start")
     await page.get_by_role("link", name="hubspot.xlsx").click()
+    await page.wait_for_load_state()
     page.once("dialog", lambda dialog: dialog.accept())
     await emil.press("Undo import")
     await emil.sees_heading("Import undone")

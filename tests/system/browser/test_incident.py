@@ -78,6 +78,7 @@ async def open_and_lead(crm: CrmServer, ada: Person) -> UUID:
     await ada.press("Add the step")
     await page.get_by_label("Owner of: Order a generator").fill("Ida Lead")
     await page.keyboard.press("Enter")
+    await expect(page.locator("#incident-timeline")).to_contain_text("Assigned to Ida Lead")
     await page.get_by_role("button", name=re.compile("Done ?: Call the board")).click()
     await page.get_by_label("New entry").fill("We work from south today.")
     await page.get_by_role("radio", name="Decision").check()
@@ -150,6 +151,7 @@ async def resolve_and_review(crm: CrmServer, ada: Person, incident: UUID) -> Non
         await seats.unlock_seats(tx, incident)
     assert await crm.cluster.sql(ACTIVE_SEATS) == [(2,)]
     await page.get_by_role("link", name="Resolve").click()
+    await page.wait_for_load_state()
     await expect(page.get_by_text("Calls still go to the second centre.")).to_be_visible()
     await ada.press("Resolve anyway")
     await ada.sees_heading("Against the plan's objectives")

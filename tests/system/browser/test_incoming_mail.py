@@ -53,7 +53,7 @@ async def test_an_employee_works_through_incoming_mail(browser: Browser, crm: Cr
             crm.kill()
             crm.extra_settings = f'[crm.mail]\naddress = "{OWN}"\n{imap.settings("support")}'
             await crm.start()
-            await ada.page.reload()
+            await ada.open_live("/mail/incoming")
             imap.add("support", *MESSAGES)
             await expect(ada.page.locator("#incoming li")).to_have_count(len(MESSAGES))
             await expect(ada.page.get_by_text("Connected", exact=True)).to_be_visible()
@@ -95,9 +95,11 @@ async def handle_what_was_set_aside(ada: Person) -> None:
 
 async def confirm_senders(ada: Person) -> None:
     await ada.page.get_by_role("link", name="Senders").click()
+    await ada.page.wait_for_load_state()
     await ada.page.get_by_role("button", name=re.compile("Confirm.*Nina New")).click()
     await expect(ada.page.locator("#incoming li")).to_have_count(2)
     await ada.page.get_by_role("link", name=re.compile("Merge.*Carla at home")).click()
+    await ada.page.wait_for_load_state()
     await ada.page.get_by_role("combobox", name="The known contact").fill("Carla Cust")
     await ada.page.get_by_role("option", name="Carla Customer").click()
     await check(ada, "senders")

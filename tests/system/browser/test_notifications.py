@@ -95,6 +95,7 @@ async def test_a_reply_and_a_mention_reach_the_right_employee(crm: CrmServer, de
     await emil.goto("/queue?only=replied")
     await expect(row).not_to_contain_text("Unread")
     await emil.get_by_role("link", name=SUBJECT).click()
+    await emil.wait_for_load_state()
     await emil.get_by_role("button", name="Mark as unread").click()
     await expect(row).to_contain_text("Unread")
     await desk.emil.check_layout("notifications-queue")

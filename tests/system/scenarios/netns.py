@@ -21,6 +21,8 @@ from pathlib import Path
 
 import psutil
 
+from tests.support.processes import has_ended
+
 _NETNS_DIR = Path("/run/netns")
 _CLONE_NEWNET = 0x40000000
 _CLONE_NEWUTS = 0x04000000
@@ -97,7 +99,7 @@ class Namespace:
                 with suppress(psutil.NoSuchProcess):
                     process.kill()
             psutil.wait_procs(left, timeout=0.05)
-            left = [each for each in self.processes() if each.is_running() and each.status() != psutil.STATUS_ZOMBIE]
+            left = [each for each in self.processes() if not has_ended(each)]
 
     def close(self) -> None:
         self.kill()

@@ -10,10 +10,10 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-import psutil
 import pytest
 
 from tests.support import ROOT
+from tests.support.processes import pid_has_ended
 from tests.support.waiting import Polls
 from tests.system.scenarios.netns import entered, missing_requirement, remove_stale
 from tests.system.scenarios.network import ADDRESS, Network
@@ -130,7 +130,7 @@ def test_next_run_removes_namespaces_of_a_killed_run() -> None:
     remove_stale()
     assert not list(Path("/run/netns").glob(f"tf-{run.pid}-*"))
     for _ in Polls("end of the killed run's process"):
-        if not psutil.pid_exists(left) or psutil.Process(left).status() == psutil.STATUS_ZOMBIE:
+        if pid_has_ended(left):
             break
 
 
