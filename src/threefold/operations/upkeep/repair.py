@@ -45,6 +45,7 @@ from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
 from threefold.storage.stores.store import ABSENT, Gone, Locked, ObjectStore, Unknown, Unreadable
 from threefold.storage.vault.validation import check_object
 
+NO_SOURCE: Final = "no store returns an intact copy at the moment"
 _TRIES: Final = 3
 _PAUSE_S: Final = 0.2
 _LARGE_BYTES: Final = 64 * 1024
@@ -250,7 +251,7 @@ class Repairer:
     async def _create_copy(self, key: str, name: str, sources: Iterable[str]) -> str:
         """Create a missing copy. Returns why it failed, or "" if the copy is there."""
         bodies = await self._read_intact(key, sources, 1)
-        return await self._create(key, name, bodies[0]) if bodies else "no store returns an intact copy at the moment"
+        return await self._create(key, name, bodies[0]) if bodies else NO_SOURCE
 
     async def _create(self, key: str, name: str, body: bytes) -> str:
         answer: Stored | KeyTaken | Unknown = Unknown("not requested")

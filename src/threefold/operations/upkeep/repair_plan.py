@@ -71,6 +71,7 @@ PURPOSES: Final = {
     object_keys.FILES: "files",
 }
 FILES_SEAL_BYTES: Final = 100  # at most; an entry of the files' journal is longer
+IN_A_SEGMENT: Final = "not needed: a segment holds its bytes"
 
 _NEVER_DELETED: Final = {
     object_keys.EPOCHS: "claims are never deleted, and a damaged one counts as a claim",
@@ -280,7 +281,7 @@ def _in_log(key: str, copies: Mapping[str, ObjectCopy], log: LogFacts | None) ->
             found.missing = found.copy_to = _stores_in_state(copies, CopyState.ABSENT)
         return found
     if log.is_covered(at):
-        found.why = dict.fromkeys(found.damaged, "not needed: a segment holds its bytes")
+        found.why = dict.fromkeys(found.damaged, IN_A_SEGMENT)
         return found
     entries = [name for name, copy in copies.items() if copy.state is CopyState.WHOLE and copy.entry]
     found.missing = _stores_in_state(copies, CopyState.ABSENT)

@@ -15,11 +15,12 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import BadInput, Damaged, NotFound, Unavailable
+from threefold.kernel.errors import BadInput, Damaged, NotFound, ThreefoldError, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM
@@ -28,8 +29,15 @@ from threefold.kernel.rate_limit import RateLimit
 from threefold.operations.upkeep.file_sets import NeededFiles
 from threefold.operations.upkeep.listing import ListedCopies, holdings, union
 from threefold.operations.upkeep.lost_objects import RecoveryPoint, newest_point
-from threefold.operations.upkeep.repair import Defect, Repairer
-from threefold.operations.upkeep.repair_plan import PREFIXES, LogFacts, cursor_prefix, position_of, prefix_of
+from threefold.operations.upkeep.repair import NO_SOURCE, Defect, Repairer
+from threefold.operations.upkeep.repair_plan import (
+    IN_A_SEGMENT,
+    PREFIXES,
+    LogFacts,
+    cursor_prefix,
+    position_of,
+    prefix_of,
+)
 from threefold.operations.upkeep.scrub_record import ScrubRecord, read_record, write_record
 from threefold.operations.upkeep.wal_needs import WalNeeds, first_needed_lsns
 from threefold.storage.quorum import object_keys
@@ -261,8 +269,11 @@ class Scrub:
             # A scrub can take days. Prune may have deleted objects that were needed when the scrub began.
             if any(finding.what == "lost" for finding in findings) and await self._is_unneeded(batch[at].key):
                 found[at] = []
-            elif _may_be_trimmed(batch[at], findings) and await self._is_covered_now(batch[at].key):
-                found[at] = await repairer.repair(batch[at], self._facts, only=only)
+        if doubtful := [at for at, findings in enumerate(found) if _may_be_trimmed(batch[at], findings)]:
+            await self._read_covered()
+            for at in doubtful:
+                if self._is_covered(batch[at].key):
+                    found[at] = _of_covered_entry(found[at])
         for finding in (each for findings in found for each in findings):
             self._record.add(finding)
             now = self._found_now.setdefault(finding.store, {})
@@ -339,19 +350,18 @@ class Scrub:
         newest = self._extent.part if self._extent is not None else 0
         return not WalNeeds(begins, newest).needs(key, self._segment_bytes)
 
-    async def _is_covered_now(self, key: str) -> bool:
-        """Whether a segment now holds the bytes of this entry. If that is unknown, the entry counts as needed."""
-        at = position_of(key)
-        if at is None or self._facts is None or self._extent is None or not self._facts.counts(*at):
-            return False
-        if not self._facts.is_covered(at):
-            try:
-                extent = await read_extent(self._all, self._keyring, self._clock, part=self._extent.part)
-            except (Damaged, NotFound, Unavailable):
-                return False
+    async def _read_covered(self) -> None:
+        """Read again which entries are in segments. If that is unknown, the others still count as needed."""
+        if self._facts is None or self._extent is None:
+            return
+        with suppress(ThreefoldError):
+            extent = await read_extent(self._all, self._keyring, self._clock, hurried=True, part=self._extent.part)
             now = log_facts(extent, {})
             self._facts = replace(self._facts, covered=now.covered, kept=now.kept)
-        return self._facts.is_covered(at)
+
+    def _is_covered(self, key: str) -> bool:
+        at = position_of(key)
+        return at is not None and self._facts is not None and self._facts.counts(*at) and self._facts.is_covered(at)
 
     async def _needs_now(self) -> dict[str, SnapshotNeeds] | None:
         """What each snapshot needs, by manifest key.
@@ -454,8 +464,18 @@ def _covered(part: EarlierPart, extent: Extent | None) -> tuple[int, int]:
 def _may_be_trimmed(seen: ListedCopies, findings: Sequence[Defect]) -> bool:
     """Whether a trim could explain the findings about an entry: a listed copy is gone, or none was left to copy."""
     return prefix_of(seen.key) == object_keys.LOG and any(
-        each.what == "missing" and (each.store in seen.sizes or not each.mended) for each in findings
+        each.what == "lost" or (each.what == "missing" and (each.store in seen.sizes or each.why == NO_SOURCE))
+        for each in findings
     )
+
+
+def _of_covered_entry(findings: Sequence[Defect]) -> list[Defect]:
+    """The findings that remain true of an entry whose bytes a segment holds."""
+    return [
+        replace(each, why=IN_A_SEGMENT) if each.what == "damaged" and not each.mended else each
+        for each in findings
+        if each.what not in {"missing", "lost"}
+    ]
 
 
 def _listed_with_same_size(seen: ListedCopies, only: str) -> bool:
