@@ -1,7 +1,6 @@
 """Runs the ``threefold`` command for ``python -m threefold``, or the small process that `threefold guard` becomes."""
 
 import os
-import signal
 import sys
 
 if flags := os.environ.pop("THREEFOLD_GUARD_RESIDENT", ""):
@@ -17,5 +16,4 @@ else:
         load_variables()
     from threefold.cli.main import run
 
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})  # console/jobs/runner.py blocks it for the imports
     run()

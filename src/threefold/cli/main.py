@@ -12,6 +12,7 @@ from __future__ import annotations
 import gc
 import os
 import re
+import signal
 import sys
 import traceback
 from collections.abc import Callable, Coroutine
@@ -154,7 +155,9 @@ def run() -> None:
 
 def _run(verb: str, *, debug: bool) -> int:
     try:
-        code = make_app(verb)(standalone_mode=False)
+        app = make_app(verb)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})  # console/jobs/runner.py blocks it until here
+        code = app(standalone_mode=False)
     except ThreefoldError as error:
         return _fail(error, with_traceback=debug)
     except (KeyboardInterrupt, typer.Abort):
