@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import os
 import shutil
-import socket
 import subprocess
 import sys
 import tempfile
@@ -17,6 +16,7 @@ from typing import Any
 import psycopg
 import pytest
 
+from tests.support.ports import free_port
 from tests.support.waiting import HANG_S, Polls
 from threefold.assembly.demo.judge import LedgerVerdict, judge, read_base, save_base
 from threefold.assembly.demo.ledger import read_ledger
@@ -33,9 +33,7 @@ class Site:
     """A PostgreSQL that was killed with -9 under load and has recovered."""
 
     def __init__(self, folder: Path) -> None:
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            port = probe.getsockname()[1]
+        port = free_port()
         self.server = Server(find_binaries(), folder / "data", port)
         self.dsn = f"host=127.0.0.1 port={port} user=postgres dbname=postgres password=secret"
         self.ledger, self.base = folder / "ledger", folder / "base"

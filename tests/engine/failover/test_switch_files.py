@@ -15,7 +15,7 @@ from tests.support.invariant import check_invariant
 from tests.support.sites.protect_process import SYNC, Process, until
 from tests.support.sites.two_sites import AWAY, HOME, TwoSites, two_sites
 from tests.support.sites.uploads import Uploads, save
-from tests.support.waiting import HANG_S
+from tests.support.waiting import HANG_S, Polls
 from threefold.engine.protect.agent_process import is_locked
 
 BOTH = "FIRST 2 (threefold, threefold_files)"
@@ -92,8 +92,10 @@ async def test_every_confirmed_file_survives_a_failover_and_a_failback() -> None
         assert not (home / "unconfirmed").exists()
         check_invariant(any(sites.copies(HOME).glob("uploads.kept/*/unconfirmed")), "a file that no store has is lost")
         assert not (home / "old").exists()
-        status = here.run("status")
-        await status.wait_for_output(f"Files that only {HOME} may have")
+        async for _ in Polls("status with the kept files", every=0.5):
+            await (status := here.run("status")).ended()
+            if f"Files that only {HOME} may have" in status.output:
+                break
         async with uploads.running(sites.cluster(AWAY), away):
             await uploads.progress(5)
             result = await here.done("failback")

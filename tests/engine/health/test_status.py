@@ -190,7 +190,7 @@ async def test_missing_and_full_stores_end_protection(capsys: pytest.CaptureFixt
             store.min_free = 2**60
             store.start()
             await store.ready()
-        assert "S3 takes no writes" in await status_command.until_unprotected("takes no writes")
+        assert "S3 takes no writes" in await status_command.until_unprotected("S3 takes no writes")
 
 
 def _states(answer: dict[str, Any]) -> dict[str, str]:

@@ -26,6 +26,7 @@ async def test_documents_outlive_the_released_tools_a_lost_store_and_a_replaceme
         released, this = Build(env, earlier_build(RELEASED, tmp_path)), Build(env)
         protecting = await env.protect()
         await env.done("snapshot")
+        await env.whole(waiting_bytes=0)  # a leader that stops does not wait for the third store
         protecting.signal(15)  # the leader could copy the document before the scrub does
         await protecting.ended()
         async with env.parts() as parts:

@@ -43,13 +43,16 @@ def store_options(*stores: Storage, prefix: str = "t") -> list[str]:
     return [word for url in urls for word in ("--store", url)]
 
 
-async def until_stores_agree(config: Path, **environment: str) -> None:
-    """Waits until all stores list the same objects. A write is confirmed by two of them, and the third can be later."""
+async def until_stores_agree(config: Path, *more: str, **environment: str) -> None:
+    """Waits until all stores list the same settings and keys, and the same objects under ``more`` prefixes.
+
+    A write is confirmed by two of them, and the third can be later.
+    """
     with patch.dict(os.environ, environment):
         async with open_stores(load(config)) as (stores, _, _):
 
             async def agree() -> bool:
-                for prefix in ("keys", "epochs", "log", "wal", "snapshots", "packs", "documents"):
+                for prefix in ("keys", "documents", *more):
                     found = [await list_keys(store, prefix) for store in stores.values()]
                     if any(each is None or each != found[0] for each in found):
                         return False

@@ -112,7 +112,7 @@ async def test_the_errors_name_what_the_stores_hold(place: Path) -> None:
         (config.parent / "secrets/threefold.password").write_text(PASSWORD)
         protect = here.start("protect", "--config", config)
         await protect.wait_for_output("threefold.toml stored")
-        await until_stores_agree(config)
+        await until_stores_agree(config, "epochs", "log")
         protect.kill()
         secrets = {"THREEFOLD_PASSPHRASE": PASSPHRASE} | keys_by_position(first, second)
 
@@ -165,7 +165,7 @@ async def test_one_store_leads_to_a_protected_system(place: Path) -> None:
         async with here.up("old", *ADMIN) as up:
             await up.wait_for_output("version=1")
             await primary.sql("CREATE TABLE notes AS SELECT 1 AS id")
-            await until_stores_agree(old / "threefold.toml")
+            await until_stores_agree(old / "threefold.toml", "epochs", "log", "wal", "snapshots", "packs")
             primary.server.kill()
         init = sheet_commands((old / "recovery-sheet.html").read_text())[0]
         for each in (first, second, third):

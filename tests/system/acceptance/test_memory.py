@@ -11,7 +11,7 @@ pytestmark = pytest.mark.long
 
 @pytest.mark.extra
 async def test_memory_stays_constant_while_a_store_is_unavailable() -> None:
-    curve = await measure(seconds=120, megabytes=400)
+    curve = await measure(seconds=900, megabytes=400)
     assert curve.written > 200 * 10**6, curve.summary()  # less would show nothing
     half = len(curve.samples) // 2
     first, second = (max(each.rss for each in part) for part in (curve.samples[:half], curve.samples[half:]))

@@ -115,12 +115,12 @@ class Campaign:
         self._round = 0
         self.figures = Figures(seed)
 
-    async def run(self, operations: int) -> Figures:
-        """Runs that many operations. Raises Violation."""
+    async def run(self, operations: int, sectors: int = 0) -> Figures:
+        """Runs that many operations, and more until power failures have taken back ``sectors``. Raises Violation."""
         began = time.monotonic()
         try:
             await self._run_first_process()
-            while self._ledger.operations < operations:
+            while self._ledger.operations < operations or self.figures.sectors < sectors:
                 await self._run_process(_Plan.draw(self._rng))
             await self._run_last_process()
         finally:
@@ -253,12 +253,18 @@ async def _run_client(client: RandomClient) -> None:
 
 
 async def run(
-    folder: Path, seed: int, operations: int, *, variant: str = "", report: Callable[[str], None] = lambda _: None
+    folder: Path,
+    seed: int,
+    operations: int,
+    *,
+    sectors: int = 0,
+    variant: str = "",
+    report: Callable[[str], None] = lambda _: None,
 ) -> Figures:
     """Runs random operations in an empty folder. Raises Violation."""
     campaign = Campaign(folder, seed, variant, report)
     try:
-        return await campaign.run(operations)
+        return await campaign.run(operations, sectors)
     except Violation as error:
         raise Violation(f"{error}\n{campaign.figures}") from error
 

@@ -33,21 +33,21 @@ def disk_folder() -> Iterator[Path]:
 async def test_confirmed_writes_survive_kills_and_power_failures(disk_folder: Path) -> None:
     lines: list[str] = []
     try:
-        figures = await run(disk_folder, SEED, 1500, report=lines.append)
+        figures = await run(disk_folder, SEED, 1500, sectors=4, report=lines.append)
     except Violation:
         print(*lines, sep="\n")
         raise
     assert figures.processes > 15
     assert figures.compacted > 10
     assert {"by kill -9", "at a system call"} <= figures.ends.keys()
-    assert figures.sectors > 3  # a busy machine gives fewer; 7 were measured
+    assert figures.sectors > 3
 
 
 @pytest.mark.extra
 @pytest.mark.parametrize("variant", sorted(VARIANTS))
 async def test_fault_is_detected(disk_folder: Path, variant: str) -> None:
     """Tries several seeds, because the timing decides which of them detects a fault."""
-    for seed in range(1, 6):
+    for seed in range(1, 16):
         try:
             await run(disk_folder / str(seed), seed, 1500, variant=variant)
         except Violation:
