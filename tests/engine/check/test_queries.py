@@ -4,6 +4,7 @@ import psycopg
 import pytest
 
 from tests.support.postgres.cluster import BOTH, cluster
+from tests.support.postgres.suspended import without_background_writer
 from threefold.engine.check.queries import Level, judge, query_primary, try_replication
 from threefold.engine.health.primary_facts import Override
 from threefold.kernel.errors import BadInput
@@ -13,7 +14,8 @@ from threefold.postgres.replication.connection import ReplicationLink
 
 @pytest.mark.parametrize("major", BOTH)
 async def test_replication_and_monitor_role_is_sufficient_and_changes_nothing(major: int) -> None:
-    async with cluster(major, settings={"fsync": "on", "max_slot_wal_keep_size": "8GB"}, all_databases=True) as primary:
+    settings = {"fsync": "on", "max_slot_wal_keep_size": "8GB"}
+    async with cluster(major, settings=settings, all_databases=True) as primary, without_background_writer(primary):
         await primary.sql("CREATE ROLE threefold LOGIN REPLICATION PASSWORD 'x'")
         await primary.sql("GRANT pg_monitor TO threefold")
         await primary.sql("CREATE ROLE batch")
@@ -23,7 +25,7 @@ async def test_replication_and_monitor_role_is_sufficient_and_changes_nothing(ma
         await primary.sql("CREATE UNLOGGED TABLE cache (x int)", dbname="crm")
         await primary.sql("CREATE DATABASE closed")
         await primary.sql("REVOKE CONNECT ON DATABASE closed FROM PUBLIC")
-        ((before,),) = await primary.sql("SELECT pg_current_wal_insert_lsn()::text")
+        before = await primary.sql("SELECT pg_current_wal_insert_lsn()")
         dsn = primary.dsn(user="threefold", password="x")
         facts = await query_primary(dsn, "threefold")
 
@@ -49,8 +51,7 @@ async def test_replication_and_monitor_role_is_sufficient_and_changes_nothing(ma
             "databases",
             "unlogged tables",
         }
-        ((written,),) = await primary.sql("SELECT pg_current_wal_insert_lsn() - %s::pg_lsn", (before,))
-        assert written in {0, 56, 80}  # at most the background writer's regular record, and a page header
+        assert await primary.sql("SELECT pg_current_wal_insert_lsn()") == before
         await primary.sql(next(finding.remedy for finding in findings if finding.name == "pg_hba.conf"))
         assert (await query_primary(dsn, "threefold")).reads_rules
 

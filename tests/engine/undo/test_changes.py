@@ -199,7 +199,7 @@ async def test_other_databases() -> None:
         log, live = await wal_log(primary, start), LiveDatabase(primary.dsn(user="reader"))
         found = await changes.list_changes(log, live, NoProgress(), since=since, until=None, table=None, limit=5)
         assert [(each.database, each.rows) for each in found.transactions] == [("shop", 5)]
-        assert "permission denied" in found.notes[0]
+        assert "permission denied" in found.notes[-1]
         assert "dropped schema" not in str(await listed())
         assert "GRANT CONNECT" in (await listed()).notes[0]
 

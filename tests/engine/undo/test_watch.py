@@ -14,6 +14,7 @@ import psycopg
 import pytest
 
 from tests.support.postgres.cluster import BOTH
+from tests.support.postgres.suspended import without_background_writer
 from tests.support.postgres.wal_log import commit, flushed
 from tests.support.sites.protect_process import Process, Site, site, until
 from tests.support.waiting import Polls
@@ -238,7 +239,7 @@ async def test_follower_reads_only_new_entries() -> None:
     async with site(settings={"autovacuum": "off"}) as env:
         await env.protect()
         await env.primary.sql("CREATE TABLE t (id int)")
-        async with env.parts() as parts:
+        async with env.parts() as parts, without_background_writer(env.primary):
             follower = LogFollower(parts.stores, parts.keyring, parts.clock)
             await follower.newest()
 

@@ -1,13 +1,14 @@
-"""Suspends all processes of a PostgreSQL server. The kernel still acknowledges packets for them."""
+"""Suspends processes of a PostgreSQL server. The kernel still acknowledges packets for them."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 
 import psutil
 
 from tests.support.postgres.cluster import Cluster
+from tests.support.waiting import until
 
 
 @contextmanager
@@ -23,3 +24,16 @@ def suspended(cluster: Cluster) -> Iterator[None]:
         for process in processes:
             with suppress(psutil.NoSuchProcess):
                 process.resume()
+
+
+@asynccontextmanager
+async def without_background_writer(cluster: Cluster) -> AsyncIterator[None]:
+    """Suspends the process that adds a record to the WAL every 15 seconds, for tests that count what is written."""
+    query = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'background writer'"
+    await until(lambda: cluster.sql(query), "background writer")
+    writer = psutil.Process((await cluster.sql(query))[0][0])
+    writer.suspend()
+    try:
+        yield
+    finally:
+        writer.resume()
