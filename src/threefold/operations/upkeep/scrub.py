@@ -472,7 +472,7 @@ def _may_be_trimmed(seen: ListedCopies, findings: Sequence[Defect]) -> bool:
 def _of_covered_entry(findings: Sequence[Defect]) -> list[Defect]:
     """The findings that remain true of an entry whose bytes a segment holds."""
     return [
-        replace(each, why=IN_A_SEGMENT) if each.what == "damaged" and not each.mended else each
+        replace(each, why=f"{each.why}; {IN_A_SEGMENT}") if each.what == "damaged" and not each.mended else each
         for each in findings
         if each.what not in {"missing", "lost"}
     ]
