@@ -89,7 +89,7 @@ async def test_killed_store_and_lost_primary_lose_no_changes(killed: str) -> Non
         first = await _scrub(env)
         if killed != "S2":
             # The killed leader may not have sent its last entries to the slowest store.
-            lacking = [each for each in first if not each["key"].startswith("log/")]
+            lacking = [each for each in first if each["what"] != "missing" or not each["key"].startswith("log/")]
             assert lacking == [], "a store that keeps acknowledged data has no missing objects"
         assert all(each["store"] == "S2" and each["mended"] for each in first), first
         assert await _scrub(env) == []

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 import psutil
 
 from tests.support.postgres.cluster import Cluster
-from tests.support.waiting import until
+from tests.support.waiting import Polls
 
 
 @contextmanager
@@ -29,9 +29,11 @@ def suspended(cluster: Cluster) -> Iterator[None]:
 @asynccontextmanager
 async def without_background_writer(cluster: Cluster) -> AsyncIterator[None]:
     """Suspends the process that adds a record to the WAL every 15 seconds, for tests that count what is written."""
-    query = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'background writer'"
-    await until(lambda: cluster.sql(query), "background writer")
-    writer = psutil.Process((await cluster.sql(query))[0][0])
+    query = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'background writer' AND wait_event_type = 'Activity'"
+    async for _ in Polls("idle background writer"):
+        if idle := await cluster.sql(query):  # so it holds no lock
+            break
+    writer = psutil.Process(idle[0][0])
     writer.suspend()
     try:
         yield

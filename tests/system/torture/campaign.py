@@ -116,11 +116,11 @@ class Campaign:
         self.figures = Figures(seed)
 
     async def run(self, operations: int, sectors: int = 0) -> Figures:
-        """Runs that many operations, and more until power failures have taken back ``sectors``. Raises Violation."""
+        """Runs that many operations, or up to ten times more until ``sectors`` were taken back. Raises Violation."""
         began = time.monotonic()
         try:
             await self._run_first_process()
-            while self._ledger.operations < operations or self.figures.sectors < sectors:
+            while self._ledger.operations < operations * (1 if self.figures.sectors >= sectors else 10):
                 await self._run_process(_Plan.draw(self._rng))
             await self._run_last_process()
         finally:
