@@ -7,6 +7,7 @@ seconds when it is killed, so that case also tests a store that loses acknowledg
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any, cast
@@ -18,6 +19,7 @@ from tests.support.storage import seaweedfs as weed
 from tests.support.storage.products import Missing
 from tests.support.storage.seaweedfs import SeaweedFS
 from tests.support.storage.store_servers import ACCOUNT, ACCOUNT_KEY, Azurite
+from tests.support.waiting import Polls
 
 pytestmark = pytest.mark.long
 
@@ -101,9 +103,14 @@ async def test_killed_store_and_lost_primary_lose_no_changes(killed: str) -> Non
 async def _prune(env: Site) -> None:
     """Delete the older snapshot from all three stores."""
     assert (await env.done("prune"))["marked"]
-    pruned = await env.done("prune")
-    assert set(pruned["deleted"]) == {"S1", "S2", "S3"}
-    assert len(set(pruned["deleted"].values())) == 1, pruned
+    deleted: Counter[str] = Counter()
+    async for _ in Polls("prune that skips no store"):  # a store that answers late is left to the next run
+        pruned = await env.done("prune")
+        deleted.update(pruned["deleted"])
+        if not pruned["away"]:
+            break
+    assert set(deleted) == {"S1", "S2", "S3"}, pruned
+    assert len(set(deleted.values())) == 1, (deleted, pruned)
 
 
 async def _scrub(env: Site) -> list[dict[str, Any]]:
