@@ -165,8 +165,11 @@ _FIND_COVERED_CONTROLS = """() => [...document.querySelectorAll("a, button, inpu
         toast.left < box.right && box.left < toast.right && toast.top < box.bottom && top < toast.bottom);
 }).map(control => control.textContent.trim() || control.name)"""
 # A press of the mouse button is one click. The event "click" would count a label twice, and also the Enter key.
+# If a reload replaces the element under the mouse, Playwright stops that press at the window, and presses again.
 _CLICKED = "the user clicked"
-_REPORT_CLICKS = f"addEventListener('pointerdown', event => event.isTrusted && console.debug('{_CLICKED}'), true)"
+_REPORT_CLICKS = (
+    f"document.addEventListener('pointerdown', each => each.isTrusted && console.debug('{_CLICKED}'), true)"
+)
 _AUTHENTICATOR = {
     "protocol": "ctap2",
     "transport": "internal",
