@@ -105,7 +105,7 @@ def stops_waiting_for_a_ready_heir() -> Any:
         (does_not_repeat_the_heirs, 3),
         (asks_only_before_the_claim, 30),
         (admits_every_later_timeline, 3),
-        (takes_a_restarted_server_for_the_newest_heir, 6),
+        (takes_a_restarted_server_for_the_newest_heir, 63),
         (promotes_without_the_second_fence, 7),
         (stops_waiting_for_a_ready_heir, 15),
     ],

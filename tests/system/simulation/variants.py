@@ -73,13 +73,13 @@ VARIANTS: dict[str, Variant] = {
         store_replacement.defers_entries_that_one_store_lacks, "replacing", known_seed=78
     ),
     "seals on two of the new three": Variant(
-        store_replacement.seals_on_two_of_the_new_three, "replacing", known_seed=16
+        store_replacement.seals_on_two_of_the_new_three, "replacing", known_seed=6
     ),
     "cancels a replacement with any two of the old three": Variant(
         store_replacement.cancels_with_two_of_the_old_three, "replacing", known_seed=47
     ),
     "takes over with old settings": Variant(
-        store_replacement.takes_over_with_old_settings, "replacing", seeds=400, known_seed=21
+        store_replacement.takes_over_with_old_settings, "replacing", seeds=400, known_seed=48
     ),
     "reads with old settings": Variant(store_replacement.reads_with_old_settings, "replacing"),
     "the guard ignores the fence": Variant(guard.ignores_the_fence, "guard", known_seed=3),
