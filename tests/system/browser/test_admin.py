@@ -126,7 +126,7 @@ async def test_an_administrator_invites_an_employee_and_revokes_the_device(
         await ada.check_accessibility()
         await ada.check_layout("admin-people")
         await page.get_by_role("link", name="Emil Employee").click()
-        await expect(page.locator("[data-person-devices]")).to_contain_text("Browser on")
+        await expect(page.locator("[data-person-devices]")).to_contain_text(" on Linux")
         await ada.check_accessibility()
         await ada.check_layout("admin-person")
         await page.get_by_label("Team").select_option(label="None")
