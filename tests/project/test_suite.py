@@ -135,6 +135,13 @@ def test_all_tests_continue_after_a_ci_run_and_keep_their_results_in_the_next(ma
     assert machine.ran == []
 
 
+def test_a_ci_run_warns_if_it_has_no_time_for_extra_tests(machine: Machine, capsys) -> None:
+    assert runs.run_ci(machine.suite(), time.time() + 3600)
+    assert "warning" not in capsys.readouterr().out
+    assert runs.run_ci(machine.suite(), time.time() - 3600)
+    assert "minutes after the planned end" in capsys.readouterr().out
+
+
 def test_a_command_that_overruns_is_killed() -> None:
     with pytest.raises(TimeoutError):
         checkout._succeeds(["sh", "-c", "tail -f /dev/null; true"], 0)

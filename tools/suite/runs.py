@@ -91,6 +91,7 @@ def run_ci(suite: Suite, until: float) -> bool:
     always = [part for part in suite.parts if not part.kind.extra]
     if not all(_run(suite, part, part.tests) for part in always):
         return False
+    _warn_if_late(until)
     passed = suite.record.passed(also_with_other_code=True)
     factor = slowness({test: passed[test] for part in always for test in part.tests if test in passed}, suite.durations)
     try:
@@ -105,6 +106,12 @@ def run_ci(suite: Suite, until: float) -> bool:
         return False
     _name_the_rest(suite.turn, suite.record.passed(also_with_other_code=True).keys() & tests)
     return True
+
+
+def _warn_if_late(until: float) -> None:
+    if (late_s := time.time() - until) > 0:
+        print(f"\nwarning: the tests of every CI run ended {late_s / 60:.0f} minutes after the planned end")
+        print("hint: make the slowest ones quicker, or mark their variants as extra; see CONTRIBUTING.md")
 
 
 def _prepare_in_time(part: Part, until: float, factor: float) -> bool:
