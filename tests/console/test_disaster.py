@@ -131,6 +131,7 @@ async def test_a_console_on_another_machine_recovers_the_application() -> None:
         assert (await asyncio.to_thread(ada.post, "/api/v1/accounts", {"name": "The next one"})).status == 201
 
 
+@pytest.mark.extra
 async def test_production_goes_where_the_operator_says_but_never_into_threefolds_folder() -> None:
     async with site() as here:
         await here.protect()

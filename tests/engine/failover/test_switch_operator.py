@@ -73,6 +73,7 @@ async def test_confirm_policy_asks_the_operator_and_shows_the_evidence() -> None
         assert "not a standby of Threefold" in refused["error"]
 
 
+@pytest.mark.extra
 async def test_source_site_serves_again_after_an_abandoned_planned_switch() -> None:
     """The target's agent is killed after the source has stopped."""
     async with two_sites() as sites:

@@ -74,6 +74,7 @@ def _configure(here: Site, *names: str, replaces: bool = False, to: str = "three
     return here.configure(more=('replaces = "S3"\n' if replaces else "") + FILES, to=to)
 
 
+@pytest.mark.extra
 async def test_the_agent_follows_an_upgrade_a_new_key_and_a_new_store(tmp_path: Path) -> None:
     async with site(settings={"synchronous_standby_names": "FIRST 2 (threefold, threefold_files)"}) as here:
         (here.home / "wrapped.key").touch(mode=0o600)

@@ -74,7 +74,7 @@ async def test_recovered_primary_continues_the_log_and_the_old_one_does_not(mega
         env.primary.server.kill()
 
 
-@pytest.mark.long
+@pytest.mark.extra
 async def test_incomplete_record_longer_than_log_segments() -> None:
     """With 1 MB WAL segments, the fork is far inside log segments that were already complete."""
     async with site(wal_segment_size=2**20, settings={"max_wal_size": "1GB"}) as env:

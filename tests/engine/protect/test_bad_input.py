@@ -95,7 +95,7 @@ async def test_check_rejects_settings_that_block_or_lose_commits() -> None:
         assert await _stores(env) == [{}, {}, {}]
 
 
-@pytest.mark.long
+@pytest.mark.extra
 async def test_wrong_keys_targets_folders_versions_and_damaged_objects() -> None:
     async with site() as env:
         wrapped = wrap(Keyring(MASTER), Passphrase(PASSPHRASE), salt=b"0123456789abcdef")

@@ -77,6 +77,7 @@ async def test_commits_continue_and_the_spool_is_declared_and_drained() -> None:
             await clients.check_commits()
 
 
+@pytest.mark.extra
 async def test_spool_exceeds_memory_and_commits_wait_when_it_is_full() -> None:
     twenty_megabytes = "SELECT n, (SELECT string_agg(md5((n * k)::text), '') FROM generate_series(1, 32) k) AS filler"
     twenty_megabytes += " FROM generate_series(1, 20000) n"

@@ -105,7 +105,7 @@ async def check_features(env: Site, rows: int, *, german: bool) -> None:
 
 
 @pytest.mark.parametrize("major", BOTH_IN_TURN)
-@pytest.mark.long
+@pytest.mark.extra
 async def test_server_with_unusual_features_is_recovered_twice(major: int) -> None:
     german = major == 15 and has_german_locale()
     settings = {"logging_collector": "on", "wal_level": "logical"}

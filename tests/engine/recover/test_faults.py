@@ -30,7 +30,7 @@ async def _protected(env: Site) -> None:
     await env.primary.sql("INSERT INTO load SELECT i + 1000, noise FROM load")
 
 
-@pytest.mark.long
+@pytest.mark.extra
 async def test_stalled_store_is_replaced_and_reported() -> None:
     async with site() as env:
         proxies = {name: FaultProxy(env.stores[name].port) for name in NAMES}

@@ -248,6 +248,7 @@ async def test_a_record_of_an_earlier_release_is_judged_by_versions(monkeypatch)
         assert await now.here.sql("SELECT datcollversion FROM pg_database WHERE datname = 'desk'") == [(None,)]
 
 
+@pytest.mark.extra
 @pytest.mark.postgres15
 async def test_the_same_order_needs_no_rebuild_whatever_the_provider_and_the_encoding():
     """A difference between the primary's measurement and the probe's would rebuild indexes in every recovery."""
@@ -269,6 +270,7 @@ async def test_the_same_order_needs_no_rebuild_whatever_the_provider_and_the_enc
         assert (await now.recover()).indexes is None
 
 
+@pytest.mark.extra
 async def test_a_replica_for_patroni_is_refused_and_an_export_rebuilds_with_stock_tools():
     async with scene() as now:
         await create_desk(now.primary)

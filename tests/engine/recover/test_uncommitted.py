@@ -12,7 +12,7 @@ import psycopg
 import pytest
 
 from tests.support.invariant import check_invariant
-from tests.support.postgres.cluster import BOTH, cluster
+from tests.support.postgres.cluster import BOTH_IN_TURN, cluster
 from tests.support.postgres.wal_log import KEEP_WAL, begin_log, flushed, wal_log
 from tests.support.processes import until
 from tests.support.sites.protect_process import site
@@ -50,7 +50,7 @@ async def _waits_for_checkpoint(primary):
     return bool(await primary.sql("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'CheckpointStart'"))
 
 
-@pytest.mark.parametrize("major", BOTH)
+@pytest.mark.parametrize("major", BOTH_IN_TURN)
 async def test_a_database_survives_until_the_commit_of_its_drop(major: int) -> None:
     stores = three_stores()
     async with cluster(major, settings=SETTINGS, all_databases=True) as primary:

@@ -64,7 +64,7 @@ async def test_damaged_pages_are_named_with_their_tables(major: int) -> None:
     assert named[paths[3]] == f"table pg_shdescription (file {paths[3]}, block 0)"
 
 
-@pytest.mark.long
+@pytest.mark.extra
 async def test_status_shows_the_damage_until_a_snapshot_finds_it_gone() -> None:
     async with site(18, settings={**QUIET, "summarize_wal": "on", "client_min_messages": "error"}) as here:
         await here.protect()

@@ -291,7 +291,7 @@ async def test_table_of_two_segments() -> None:
             assert (await series.after(*statements)).read < 30e6
 
 
-@pytest.mark.long
+@pytest.mark.extra
 async def test_commands_with_prune_repack_scrub_and_a_new_timeline() -> None:
     change = "UPDATE t SET n = n + 1 WHERE i % 800 = 0"
     async with site(MAJOR, wal_segment_size=SEGMENT) as env:

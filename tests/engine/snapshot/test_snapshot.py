@@ -62,7 +62,7 @@ async def test_second_snapshot_sends_only_changes_and_reuses_an_interrupted_one(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("fault", ["down", "slow"])
+@pytest.mark.parametrize("fault", ["down", pytest.param("slow", marks=pytest.mark.extra)])
 async def test_store_that_is_down_or_slow_does_not_delay_a_snapshot(fault: str) -> None:
     stores = three_stores()
     if fault == "down":

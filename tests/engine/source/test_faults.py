@@ -26,6 +26,7 @@ async def _until_rows(managed: ManagedSite, query: str, *, present: bool = True)
     await until(reached, query, TIMEOUT_S)
 
 
+@pytest.mark.extra
 async def test_a_migration_during_the_first_copy_does_not_wait_for_it() -> None:
     async with managed_site() as managed:
         # The check makes the loading of this table take longer than the migration waits.
@@ -122,6 +123,7 @@ async def test_the_password_is_in_no_command_line_and_no_error() -> None:
         assert "password authentication failed" in (await managed.result("source", "init", code=1))["error"]
 
 
+@pytest.mark.extra
 async def test_a_subscriber_that_was_away_for_an_hour() -> None:
     """The backlog is that of an hour at five transactions a second, with a migration in the middle."""
     half_hour = "DO $$BEGIN FOR n IN 1..9000 LOOP INSERT INTO orders (item) VALUES (n); COMMIT; END LOOP; END$$"
@@ -151,6 +153,7 @@ async def test_a_subscriber_that_was_away_for_an_hour() -> None:
         assert "table loaded" not in managed.follower.output
 
 
+@pytest.mark.extra
 async def test_comparisons_find_real_differences_only() -> None:
     async with managed_site() as managed:
         managed.configure('compare_every = "100ms"')
@@ -181,6 +184,7 @@ async def test_comparisons_find_real_differences_only() -> None:
         await managed.check_equal()
 
 
+@pytest.mark.extra
 async def test_limits_are_named_and_the_application_keeps_working() -> None:
     async with managed_site() as managed:
         await managed.migrate(
@@ -222,6 +226,7 @@ async def test_limits_are_named_and_the_application_keeps_working() -> None:
         await managed.migrate("UPDATE fresh SET a = 4")
 
 
+@pytest.mark.extra
 async def test_a_planned_move_to_the_copy() -> None:
     async with managed_site() as managed:
         assert "no copy yet" in (await managed.result("source", "status", code=1))["reasons"][0]["text"]

@@ -21,11 +21,8 @@ async def _release(managed: ManagedSite, release: str) -> None:
         await managed.migrate(transaction)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(
-    ("major", "synchronous"),
-    [(18, True), *(pytest.param(*each, marks=pytest.mark.extra) for each in [(18, False), (15, True)])],
-)
+@pytest.mark.extra
+@pytest.mark.parametrize(("major", "synchronous"), [(18, True), (18, False), (15, True)])
 async def test_each_release_is_followed(major: int, synchronous: bool) -> None:
     """With a synchronous copy, a migration is invisible on the source until the copy has applied its rows."""
     async with managed_site(major, major) as managed:
@@ -58,7 +55,7 @@ async def test_all_releases_are_followed_at_once_from_an_older_version() -> None
         await managed.check_equal()
 
 
-@pytest.mark.long
+@pytest.mark.extra
 @pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.soak) for each in range(2, 6))])
 async def test_kill_at_any_statement(seed: int) -> None:
     """The process is killed after a random number of its statements, in the first copy and in migrations."""
@@ -179,8 +176,8 @@ async def test_random_migrations(seed: int) -> None:
             await managed.check_equal()
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("major", [18, pytest.param(15, marks=[pytest.mark.postgres15, pytest.mark.extra])])
+@pytest.mark.extra
+@pytest.mark.parametrize("major", [18, pytest.param(15, marks=pytest.mark.postgres15)])
 async def test_properties_that_the_dump_has_no_object_for(major: int) -> None:
     async with managed_site(major, major) as managed:
         await managed.migrate(

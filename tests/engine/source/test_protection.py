@@ -33,6 +33,7 @@ async def _status(managed: ManagedSite, protection: str) -> dict[str, Any]:
     return seen[-1]
 
 
+@pytest.mark.extra
 async def test_a_direct_worker_confirms_nothing_beyond_the_stores() -> None:
     async with managed_site(protected=True) as managed:
         copy = managed.site.primary
@@ -105,6 +106,7 @@ async def _drill(managed: ManagedSite, *options: str) -> Cluster:
     return Cluster(server, server.data_dir.parent)
 
 
+@pytest.mark.extra
 async def test_a_recovered_copy_leaves_the_slot_alone() -> None:
     async with managed_site(protected=True) as managed:
         await managed.follow()

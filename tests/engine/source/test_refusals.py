@@ -32,8 +32,8 @@ async def test_a_change_applies_only_to_the_row_that_its_key_identifies() -> Non
         assert await server.sql("SELECT a::text FROM t ORDER BY 1") == [("1.0",), ("1.00",)]
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("major", [18, *(pytest.param(each, marks=pytest.mark.extra) for each in (15, 17))])
+@pytest.mark.extra
+@pytest.mark.parametrize("major", [18, 15, 17])
 async def test_keys_with_generated_columns_and_other_publications(major: int) -> None:
     async with managed_site(major, major) as managed:
         managed.configure('replica_identity = "all"\nexclude_schemas = ["private"]')

@@ -147,6 +147,7 @@ async def _crash_during(env: Site, standby, snapshot):
     return await running
 
 
+@pytest.mark.extra
 @pytest.mark.parametrize("major", BOTH_IN_TURN)
 async def test_snapshot_of_the_standby_can_be_restored_and_the_primary_replaces_a_lost_standby(major: int) -> None:
     async with site(major) as env, running_standby(env) as standby:

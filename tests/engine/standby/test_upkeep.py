@@ -105,6 +105,7 @@ async def test_new_tablespaces_stay_in_the_folders_of_the_standby(major: int) ->
         await _create_tablespace(env, "promoted")
 
 
+@pytest.mark.extra
 async def test_stopped_replay_is_repaired(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(standby_server, "_RESUME_INTERVAL_S", 0.2)
     async with site(18) as env, running_standby(env) as standby:
@@ -191,6 +192,7 @@ async def test_unfinished_standby_cannot_start(monkeypatch: pytest.MonkeyPatch) 
             await standby.server.start()
 
 
+@pytest.mark.extra
 async def test_faults_and_differences_of_a_standby_are_reported() -> None:
     archive = {"archive_mode": "on", "archive_command": "cp %p /nonexistent/archive/%f"}
     async with two_sites(settings=archive) as sites:

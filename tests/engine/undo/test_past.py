@@ -14,7 +14,7 @@ import psycopg
 import pytest
 import pytest_asyncio
 
-from tests.support.postgres.cluster import BOTH, BOTH_IN_TURN, SUPERUSER
+from tests.support.postgres.cluster import BOTH_IN_TURN, SUPERUSER
 from tests.support.processes import has_ended
 from tests.support.undo.site import SILENT, records_site, transaction_id
 from tests.support.waiting import until
@@ -40,7 +40,7 @@ async def reach_outside(site):
     await site.primary.set(restore_command=f"touch {space}/reached; false", primary_conninfo=f"host={space}")
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH)
+@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH_IN_TURN)
 async def here(request):
     async with records_site(request.param, prepare=reach_outside, wal_segment_size=2**20) as running:
         yield running

@@ -9,7 +9,7 @@ import psycopg
 import pytest
 import pytest_asyncio
 
-from tests.support.postgres.cluster import BOTH, cluster
+from tests.support.postgres.cluster import BOTH_IN_TURN, cluster
 from tests.support.processes import until
 from tests.support.undo.counter_cases import counter_cases
 from tests.support.undo.engine import SETTINGS, Choice, open_engine
@@ -29,7 +29,7 @@ TWO_ROWS = "CREATE TABLE t (id int PRIMARY KEY, a text); INSERT INTO t VALUES (1
 KEYS = pytest.mark.parametrize("key", ["PRIMARY KEY", ""], ids=["key", "keyless"])
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH)
+@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH_IN_TURN)
 async def engine(request):
     async with cluster(request.param, settings=SETTINGS, all_databases=True) as primary, open_engine(primary) as opened:
         yield opened

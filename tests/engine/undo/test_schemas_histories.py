@@ -10,12 +10,12 @@ import pytest
 from tests.support.undo.history import History, create_schemas
 from tests.support.undo.whole_command import protected_site
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extra
 
 
 @pytest.mark.parametrize(
     ("major", "seeds"),
-    [pytest.param(15, range(20), marks=[pytest.mark.postgres15, pytest.mark.extra]), (18, range(20, 40))],
+    [pytest.param(15, range(20), marks=pytest.mark.postgres15), (18, range(20, 40))],
 )
 async def test_no_newer_value_is_lost(major, seeds) -> None:
     async with protected_site(major) as command:

@@ -12,7 +12,7 @@ import pytest
 import pytest_asyncio
 
 from tests.support import ROOT
-from tests.support.postgres.cluster import BOTH, cluster
+from tests.support.postgres.cluster import BOTH_IN_TURN, cluster
 from tests.support.postgres.wal_log import commit
 from tests.support.undo.site import SILENT, counts, records_site, transaction_id
 from tests.support.waiting import until
@@ -24,7 +24,7 @@ HOWTO = ROOT / "docs/howto/take-back-a-wrong-change.md"
 ORIGINAL = [(1, "a"), (2, "b"), (3, "c")]
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH)
+@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH_IN_TURN)
 async def shared(request):
     async with records_site(request.param, settings={"max_prepared_transactions": "2"}) as running:
         yield running

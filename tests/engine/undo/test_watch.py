@@ -13,7 +13,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import psycopg
 import pytest
 
-from tests.support.postgres.cluster import BOTH
+from tests.support.postgres.cluster import BOTH_IN_TURN
 from tests.support.postgres.suspended import without_background_writer
 from tests.support.postgres.wal_log import commit, flushed
 from tests.support.sites.protect_process import Process, Site, site, until
@@ -111,7 +111,7 @@ async def _text(env: Site, *arguments: str) -> str:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("major", BOTH)
+@pytest.mark.parametrize("major", BOTH_IN_TURN)
 async def test_mass_changes_reach_log_status_and_webhook(major, receiver) -> None:
     async with site(major) as env:
         await _prepare(env, receiver)
@@ -166,7 +166,7 @@ async def test_an_undo_is_marked_and_an_unreadable_catalog_is_reported(receiver)
         assert watcher.output.count("cannot read table names") == 1
 
 
-@pytest.mark.long
+@pytest.mark.extra
 async def test_no_alert_is_lost_in_a_kill_or_an_outage(receiver) -> None:
     async with site() as env:
         await _prepare(env, receiver)
@@ -202,7 +202,7 @@ async def test_no_alert_is_lost_in_a_kill_or_an_outage(receiver) -> None:
         assert (await receiver.alerts(3, watcher))[2]["transaction"] == last
 
 
-@pytest.mark.long
+@pytest.mark.extra
 async def test_watcher_follows_a_new_timeline_and_a_new_part(receiver) -> None:
     async with site() as env:
         protecting = await _prepare(env, receiver)

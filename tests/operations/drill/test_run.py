@@ -282,6 +282,7 @@ async def test_without_a_sandbox_the_drill_says_so_and_leaves_productions_tables
     assert "this machine cannot restrict it" in result["isolation"]["not_covered"][-1]
 
 
+@pytest.mark.extra
 async def test_a_certificate_of_production_fails_the_drill_where_all_clients_need_it():
     async with site(15) as here:
         data = here.primary.server.data_dir

@@ -10,6 +10,7 @@ from tests.support.sites.drill_site import command, drill, psql
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.extra
 async def test_the_application_writes_in_the_copy_of_a_managed_database():
     async with managed_site(protected=True) as managed:
         here = managed.site

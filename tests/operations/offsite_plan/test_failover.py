@@ -20,7 +20,8 @@ def steps(status: Any) -> list[tuple[int, str]]:
     return [(entry["data"]["number"], entry["data"]["step"]) for entry in entries]
 
 
-@pytest.mark.parametrize("policy", ["confirm", pytest.param("automatic", marks=pytest.mark.extra)])
+@pytest.mark.extra
+@pytest.mark.parametrize("policy", ["confirm", "automatic"])
 async def test_a_failed_site_opens_one_incident_and_moves_the_calls(policy: str) -> None:
     with webhook() as hook:
         async with two_sites(policy=policy) as sites:

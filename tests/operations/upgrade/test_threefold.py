@@ -91,7 +91,7 @@ async def test_the_leader_is_forgotten_only_after_its_end() -> None:
         await build.run("upgrade", "forget", name)
 
 
-@pytest.mark.long
+@pytest.mark.extra
 async def test_a_new_part_waits_until_an_old_process_is_forgotten() -> None:
     async with site(settings={"wal_keep_size": "0"}) as here:
         old, new = Build(here, earlier_build(RELEASED, here.home)), Build(here)

@@ -17,7 +17,7 @@ from threefold.assembly.local.home import Home
 PAGE = "docs/tutorial/first-evening.md"
 
 
-@pytest.mark.long
+@pytest.mark.extra
 async def test_protect_an_application() -> None:
     async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary:
         await primary.sql(f"CREATE ROLE postgres LOGIN SUPERUSER PASSWORD '{PASSWORD}'")

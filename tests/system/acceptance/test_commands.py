@@ -137,7 +137,7 @@ def test_two_stores_with_one_location_are_refused(tmp_path: Path) -> None:
     assert "S1 and S2 have the same location" in done.stderr
 
 
-@pytest.mark.long
+@pytest.mark.extra
 def test_up_starts_and_stops_all_processes(place: Path) -> None:
     """Also opens the wrapped master key with the passphrase after the master key was erased.
 

@@ -93,7 +93,7 @@ def _processes_of(folder: Path) -> list[list[str]]:
     return [each for each in commands if str(folder) in " ".join(each)]
 
 
-@pytest.mark.long
+@pytest.mark.extra
 def test_the_console_and_the_plan_outlive_the_database(place: Path) -> None:
     created = create_home(place / "crm", ports=ports_with(free_port(10)))
     home, ports = Home.at(created.folder), created.ports

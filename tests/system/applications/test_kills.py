@@ -1,7 +1,5 @@
 """Real applications lose their database, their files and a store together, under load, and serve every attachment.
 
-Each case runs with one application in every CI run, and as an extra test with the other one.
-
 The test protects Debian's Redmine and a small Django application with `init` and `up`. Four clients upload through the
 application until Threefold, a store, PostgreSQL and the application are killed and their disks erased. The recovered
 application must serve every confirmed attachment: for the end of the log, for an earlier moment, and after a fail-over.
@@ -23,11 +21,7 @@ pytestmark = pytest.mark.long
 _UPLOADS = 40
 
 
-def _extra(kind: type[Application]) -> object:
-    return pytest.param(kind, marks=pytest.mark.extra)
-
-
-@pytest.mark.parametrize("kind", [Redmine, _extra(Django)])
+@pytest.mark.parametrize("kind", [Redmine, pytest.param(Django, marks=pytest.mark.extra)])
 async def test_recovery_has_every_confirmed_attachment(kind: type[Application]) -> None:
     async with protected(kind) as site:
         async with site.uploads.load():
@@ -38,7 +32,8 @@ async def test_recovery_has_every_confirmed_attachment(kind: type[Application]) 
         await site.uploads.check(site.database, site.uploads.confirmed)
 
 
-@pytest.mark.parametrize("kind", [Django, _extra(Redmine)])
+@pytest.mark.extra
+@pytest.mark.parametrize("kind", [Django, Redmine])
 async def test_earlier_moment_has_the_attachments_that_were_deleted_afterwards(kind: type[Application]) -> None:
     async with protected(kind) as site:
         uploads = site.uploads
@@ -55,7 +50,8 @@ async def test_earlier_moment_has_the_attachments_that_were_deleted_afterwards(k
         assert uploads.confirmed - set(await uploads.rows(site.database)), "later uploads are in the database"
 
 
-@pytest.mark.parametrize("kind", [Django, _extra(Redmine)])
+@pytest.mark.extra
+@pytest.mark.parametrize("kind", [Django, Redmine])
 async def test_failover_and_a_later_recovery_have_every_confirmed_attachment(kind: type[Application]) -> None:
     async with protected(kind, recovery_site=True) as site:
         uploads, agent = site.uploads, await site.sites.agent()

@@ -32,6 +32,7 @@ async def _leads_with(person: Person, state: str, action: str, name: str) -> Non
     await _check(person, f"overview-{name}")
 
 
+@pytest.mark.extra
 async def test_the_button_ends_the_wait_while_the_stores_do_not_answer(browser: Browser) -> None:
     async with (
         guarded(max_wait="forever", files=False) as system,

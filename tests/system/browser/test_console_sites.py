@@ -246,6 +246,7 @@ async def test_the_application_is_not_recovered_during_a_switch() -> None:
         await until(is_refused, "the preview's refusal")
 
 
+@pytest.mark.extra
 async def test_a_switch_without_an_agent_outlives_the_console() -> None:
     async with two_sites() as sites:
         sites.here.primary.server.kill()

@@ -52,8 +52,8 @@ _LOSS = frozenset({"a reader survives a trim and a loss"})
 CASES = {
     "claims": Case(Bounds(2, 1, claims=True, reader=True), _TAKE_OVER | _CLAIM | _READER),
     "window": Case(Bounds(2, 3, window=2, trim=True), _TRIM | _MISSING),
-    "three-leaders": Case(Bounds(3, 2, trim=True), _TRIM | _MISSING),
-    "reader": Case(Bounds(2, 2, trim=True, reader=True), _TRIM | _MISSING | _READER),
+    "three-leaders": Case(Bounds(3, 2, trim=True), _TRIM | _MISSING, extra=True),
+    "reader": Case(Bounds(2, 2, trim=True, reader=True), _TRIM | _MISSING | _READER, extra=True),
     "loss": Case(Bounds(1, 2, window=2, trim=True, reader=True, loss=True), _CONFIRMATION | _TRIMMED_SLOTS | _LOSS),
     "loss-in-take-over": Case(Bounds(2, 2, window=2, trim=True, loss=True), _TRIM),
     "three-leaders-and-reader": Case(Bounds(3, 1, reader=True), _TAKE_OVER | _READER, extra=True),
