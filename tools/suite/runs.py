@@ -111,7 +111,7 @@ def run_ci(suite: Suite, until: float) -> bool:
 def _warn_if_late(until: float) -> None:
     if (late_s := time.time() - until) > 0:
         print(f"\nwarning: the tests of every CI run ended {late_s / 60:.0f} minutes after the planned end")
-        print("hint: make the slowest ones quicker, or mark their variants as extra; see CONTRIBUTING.md")
+        print("hint: make the slowest ones quicker, or mark some as extra; see CONTRIBUTING.md")
 
 
 def _prepare_in_time(part: Part, until: float, factor: float) -> bool:

@@ -17,7 +17,6 @@ from threefold.assembly.settings.sections import load
 pytestmark = pytest.mark.long
 
 
-@pytest.mark.extra
 async def test_a_decision_lasts_until_the_protection_is_back() -> None:
     async with guarded(max_wait="forever", files=False, alerts='heartbeat = "{url}"') as system:
         here = system.here

@@ -161,7 +161,7 @@ async def test_replacement_can_be_abandoned_halfway() -> None:
             await clients.check_commits()
 
 
-@pytest.mark.extra
+@pytest.mark.long
 @pytest.mark.parametrize("seed", sampled(range(3), quick=1))
 async def test_replacement_continues_after_kills_at_random_moments(seed: int) -> None:
     chance = random.Random(seed)

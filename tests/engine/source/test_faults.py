@@ -153,7 +153,6 @@ async def test_a_subscriber_that_was_away_for_an_hour() -> None:
         assert "table loaded" not in managed.follower.output
 
 
-@pytest.mark.extra
 async def test_comparisons_find_real_differences_only() -> None:
     async with managed_site() as managed:
         managed.configure('compare_every = "100ms"')
@@ -226,7 +225,6 @@ async def test_limits_are_named_and_the_application_keeps_working() -> None:
         await managed.migrate("UPDATE fresh SET a = 4")
 
 
-@pytest.mark.extra
 async def test_a_planned_move_to_the_copy() -> None:
     async with managed_site() as managed:
         assert "no copy yet" in (await managed.result("source", "status", code=1))["reasons"][0]["text"]

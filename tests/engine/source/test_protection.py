@@ -106,7 +106,6 @@ async def _drill(managed: ManagedSite, *options: str) -> Cluster:
     return Cluster(server, server.data_dir.parent)
 
 
-@pytest.mark.extra
 async def test_a_recovered_copy_leaves_the_slot_alone() -> None:
     async with managed_site(protected=True) as managed:
         await managed.follow()

@@ -14,7 +14,7 @@ import psycopg
 import pytest
 import pytest_asyncio
 
-from tests.support.postgres.cluster import BOTH_IN_TURN, SUPERUSER
+from tests.support.postgres.cluster import BOTH, BOTH_IN_TURN, SUPERUSER
 from tests.support.processes import has_ended
 from tests.support.undo.site import SILENT, records_site, transaction_id
 from tests.support.waiting import until
@@ -333,7 +333,7 @@ async def test_a_slow_replay_is_awaited(here):
         assert (await here.records.find(SILENT, "absent", await here.now())).rows == ()
 
 
-@pytest.mark.parametrize("major", BOTH_IN_TURN)
+@pytest.mark.parametrize("major", BOTH)
 async def test_undo_across_a_snapshot_higher_limits_and_a_recovery_with_one_store_lost(major):
     async with records_site(major) as here:
         site = here.site

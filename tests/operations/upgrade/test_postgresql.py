@@ -62,7 +62,7 @@ def _options_in(error: dict[str, Any]) -> list[str]:
     return str(error["hint"]).split()[2:6]
 
 
-@pytest.mark.extra
+@pytest.mark.long
 async def test_link_upgrade_with_crashes_never_returns_the_old_state_as_the_newest() -> None:
     async with site(15) as here:
         build, nowhere = Build(here), ("recover", "--into", here.home / "nothing")

@@ -170,7 +170,8 @@ async def test_one_store_leads_to_a_protected_system(place: Path) -> None:
         init = sheet_commands((old / "recovery-sheet.html").read_text())[0]
         for each in (first, second, third):
             each.kill()
-        made = await here.run("init", "disk", "--from-stores", "--store", third.data, THREEFOLD_PASSPHRASE=PASSPHRASE)
+        disk = ["--store", third.data, "--port", str(free_port(3))]
+        made = await here.run("init", "disk", "--from-stores", *disk, THREEFOLD_PASSPHRASE=PASSPHRASE)
         assert (made["members"][2]["url"], "--stores-only" in made["next_steps"][0]) == ("s3://crm-dr/t", True)
         recovered = replace(primary, server=Server(primary.server.binaries, place / "data", free_port()))
         try:

@@ -64,7 +64,6 @@ async def running(browser: Browser) -> AsyncIterator[RunningHome]:
         shutil.rmtree(place, ignore_errors=True)
 
 
-@pytest.mark.extra
 async def test_an_administrator_undoes_a_mass_update_which_is_audited(running: RunningHome) -> None:
     ada, page = running.ada, running.ada.page
     phones = "SELECT id, phone FROM crm.contacts ORDER BY id"
