@@ -29,7 +29,6 @@ pytestmark = pytest.mark.long
 NO_WAIT = {"synchronous_standby_names": ""}
 
 
-@pytest.mark.extra
 async def test_a_standby_reports_the_other_order_and_rebuilds_before_it_admits_clients():
     async with site(settings={"fsync": "on"}) as env, running_standby(env) as standby:
         await move_to_other_machine(env.primary)

@@ -75,6 +75,7 @@ async def _download(person: Person, link: str, to: Path) -> Path:
     return to
 
 
+@pytest.mark.extra
 async def test_a_drill_and_a_failover_from_the_passphrase(browser: Browser, tmp_path: Path) -> None:
     async with _sites_and_console(browser) as (sites, running, person):
         page = person.page
