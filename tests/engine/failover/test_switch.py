@@ -107,7 +107,7 @@ async def test_third_site_recovers_from_the_stores_when_the_second_fails() -> No
         assert [switch.source for switch in await sites.switches()] == [HOME, AWAY]
 
 
-@pytest.mark.long
+@pytest.mark.extra
 async def test_automatic_failover_and_rebuild_of_the_old_primary() -> None:
     """The old primary returns, confirms no commits, is rebuilt as a standby, and becomes active again by a failback."""
     async with two_sites(policy="automatic", more='process_gone = "1s"') as sites:

@@ -169,7 +169,7 @@ async def _lose_slot(env: Site) -> None:
     await until(lost, "lost slot")
 
 
-@pytest.mark.long
+@pytest.mark.extra
 async def test_missing_and_full_stores_end_protection(capsys: pytest.CaptureFixture[str]) -> None:
     async with protected_site(capsys) as (env, _, status_command):
         stopped = [env.stores[name] for name in ("S2", "S3")]

@@ -85,7 +85,7 @@ async def _stores_are_identical(env: Site) -> None:
     await until(alike, "three stores alike", 90, difference)
 
 
-@pytest.mark.long
+@pytest.mark.extra
 async def test_stopped_store_does_not_slow_commits_and_is_filled_when_it_returns() -> None:
     async with site(settings={"max_wal_size": "1GB"}) as env:
         protecting = await env.protect()

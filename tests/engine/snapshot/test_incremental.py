@@ -374,7 +374,7 @@ async def test_a_snapshot_fails_if_an_inherited_patch_is_deleted_meanwhile(monke
         assert (await series.after()).parent == first.summary.id
 
 
-@pytest.mark.long
+@pytest.mark.extra
 async def test_changes_are_read_from_a_warm_standby_before_and_after_its_promotion() -> None:
     async with site(MAJOR, wal_segment_size=SEGMENT) as env, running_standby(env) as standby:
         dsn = f"host=127.0.0.1 port={standby.runner.place.port} user=admin dbname=postgres"

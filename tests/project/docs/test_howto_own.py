@@ -32,7 +32,7 @@ async def test_protect_an_existing_postgresql_with_two_buckets_and_a_folder() ->
         assert await here.primary.sql("SHOW synchronous_standby_names") == [("",)]
 
 
-@pytest.mark.long
+@pytest.mark.extra
 async def test_protect_an_existing_postgresql() -> None:
     page = "docs/howto/protect-an-existing-postgresql.md#step-by-step"
     role, admits, waits = (block.text for block in blocks(page) if block.language in {"sql", "text"})

@@ -104,6 +104,7 @@ async def test_the_sheet_brings_back_a_lost_site_on_another_port(place: Path) ->
         assert "no credentials" not in (await here.run("list", "--config", "dr/threefold.toml"))["output"]
 
 
+@pytest.mark.extra
 async def test_the_errors_name_what_the_stores_hold(place: Path) -> None:
     async with cluster(18) as primary, machine(place) as here:
         first, second, third = here.stores

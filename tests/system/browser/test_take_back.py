@@ -19,7 +19,7 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import folder
 from tests.support.processes import Process
 from tests.support.undo.server import commit, result_of
-from tests.support.waiting import until
+from tests.support.waiting import HANG_S, until
 from threefold.assembly.local.create import create_home, ports_with
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.processes import accepts_connections
@@ -64,6 +64,7 @@ async def running(browser: Browser) -> AsyncIterator[RunningHome]:
         shutil.rmtree(place, ignore_errors=True)
 
 
+@pytest.mark.extra
 async def test_an_administrator_undoes_a_mass_update_which_is_audited(running: RunningHome) -> None:
     ada, page = running.ada, running.ada.page
     phones = "SELECT id, phone FROM crm.contacts ORDER BY id"
@@ -97,6 +98,7 @@ async def test_an_administrator_undoes_a_mass_update_which_is_audited(running: R
     await ada.check_layout("take-back-audit")
 
 
+@pytest.mark.extra
 async def test_an_overwritten_contact_is_found_and_restored(running: RunningHome) -> None:
     ada, page = running.ada, running.ada.page
     ((contact, name, email, now),) = running.sql("SELECT id, full_name, email, now() FROM crm.contacts LIMIT 1")
@@ -105,13 +107,15 @@ async def test_an_overwritten_contact_is_found_and_restored(running: RunningHome
     await page.get_by_label("Name or text").fill(email)
     await page.get_by_label("Time").fill(str(now))
     await ada.press("Search")
-    await page.get_by_role("listitem").filter(has_text=f"crm.contacts {contact}").get_by_role("button").click()
+    found = page.get_by_role("listitem").filter(has_text=f"crm.contacts {contact}")
+    await found.get_by_role("button").click(timeout=HANG_S * 1000)  # the search may have to recover the first past copy
     await ada.sees_heading(name)
     await ada.press("Apply")
     await ada.sees_heading("changed")
     assert running.sql(f"SELECT id FROM crm.contacts WHERE email = '{email}'") == [(contact,)]
 
 
+@pytest.mark.extra
 async def test_a_stopped_service_is_explained_and_restarted(running: RunningHome) -> None:
     page = running.ada.page
     records = psutil.Process(int(running.home.pid_file("console").read_text()))
