@@ -31,6 +31,8 @@ _TOLERANCE: Final = 1.1
 _NOISE: Final = {"MB of memory": 8, "open files": 1, "kB local": 20, "objects": 2, "kB stored": 50}
 _NOISE |= {"MB on disk": 84, "threads": (os.cpu_count() or 1) + 4}  # the threads of asyncio's pool start on demand
 _NOISE_OF_ENTRIES: Final = 100  # the log's entries and bundles since the last segment
+# The DRaaS server has dozens of threads that start and end on demand. Its memory varies by 20 MB from day to day.
+_NOISE_OF_DRAAS_SERVER_MB: Final = 24
 
 Figure = tuple[str, str]  # the unit, and what is measured
 Sample = Mapping[Figure, float]
@@ -57,6 +59,8 @@ class Trend:
         noise = _NOISE[self.unit]
         if self.name in {"log", "bundles"}:
             noise *= _NOISE_OF_ENTRIES
+        elif (self.unit, self.name) == ("MB of memory", "protect"):
+            noise = _NOISE_OF_DRAAS_SERVER_MB
         is_higher = self.thirds[2] > self.thirds[1] * _TOLERANCE + noise
         return is_higher and (self.stays_higher or self.unit == "MB of memory")
 

@@ -29,3 +29,9 @@ async def test_memory_open_files_logs_and_stored_objects_level_off(place: Path) 
 def test_one_more_object_a_day_is_growth() -> None:
     days = [{("objects", "grows"): day, ("objects", "levels off"): min(day, 5) + day % 2} for day in range(MIN_DAYS)]
     assert [each.name for each in trends(days) if each.grows] == ["grows"]
+
+
+@pytest.mark.parametrize(("thirds", "grows"), [((152, 145, 169), False), ((150, 200, 250), True)])
+def test_the_memory_of_the_draas_server_may_vary_but_not_grow(thirds: tuple[int, ...], grows: bool) -> None:
+    (trend,) = trends([{("MB of memory", "protect"): each} for each in thirds for _ in range(MIN_DAYS // 3)])
+    assert trend.grows == grows
