@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import threading
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, field
@@ -126,7 +127,7 @@ async def test_an_administrator_invites_an_employee_and_revokes_the_device(
         await ada.check_accessibility()
         await ada.check_layout("admin-people")
         await page.get_by_role("link", name="Emil Employee").click()
-        await expect(page.locator("[data-person-devices]")).to_contain_text(" on Linux")
+        await expect(page.locator("[data-person-devices]")).to_contain_text(re.compile("(Browser|HeadlessChrome) on "))
         await ada.check_accessibility()
         await ada.check_layout("admin-person")
         await page.get_by_label("Team").select_option(label="None")
