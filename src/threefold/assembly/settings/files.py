@@ -30,6 +30,11 @@ class FileSet(Section):
         description="Patterns of paths below `path` that are not protected. `*` also matches `/`; a pattern without "
         "`/` also matches a name in any folder.",
     )
+    follow: tuple[str, ...] = Field(
+        default=(),
+        description="Links below `path`, relative to it, whose targets are protected in their place. A recovery gives "
+        "a folder or a file where the link was.",
+    )
     database: str | None = Field(default=None, description="The database in which `references` runs.")
     references: str | None = Field(
         default=None,
@@ -87,6 +92,15 @@ class FileSet(Section):
     def _query_has_database(self) -> FileSet:
         if self.references is not None and self.database is None:
             raise ValueError("`references` needs `database`: the name of the database in which the query runs")
+        return self
+
+    @model_validator(mode="after")
+    def _follows_inside(self) -> FileSet:
+        if self.follow and self.is_bucket:
+            raise ValueError("`follow` does not apply to a bucket, which has no links")
+        for link in self.follow:
+            if "\0" in link or {"", ".", ".."} & set(link.split("/")):
+                raise ValueError(f"invalid `follow`: write {link!r} relative to `path`, such as 2026 or files/archive")
         return self
 
     @model_validator(mode="after")

@@ -106,6 +106,11 @@ class System(Section):
     after_switch: int = Field(
         default=0, ge=0, description="`dsn` replaces the primary of each switch up to this number. Set by a recovery."
     )
+    accept: tuple[str, ...] = Field(
+        default=(),
+        description="The gaps in the protection of the files that are accepted, as `threefold status` names them, "
+        "such as link:uploads/archive. `*` stands for any text.",
+    )
 
 
 class Keys(Section):

@@ -30,8 +30,8 @@ _BUCKET: Final = "endpoint region access_key_id secret_access_key ca_file allow_
 _MAIL: Final = "email email_from smtp_server smtp_tls smtp_ca_file smtp_user smtp_password oauth"
 # By table: the keys that are used unseen. folder.py replaces [keys], [[store]], and the dsn and password of [system].
 HARMLESS: Final = {
-    "system": "name dsn password site durability max_lag max_wait after_switch",
-    "files": "name path exclude database wait scan standby on_failover owners",
+    "system": "name dsn password site durability max_lag max_wait after_switch accept",
+    "files": "name path exclude follow database wait scan standby on_failover owners",
     "recovery": "site",
     "failover": "stall process_gone site_gone overdue strict without_quorum spool_max_mib",
     "snapshot": "rate read_rate commits_first",
