@@ -74,6 +74,16 @@ async def test_each_listed_version_is_restored_by_its_time(capsys: pytest.Captur
 
 
 @pytest.mark.usefixtures("written")
+async def test_each_listed_version_is_restored_by_its_id(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+    listed = json.loads(await _listed(capsys, path="docs/a.pdf", as_json=True))["versions"]
+    for version, content in zip((each["version"] for each in listed), (b"first", b"second"), strict=True):
+        await restore(RestoreOptions(path="docs/a.pdf", into=tmp_path / version, version=version))
+        assert found_in(tmp_path / version) == {b"": FOLDER, b"a.pdf": content}
+    with pytest.raises(NotFound, match=r"version 0 of docs/a\.pdf not found"):
+        await restore(RestoreOptions(path="docs/a.pdf", into=tmp_path, version="0"))
+
+
+@pytest.mark.usefixtures("written")
 async def test_deleted_files_are_restored_when_named(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     for path in ("docs/gone", "docs/old", "docs"):
         await restore(RestoreOptions(path=path, into=tmp_path))

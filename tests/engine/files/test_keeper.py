@@ -68,10 +68,6 @@ def stored_bytes(stores):
     return sum(map(len, stores.stores["S1"].objects.values()))
 
 
-def problems(running):
-    return {each.kind: each.message for each in running.keeper.status().problems}
-
-
 async def test_a_commit_waits_until_its_file_is_on_two_stores(stores, root):
     async with keeping(stores, root) as running:
         hold(stores, "journal")
@@ -159,8 +155,9 @@ async def test_a_moved_folder_is_not_uploaded_again_and_stays_watched(stores, ro
 async def test_a_replaced_root_is_noticed_before_the_next_commit(stores, root, tmp_path, how):
     link = tmp_path / "current"
     link.symlink_to(root)
+    write_files(root, {"old": b"0"})
     async with keeping(stores, link) as running:
-        write_files(tmp_path, {"next/other": b"2"})
+        write_files(tmp_path, {"next/first": b"2"})
         if how == "link":
             link.unlink()
             link.symlink_to(tmp_path / "next")
@@ -170,7 +167,7 @@ async def test_a_replaced_root_is_noticed_before_the_next_commit(stores, root, t
         await running.commit()
         write_files(link, {"later": b"3"})
         await running.commit()
-    assert await stored_contents(stores) == {"other": b"2", "later": b"3"}
+    assert await stored_contents(stores) == {"first": b"2", "later": b"3"}
 
 
 async def test_a_single_file_that_is_rewritten_and_replaced(stores, root):
@@ -183,28 +180,6 @@ async def test_a_single_file_that_is_rewritten_and_replaced(stores, root):
     assert [await stored_contents(stores, each) for each in (second, third)] == [{"": b"2"}, {"": b"3"}]
 
 
-@pytest.mark.parametrize("empty", [False, True])
-async def test_a_missing_or_empty_root_deletes_nothing(stores, root, empty):
-    await store_folder(stores, root)
-    (root / "first").unlink() if empty else shutil.rmtree(root)
-    async with keeping(stores, root) as running:
-        await running.commit()
-        assert "root-missing" in problems(running)
-    assert await stored_contents(stores) == {"first": b"1"}
-
-
-async def test_an_empty_root_is_reported_until_a_stored_file_is_back(stores, root):
-    await store_folder(stores, root)
-    (root / "first").unlink()
-    async with keeping(stores, root) as running:
-        write_files(root, {"new": b"on the volume's mount point"})
-        await running.commit()
-        assert "root-missing" in problems(running)
-        write_files(root, {"first": b"1"})
-        await running.commit()
-        assert not problems(running)
-
-
 async def test_a_mass_deletion_is_reported_and_the_last_commit_keeps_its_files(stores, root):
     files = {f"many/{n}": b"%d" % n for n in range(30)}
     write_files(root, files)
@@ -212,7 +187,7 @@ async def test_a_mass_deletion_is_reported_and_the_last_commit_keeps_its_files(s
         last = replace(await running.commit(), at=None)
         shutil.rmtree(root / "many")
         await running.idle()
-        assert problems(running)["mass-change"].startswith("30 files were deleted or rewritten")
+        assert running.problems["mass-change"].startswith("30 files were deleted or rewritten")
     assert await stored_contents(stores, last) == {"first": b"1", **files}
     assert await stored_contents(stores) == {"first": b"1"}
 
@@ -224,7 +199,7 @@ async def test_a_mass_rewrite_is_reported_however_long_before_the_scan_it_was(st
     now = stores.clock.now()
     later = SimpleNamespace(now=lambda: now + timedelta(days=2), monotonic=stores.clock.monotonic)
     async with keeping(stores, root, Primary(later, 0, 1, (), 2000)) as running:
-        assert problems(running)["mass-change"].startswith("30 files were deleted or rewritten")
+        assert running.problems["mass-change"].startswith("30 files were deleted or rewritten")
 
 
 async def test_an_unreadable_path_is_named_keeps_its_versions_and_is_stored_later(stores, root, monkeypatch):
@@ -243,7 +218,7 @@ async def test_an_unreadable_path_is_named_keeps_its_versions_and_is_stored_late
     monkeypatch.setattr(os, "open", refusing(os.open))
     monkeypatch.setattr(os, "listdir", refusing(os.listdir))
     async with keeping(stores, root) as running:
-        assert problems(running)["unreadable"].endswith("closed (Permission denied), and 1 other path")
+        assert running.problems["unreadable"].endswith("closed (Permission denied), and 1 other path")
         moment = await running.commit()
         write_files(root, {"first": b"later"})
         await running.commit()
@@ -253,7 +228,7 @@ async def test_an_unreadable_path_is_named_keeps_its_versions_and_is_stored_late
         (root / "private").chmod(0o644)
         (root / "closed").chmod(0o755)
         await running.commit()
-        assert not problems(running)
+        assert not running.problems
     assert await stored_contents(stores) == {"first": b"later", "closed/inside": b"kept", "private": b"p"}
 
 
@@ -275,7 +250,7 @@ async def test_without_watches_each_commit_waits_for_a_scan(stores, root, monkey
     async with keeping(stores, root) as running:
         write_files(root, {"a/b": b"2"})
         assert (await stored_contents(stores, await running.commit()))["a/b"] == b"2"
-        await running.until(lambda: "too-few-watches" in problems(running), "the problem")
+        await running.until(lambda: "too-few-watches" in running.problems, "the problem")
 
 
 async def test_commits_do_not_wait_for_a_large_file_which_is_named_as_pending(stores, root, monkeypatch):

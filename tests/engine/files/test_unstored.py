@@ -65,7 +65,7 @@ def _settings(folder: Path) -> Any:
     ids=["the folder of init", "the application's folder"],
 )
 async def test_no_key_of_a_store_is_stored(tmp_path: Path, folders: str, left_out: list[str]) -> None:
-    stores, settings, files = memory_set(), _settings(tmp_path / "d[r]"), SimpleNamespace(exclude=())
+    stores, settings, files = memory_set(), _settings(tmp_path / "d[r]"), SimpleNamespace(exclude=(), follow=())
     own = {"d[r]/threefold.env": b"ID=1", "d[r]/secrets/other": b"2", "d[r]/storage/a": b"3", "linked.key": b"4"}
     write_files(tmp_path, own | {".env": f"APP=1\nS3={KEY}\n".encode(), "offer": b"5"})
     for name in folders.split():
@@ -81,6 +81,13 @@ async def test_no_key_of_a_store_is_stored(tmp_path: Path, folders: str, left_ou
     named = await _unstored(stores)
     assert named.pop(".env") == "it contains the secret key of store S1"
     assert set(named) == {*left_out, "linked.key"}
+
+
+def test_secrets_behind_a_followed_link_are_left_out(tmp_path: Path) -> None:
+    write_files(tmp_path, {"disk/dr/threefold.env": b"ID=1", "set/offer": b"2"})
+    (tmp_path / "set/more").symlink_to(tmp_path / "disk")
+    files = SimpleNamespace(exclude=(), follow=("more",))
+    assert "more/dr/threefold.env" in withheld(_settings(tmp_path / "disk/dr"), files, tmp_path / "set")
 
 
 @pytest.mark.parametrize(("url", "found"), [("s3://dr", {KEY.encode(): "S1"}), ("gs://dr", {})])

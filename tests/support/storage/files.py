@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
+import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -12,6 +14,7 @@ from pathlib import Path
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import until
 from threefold.engine.files.condition import Condition
+from threefold.engine.files.doubts import Doubts, doubts_of
 from threefold.engine.files.folder import Folder
 from threefold.engine.files.keeper import Keeper
 from threefold.engine.files.observer import Primary, ProtectedSet
@@ -39,8 +42,18 @@ class Keeping:
 
     def __init__(self, protected: ProtectedSet, primary: Primary, keeper=Keeper, on_confirmed=lambda: None) -> None:
         self.primary = primary
-        self.keeper = keeper(protected, primary, Condition(protected.name, protected.location), on_confirmed)
+        self.keeper = keeper(protected, primary, Condition(protected.location), on_confirmed)
         self.task = asyncio.create_task(self.keeper.run())
+
+    @property
+    def problems(self) -> dict[str, str]:
+        """The message of each problem, by its kind."""
+        return {each.kind: each.message for each in self.keeper.status().problems}
+
+    def key_of(self, kind: str) -> str:
+        """The value for `accept` that the hint of a problem shows."""
+        (hint,) = (each.hint for each in self.keeper.status().problems if each.kind == kind)
+        return json.loads(re.search(r'add ("[^"]*") to `accept`', hint)[1])
 
     def send_wal(self, size: int = 100) -> int:
         self.primary.position += size
@@ -98,6 +111,12 @@ async def contents(catalogue: Catalogue, moment: Moment | None = None) -> dict[s
 async def stored_contents(stores: SetStores, moment: Moment | None = None) -> dict[str, bytes]:
     async with open_catalogue(stores.another()) as catalogue:
         return await contents(catalogue, moment)
+
+
+async def doubts(stores: SetStores, moment: Moment | None = None, **options) -> Doubts:
+    """What a recovery of the moment says about its files; by default of the newest ones."""
+    async with open_catalogue(stores.another()) as catalogue:
+        return doubts_of(catalogue, moment or catalogue.moment_at(None), **options)
 
 
 def write_files(root: Path, files: Mapping[str, bytes]) -> None:

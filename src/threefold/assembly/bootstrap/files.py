@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -51,7 +51,8 @@ def agent_of(parts: Components, standby: str | None, *, site: str | None = None,
     sets = sets_of_agent(settings, standby)
     here = site_of(settings, site or settings.sites()[0].name)
     where = primary_finder(parts, sets, here, named=site is not None)
-    protected = [_protected(parts, each, Path(path_at(settings, here, each)), store_all=store_all) for each in sets]
+    roots = {each.name: Path(path_at(settings, here, each)) for each in sets}
+    protected = [_protected(parts, each, roots, store_all=store_all) for each in sets]
     return Agent(sets[0].standby, protected, partial(_unless_held, where, parts, protected))
 
 
@@ -74,14 +75,20 @@ async def _unless_held(where: Where, parts: Components, sets: Sequence[Protected
     return dsn
 
 
-def _protected(parts: Components, each: FileSet, root: Path, *, store_all: bool) -> ProtectedSet:
+def _protected(parts: Components, each: FileSet, roots: Mapping[str, Path], *, store_all: bool) -> ProtectedSet:
+    """Build one set. ``roots``: the path of each set of its agent."""
     stores = set_stores(parts, each.name, lambda text: log_event(text, level="warning", set=each.name))
-    scan_s = each.scan.total_seconds()
+    scan_s, accept, root = each.scan.total_seconds(), parts.settings.system.accept, roots[each.name]
     if each.is_bucket:
-        return ProtectedSet(stores, open_bucket(parts.settings, each), each.path, False, scan_s, store_all)
+        return ProtectedSet(
+            stores, open_bucket(parts.settings, each), each.path, False, scan_s, store_all, accept=accept
+        )
     settings, secret = parts.settings, withheld(parts.settings, each, root)
     if present := [path for path in secret if os.path.lexists(root / path)]:
         log_event("left out, because no store may have a store's key", set=each.name, paths=", ".join(present))
     exclude = all_excluded(settings, each, root)
-    folder = Folder(root, exclude, withheld=secret, store_keys=store_keys(settings), owners=each.owners)
-    return ProtectedSet(stores, folder, str(root), each.wait, scan_s, store_all, parts.registry.gate)
+    keys, others = store_keys(settings), [path for name, path in roots.items() if name != each.name]
+    folder = Folder(
+        root, exclude, withheld=secret, store_keys=keys, owners=each.owners, follow=each.follow, others=others
+    )
+    return ProtectedSet(stores, folder, str(root), each.wait, scan_s, store_all, parts.registry.gate, accept)

@@ -31,9 +31,11 @@ _MIN_KEY_BYTES: Final = 16  # a shorter key can be part of any text
 
 def withheld(settings: Settings, files: FileSet, root: Path) -> list[str]:
     """The outermost paths below ``root``, relative to it, that have Threefold's secrets and are not excluded."""
-    real, excluded = Path(os.path.realpath(root)), excluding(files.exclude)
-    paths = {form for each in _own_paths(settings) for form in _forms(each) if real in form.parents}
-    outermost = (each.relative_to(real) for each in paths if paths.isdisjoint(each.parents))
+    own, excluded = {form for each in _own_paths(settings) for form in _forms(each)}, excluding(files.exclude)
+    tops = {Path(top): Path(os.path.realpath(root / top)) for top in ("", *files.follow)}
+    inside = {top / each.relative_to(real) for top, real in tops.items() for each in own if each.is_relative_to(real)}
+    paths = inside - {Path()}
+    outermost = (each for each in paths if paths.isdisjoint(each.parents))
     return sorted(str(each) for each in outermost if not excluded(bytes(each)))
 
 

@@ -15,7 +15,7 @@ from rich.segment import Segment, Segments
 
 from threefold.cli.shared.words import moment, table
 from threefold.engine.files import browse
-from threefold.engine.files.browse import Entry, SetSummary, exact, full_name
+from threefold.engine.files.browse import Entry, SetSummary, full_name, milliseconds
 from threefold.engine.recover.folder.destination import shown_path
 from threefold.kernel.words import plural, sentence, size
 from threefold.storage.files import attributes
@@ -75,24 +75,29 @@ def versions(catalogue: Catalogue, path: bytes, at: datetime | None) -> View:
     """All versions, also those of abandoned histories. The one that a restore for ``at`` gives is marked."""
     history, name = catalogue.versions(path), full_name(catalogue.stores.name, path)
     chosen = browse.first(catalogue, path, at).version
-    rows = table("", "changed", "size", "mode", "owner", "timeline", spare=("mode", "owner"))
+    rows = table("", "changed", "size", "version", "mode", "owner", "timeline", spare=("mode", "owner", "timeline"))
     for each in history:
         owner = escape(f"{shown(each.user) or each.uid}:{shown(each.group) or each.gid}")
         content = size(each.size) if each.kind is Kind.FILE else each.kind.name.lower()
         details = (f"{stat.S_IMODE(each.mode):04o}", owner) if each.kind else ("", "")
-        rows.add_row("*" if each == chosen else "", exact(each), content, *details, str(timeline_of(each.line)))
-    command = f"threefold files restore {shlex.quote(name)} --into DIR --at '{exact(chosen)}'"
-    facts = [{**_version_facts(each), "chosen": each == chosen} for each in history]
-    return {"versions": facts}, [
-        f"[bold]{escape(name)}[/]",
-        rows,
-        f"To restore the version with *:\n  {escape(command)}",
-    ]
+        mark, changed = "*" if each == chosen else "", milliseconds(browse.known_at(catalogue, each))
+        if after := browse.changed_after(catalogue, each):
+            changed += f"\nor earlier, but after\n{moment(after)}"
+        rows.add_row(mark, changed, content, each.id if each.kind else "", *details, str(timeline_of(each.line)))
+    time = browse.selecting_time(catalogue, chosen)
+    option = f"--at '{time}'" if time else f"--version {chosen.id}"
+    command = f"threefold files restore {shlex.quote(name)} --into DIR {option}"
+    facts = [{**_version_facts(catalogue, each), "chosen": each == chosen} for each in history]
+    lines = [f"To restore the version with *:\n  {escape(command)}"]
+    lines += ["For another one, give its time with --at, or its version with --version."] * (len(history) > 1)
+    return {"versions": facts}, [f"[bold]{escape(name)}[/]", rows, *lines]
 
 
-def _version_facts(version: Version) -> dict[str, Any]:
+def _version_facts(catalogue: Catalogue, version: Version) -> dict[str, Any]:
     return {
-        "changed": version.changed,
+        "version": version.id,
+        "changed": browse.known_at(catalogue, version),
+        "changed_after": browse.changed_after(catalogue, version),
         "kind": version.kind.name.lower(),
         "bytes": version.size,
         "mode": f"{stat.S_IMODE(version.mode):04o}",

@@ -95,6 +95,12 @@ class RestoreOptions(KeyOptions, work="run:restore"):
         bool, typer.Option("--in-place", help="Write what is missing to its original place, instead of into DIR.")
     ] = False
     at: At = None
+    version: Annotated[
+        str | None,
+        typer.Option(
+            "--version", help="Restore this version of a file, as `threefold files list` shows it.", metavar="ID"
+        ),
+    ] = None
     deleted: Annotated[bool, typer.Option("--deleted", help="Also restore the deleted files of a folder.")] = False
     owners: Annotated[
         Owners | None,

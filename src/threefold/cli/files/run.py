@@ -17,6 +17,7 @@ from threefold.assembly.settings.sections import Settings
 from threefold.cli.files import listing
 from threefold.cli.files.options import ListOptions, RestoreOptions
 from threefold.engine.files import browse
+from threefold.engine.files.doubts import Doubts, doubts_of
 from threefold.engine.files.in_place import folders_above
 from threefold.engine.files.restore import Existing, restore_files
 from threefold.engine.files.restore_result import Restored, unstored_lines
@@ -68,8 +69,7 @@ async def _list_sets(given: ListOptions, at: datetime | None) -> None:
 async def restore(given: RestoreOptions) -> None:
     output, at = given.output, read_moment(given.at) if given.at else None
     name, path = _parse_path(given.path, given.settings)
-    if given.in_place == (given.into is not None):
-        raise BadInput("exactly one of --into and --in-place is required", hint="to get a copy, write --into DIR")
+    _check_options(given)
     left_out = 0
     keep_large_blocks()
 
@@ -83,8 +83,11 @@ async def restore(given: RestoreOptions) -> None:
 
     async with given.open("recover") as parts, _catalogue(parts, name, given.from_store, output.note) as catalogue:
         path = browse.stored_path(catalogue, path)
-        first = browse.first(catalogue, path, at)
-        chosen = selected(catalogue, deleted=first.why is Why.DELETED or given.deleted)
+        if given.version is None:
+            first = browse.first(catalogue, path, at)
+            chosen = selected(catalogue, deleted=first.why is Why.DELETED or given.deleted)
+        else:
+            chosen = iter([first := browse.version_with_id(catalogue, path, given.version)])
         if given.into is None:  # from the set's root, so that no link below it is followed
             root, under = await live_root_of(parts, name, first.version), b""
             target, chosen = root / os.fsdecode(path), chain(folders_above(catalogue, at, path), chosen)
@@ -100,11 +103,21 @@ async def restore(given: RestoreOptions) -> None:
             )  # fmt: skip
         moment, prefix = catalogue.moment_at(at), f"{shown(path)}/" if path else ""
         unstored = unstored_lines(each for each in catalogue.unstored(moment) if f"{each.path}/".startswith(prefix))
-        notes = [*filter(None, [catalogue.incomplete(moment)]), *unstored, *done.notes(has_option=True)]
+        doubts = Doubts() if given.version else doubts_of(catalogue, moment, path)
+        notes = [] if given.version else [*filter(None, [catalogue.incomplete(moment)]), *unstored, *doubts.notes]
+        notes += done.notes(has_option=True)
     if left_out:
         notes.append(f"{plural(left_out, 'deleted file')} left out: add --deleted, or an earlier time with --at")
     output.result(
-        {"set": name, "path": shown(path), "at": at, "into": target, **done.facts(), "notes": notes},
+        {
+            "set": name,
+            "path": shown(path),
+            "at": at,
+            "into": target,
+            **done.facts(),
+            "in_doubt": doubts.files.facts(),
+            "notes": notes,
+        },
         _restored_line(done, shown_path(str(target))),
         *(f"  {escape(line)}" for line in done.problems()),
         *(escape(sentence(note)) for note in notes),
@@ -118,6 +131,13 @@ async def restore(given: RestoreOptions) -> None:
             f"{given.into or shown_path(str(root))} has other content at {plural(done.conflicts.count, 'path')}",
             hint=hint,
         )
+
+
+def _check_options(given: RestoreOptions) -> None:
+    if given.in_place == (given.into is not None):
+        raise BadInput("exactly one of --into and --in-place is required", hint="to get a copy, write --into DIR")
+    if given.at and given.version:
+        raise BadInput("--at and --version exclude each other", hint="give one of them")
 
 
 def _restored_line(done: Restored, target: str) -> str:

@@ -54,7 +54,8 @@ class FilesOutcome:
                 "no_longer_protected": each.retired or None,
                 **(each.restored.facts() if each.restored else {}),
                 "not_stored": [{"path": path, "reason": reason} for path, reason, _ in each.unstored],
-                "notes": each.notes,
+                **each.doubts.facts(),
+                "notes": [*each.doubts.notes, *each.notes],
             }
             for each in self.sets
         ]
@@ -226,5 +227,6 @@ def _set_lines(found: RecoveredSet) -> list[str]:
     return [
         f"{where} contains {found.name}: {plural(done.files, 'file')}, {size(done.size)}{missing}.",
         *([f"  the newest file is from {moment(time_of(done.newest_us))}"] if done.newest_us else []),
+        *(f"  [yellow]{escape(line)}[/]" for line in found.doubts.notes),
         *(f"  {escape(line)}" for line in (*done.problems(), *unstored_lines(found.unstored), *found.notes)),
     ]

@@ -9,6 +9,7 @@ from rich.markup import escape
 
 from threefold.cli.shared.words import table
 from threefold.engine.check.applications import NO_FILES, without_files
+from threefold.engine.health.files_condition import SetCondition
 from threefold.engine.health.protection import Protection
 from threefold.kernel.words import size
 from threefold.operations.status.system_status import ProtectionStatus
@@ -36,7 +37,17 @@ def files_lines(status: ProtectionStatus) -> list[RenderableType]:
             f"{known.files:,}" if known else "",
             size(known.bytes) if known else "",
         )
-    return [rows, *warnings]
+    return [rows, *(escape(line) for each in status.files for line in _remarks(each)), *warnings]
+
+
+def _remarks(condition: SetCondition) -> list[str]:
+    """The accepted gaps of a set, and the advice about it."""
+    name, known = condition.wanted.name, condition.status
+    return (
+        [*(f"{name}, accepted: {each}" for each in known.accepted), *(f"{name}: {each}" for each in known.notes)]
+        if known
+        else []
+    )
 
 
 def coloured(state: Protection) -> str:

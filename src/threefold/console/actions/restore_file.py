@@ -16,12 +16,13 @@ from threefold.console.actions.action import Action, Fields, Preview
 from threefold.console.catalogues import catalogues_of, path_of
 from threefold.console.visit import Visit
 from threefold.engine.files import browse
+from threefold.engine.files.doubts import doubts_of
 from threefold.kernel.errors import BadInput, NotFound, Refused
 from threefold.kernel.time_text import read_moment
 from threefold.kernel.words import duration, exact_duration, plural, size
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Why
-from threefold.storage.files.version import Kind, Version, shown
+from threefold.storage.files.version import Kind, Version, microseconds, shown
 
 _BYTES_PER_S: Final = 20e6
 _FILES_PER_S: Final = 1000
@@ -119,9 +120,9 @@ def _find(catalogue: Catalogue, path: bytes, at: datetime | None) -> _Choice:
         files += version.kind is not Kind.FOLDER
         total += version.size if version.kind is Kind.FILE else 0
     when, is_folder = at.isoformat() if at else "", browse.is_folder(first, path)
-    return _Choice(
-        catalogue.stores.name, path, when, first.version, is_folder, files, total, catalogue.incomplete(moment)
-    )
+    version = first.version._replace(changed_us=microseconds(browse.known_at(catalogue, first.version)))
+    doubts = "; ".join(filter(None, (catalogue.incomplete(moment), *doubts_of(catalogue, moment, path).notes)))
+    return _Choice(catalogue.stores.name, path, when, version, is_folder, files, total, doubts)
 
 
 ACTIONS: Final = [

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from dataclasses import dataclass
+from datetime import datetime
 from functools import partial
 from itertools import islice
 from typing import Any, Final
@@ -18,7 +19,6 @@ from threefold.console.visit import SYSTEM, TEMPLATES, Visit, route
 from threefold.engine.files import browse
 from threefold.engine.files.tree import with_parents
 from threefold.kernel.errors import Damaged, NotFound, Refused
-from threefold.kernel.time_text import read_moment
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.files.version import Version, shown
@@ -77,7 +77,7 @@ async def _sets(visit: Visit) -> list[tuple[browse.SetSummary, bool | None]]:
 def _view(place: _Place, catalogue: Catalogue) -> tuple[str, dict[str, Any]]:
     first, incomplete = browse.first(catalogue, place.path, None), catalogue.incomplete(catalogue.moment_at(None))
     if not browse.is_folder(first, place.path):
-        versions = [(each, _time_of(catalogue, each)) for each in reversed(catalogue.versions(place.path))]
+        versions = [_dated(catalogue, each) for each in reversed(catalogue.versions(place.path))]
         return "files_versions.html", {"versions": versions, "first": first, "incomplete": incomplete}
     if place.deleted:
         found = browse.deleted_entries(catalogue, place.path, None, start=place.start)
@@ -87,11 +87,10 @@ def _view(place: _Place, catalogue: Catalogue) -> tuple[str, dict[str, Any]]:
     return "files_folder.html", {"entries": page, "next": next(found, None), "first": first, "incomplete": incomplete}
 
 
-def _time_of(catalogue: Catalogue, version: Version) -> str:
-    """The time with which a restore gives this version. Empty if there is none, as in an abandoned history."""
-    at = read_moment(browse.exact(version))
-    chosen = next(catalogue.select(catalogue.moment_at(at), version.path), None)
-    return browse.exact(version) if chosen and chosen.version == version else ""
+def _dated(catalogue: Catalogue, version: Version) -> tuple[Version, str, datetime | None, datetime]:
+    """A version with the time that selects it, and with the start and the end of its interval."""
+    at, after = browse.selecting_time(catalogue, version), browse.changed_after(catalogue, version)
+    return version, at, after, browse.known_at(catalogue, version)
 
 
 async def _download(visit: Visit) -> Response:

@@ -12,7 +12,6 @@ from typing import Final
 from threefold.engine.files.condition import Condition
 from threefold.engine.files.folder import Folder
 from threefold.engine.files.keeper import Keeper
-from threefold.engine.files.mounts import remote_file_system
 from threefold.engine.files.observer import Primary, ProtectedSet
 from threefold.engine.files.primary_link import NameTakenError, PrimaryLink, connect
 from threefold.engine.health.files_beacon import AgentStatus, FilesProblem, FilesProblemKind, SetStatus, write_agent
@@ -52,7 +51,7 @@ class Agent:
         self._clock = self._stores.clock
         self._where = where
         self._report = report
-        self._conditions = {each.name: Condition(each.name, each.location) for each in sets}
+        self._conditions = {each.name: Condition(each.location) for each in sets}
         self._keepers: dict[str, Keeper] = {}
         self._keeping: list[asyncio.Task[None]] = []
         self._primary: Primary | None = None  # that of the keepers
@@ -86,9 +85,12 @@ class Agent:
         finally:
             last = self.status() if self._keepers else None
             await cancel_and_wait(beacons)
-            await self._stop_keepers()
-            if last is not None and last.state == "running":
-                await self._write(replace(last, state="stopped"))
+            try:
+                if last is not None and last.state == "running":
+                    ends = [keeper.record_stop() for keeper in self._keepers.values()]
+                    await asyncio.gather(self._write(replace(last, state="stopped")), *ends)
+            finally:
+                await self._stop_keepers()
 
     def status(self) -> AgentStatus:
         keepers = self._keepers.values()
@@ -191,7 +193,7 @@ class Agent:
             await self._clock.sleep(pause)
 
     def _scanned_if_remote(self, each: ProtectedSet) -> ProtectedSet:
-        if each.waits and isinstance(each.source, Folder) and (kind := remote_file_system(each.source.root)):
+        if each.waits and isinstance(each.source, Folder) and (kind := each.source.remote_file_system()):
             self._report(f"commits cannot wait for files on {kind}: they are scanned", level="warning", set=each.name)
             each = replace(each, waits=False)
             self._sets = [each if other.name == each.name else other for other in self._sets]
@@ -249,5 +251,7 @@ class Agent:
 
 
 def _without_figures(status: AgentStatus) -> object:
-    sets = [(s.starting, bool(s.pending_files), [each.kind for each in s.problems]) for s in status.sets]
+    sets = [
+        (s.starting, bool(s.pending_files), [each.kind for each in s.problems], len(s.accepted)) for s in status.sets
+    ]
     return status.state, status.stored_to, sets

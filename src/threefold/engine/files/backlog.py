@@ -11,7 +11,7 @@ from threefold.storage.files.version_table import Scratch
 
 # Deletions come last, so that the chunks of a file that has moved need no upload.
 _SCHEMA: Final = """
-CREATE TABLE changes (gone, path BLOB, after, at, watched, size, ctime, PRIMARY KEY (gone, path)) WITHOUT ROWID;
+CREATE TABLE changes (gone, path BLOB, after, at, watched, since, size, ctime, PRIMARY KEY (gone, path)) WITHOUT ROWID;
 """
 
 
@@ -29,7 +29,7 @@ class Backlog(Scratch):
         for change in changes:
             with self._counting:
                 values = change.size < 0, change.path, *change.stamp, change.size, change.ctime_ns
-                if self.write("INSERT OR IGNORE INTO changes VALUES (?, ?, ?, ?, ?, ?, ?)", [values]):
+                if self.write("INSERT OR IGNORE INTO changes VALUES (?, ?, ?, ?, ?, ?, ?, ?)", [values]):
                     self.files, self.size = self.files + 1, self.size + max(change.size, 0)
                     self.earliest = min(change.stamp, self.earliest or change.stamp)
 
@@ -59,12 +59,12 @@ class Backlog(Scratch):
 
     def _remove(self, rows: Sequence[Any]) -> list[Change]:
         self.write("DELETE FROM changes WHERE gone = ? AND path = ?", [row[:2] for row in rows])
-        return [Change(row[1], Stamp(row[2], row[3], bool(row[4])), *row[5:]) for row in rows]
+        return [Change(row[1], Stamp(row[2], row[3], bool(row[4]), row[5]), *row[6:]) for row in rows]
 
 
 def _up_to(rows: Sequence[Any], size: int) -> Sequence[Any]:
     for end, row in enumerate(rows):
-        size -= max(row[5], 0)
+        size -= max(row[6], 0)
         if size < 0:
             return rows[:end]
     return rows

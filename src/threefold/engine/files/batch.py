@@ -6,7 +6,9 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from threefold.engine.files.changes import Change, is_within
+from threefold.engine.files.changes import Change, ancestors, is_within
+from threefold.engine.files.dating import FolderTimes
+from threefold.engine.files.folder import Folder
 from threefold.engine.files.source import Opened, Source, Stat
 from threefold.engine.files.stored import StoredFiles
 from threefold.storage.files import attributes
@@ -19,12 +21,16 @@ _PREFETCHED: Final = 256  # while this many files are read, the disk fetches the
 
 
 class Read(NamedTuple):
-    """A new version without its stamp. ``reused``: its chunks that the entry does not bring."""
+    """A new version without its stamp. ``reused``: its chunks that the entry does not bring.
+
+    ``folders``: the times of the folders above it, if they are needed to date it.
+    """
 
     change: Change
     version: Version
     previous: Version | None
     reused: frozenset[bytes] = frozenset()
+    folders: FolderTimes = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +38,7 @@ class Reading:
     source: Source
     stored: StoredFiles
     namer: ChunkNamer
-    root_exists: Callable[[], bool]
+    may_delete: Callable[[bytes], bool]
 
 
 @dataclass(slots=True)
@@ -56,6 +62,7 @@ class Batch:
     cancelled: bool = False
     has_attributes: bool = False  # of a file
     _packed: set[bytes] = field(default_factory=set)
+    _folder_times: dict[bytes, tuple[int, int]] = field(default_factory=dict)
 
     def read(self, changes: Sequence[Change]) -> Iterator[bool]:
         """Blocks. Yields whenever a pack is full, and when `StoredFiles.takes_attributes` has to be decided."""
@@ -101,7 +108,7 @@ class Batch:
         self.vanished = True
         if (first := self.reads.get(change.path)) and first.version.kind:
             self.deleted_since.append(change)
-        elif previous is not None and self.reading.root_exists():
+        elif previous is not None and self.reading.may_delete(change.path):
             self.reads.setdefault(change.path, Read(change, Version(change.path), previous))
 
     def _found(self, change: Change, previous: Version | None, opened: Opened) -> Iterator[bool]:
@@ -128,7 +135,14 @@ class Batch:
         version = self._version(change.path, opened, stat, bytes(data), previous)
         first = self.reads.pop(change.path, None)
         if trusted is None or (version[:12], version[-2:]) != (trusted[:12], trusted[-2:]):
-            self.reads[change.path] = Read(first.change if first else change, version, previous, frozenset(reused))
+            change = first.change if first else change
+            self.reads[change.path] = Read(change, version, previous, frozenset(reused), self._times_above(change))
+
+    def _times_above(self, change: Change) -> FolderTimes:
+        source, known = self.reading.source, self._folder_times
+        if change.stamp.watched or not change.stamp.since_us or not isinstance(source, Folder):
+            return ()
+        return [known.get(each) or known.setdefault(each, source.times(each)) for each in ancestors(change.path)]
 
     def _version(self, path: bytes, opened: Opened, stat: Stat, data: bytes, previous: Version | None) -> Version:
         flags, mode, packed = stat.mode & Flag.ALL, stat.mode & ~Flag.ALL, opened.attributes

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import os
+import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
-from threefold.kernel.errors import NotFound
-from threefold.kernel.time_text import iso
+from threefold.kernel.errors import BadInput, NotFound
+from threefold.kernel.time_text import iso, read_moment
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import NO_LIMIT, Chosen, Why
-from threefold.storage.files.version import Kind, Version, below, shown, sort_key
+from threefold.storage.files.version import Kind, Version, below, shown, sort_key, time_of
 
 
 @dataclass(slots=True)
@@ -44,19 +46,53 @@ def full_name(name: str, path: bytes) -> str:
     return f"{name}/{shown(path)}" if path else name
 
 
-def exact(version: Version) -> str:
-    """The version's time, rounded up to the millisecond, so that ``--at`` with it selects the version."""
-    return f"{version.changed.astimezone(UTC) + timedelta(microseconds=999):%Y-%m-%d %H:%M:%S.%f}"[:-3] + " UTC"
+def milliseconds(at: datetime) -> str:
+    """Write a time for ``--at``. It is rounded up to the millisecond, so that a version's time selects the version."""
+    return f"{at.astimezone(UTC) + timedelta(microseconds=999):%Y-%m-%d %H:%M:%S.%f}"[:-3] + " UTC"
+
+
+def known_at(catalogue: Catalogue, version: Version) -> datetime:
+    """When the agent learned of a version. The time of the change itself is unknown if no agent was watching."""
+    period = catalogue.unseen_period(version)
+    return time_of(period.until_us) if period else version.changed
+
+
+def changed_after(catalogue: Catalogue, version: Version) -> datetime | None:
+    """The start of the interval of a version that changed while the agent was down. It ends with `known_at`."""
+    period = catalogue.unseen_period(version)
+    return time_of(period.since_us) if period and period.since_us else None
+
+
+def selecting_time(catalogue: Catalogue, version: Version) -> str:
+    """The time with which a restore gives this version. Empty if there is none, as in an abandoned history."""
+    at = milliseconds(known_at(catalogue, version))
+    chosen = next(catalogue.select(catalogue.moment_at(read_moment(at)), version.path), None)
+    return at if chosen and chosen.version == version else ""
+
+
+def version_with_id(catalogue: Catalogue, path: bytes, version_id: str) -> Chosen:
+    """The version of a file or a link that `Version.id` selects, in any history. Raises NotFound, BadInput."""
+    where = full_name(catalogue.stores.name, path)
+    found = next((each for each in catalogue.versions(path) if each.id == version_id.lower()), None)
+    hint = f"`threefold files list {shlex.quote(where)}` shows the versions of a file"
+    if found is None:
+        raise NotFound(f"version {shown(os.fsencode(version_id))} of {where} not found", hint=hint)
+    if found.kind not in {Kind.FILE, Kind.LINK}:
+        raise BadInput(f"version {found.id} of {where} is a {'folder' if found.kind else 'deletion'}", hint=hint)
+    return Chosen(found, Why.CURRENT)
 
 
 def _walk(
     catalogue: Catalogue, path: bytes, at: datetime | None, start: bytes = b""
 ) -> Iterator[tuple[Version, datetime | None]]:
-    """The last content of each path, with the time of its deletion if it is deleted."""
+    """The last content of each path, dated as in `known_at`, with the time of its deletion if it is deleted."""
     for version, why in catalogue.select(catalogue.moment_at(at), path, deleted=True, start=start):
         if why is Why.DELETED:
             history = catalogue.versions(version.path)
-            yield version, next((each for each in history[history.index(version) :] if not each.kind), version).changed
+            deletion = next((each for each in history[history.index(version) :] if not each.kind), version)
+            yield version, known_at(catalogue, deletion)
+        elif period := catalogue.unseen_period(version):
+            yield version._replace(changed_us=period.until_us), None
         else:
             yield version, None
 
@@ -134,7 +170,8 @@ def first(catalogue: Catalogue, path: bytes, at: datetime | None) -> Chosen:
     name, later = catalogue.stores.name, catalogue.versions(path)
     where = full_name(name, path)
     if later and at:
-        raise NotFound(f"{where} not found at {iso(at)}", hint=f"its first version is from {exact(later[0])}")
+        hint = f"its first version is from {milliseconds(known_at(catalogue, later[0]))}"
+        raise NotFound(f"{where} not found at {iso(at)}", hint=hint)
     folder = full_name(name, path.rpartition(b"/")[0])
     hint = catalogue.incomplete(catalogue.moment_at(at)) or f"`threefold files list {folder}` shows that folder"
     raise NotFound(f"{where} not found", hint=hint)

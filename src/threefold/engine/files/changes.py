@@ -16,11 +16,23 @@ _NOTICED_MAX: Final = 50_000  # beyond it, a scan needs less memory
 
 
 class Stamp(NamedTuple):
-    """As in `Version`. ``at_us``: when the change was noticed, by the primary's clock."""
+    """Says when a change happened. ``after`` and ``watched`` are as in `Version`, the times by the primary's clock.
+
+    ``at_us``: when it was noticed. ``since_us``, unless it was watched: the earliest possible time; 0 for any.
+    """
 
     after: int
     at_us: int
     watched: bool = True
+    since_us: int = 0
+
+    @property
+    def earliest_us(self) -> int:
+        return self.at_us if self.watched else self.since_us
+
+    def unwatched(self) -> Stamp:
+        """The stamp for a watched change that is read later, when the file may have changed again."""
+        return Stamp(self.after, self.at_us, False, self.earliest_us)
 
 
 class Change(NamedTuple):

@@ -5,32 +5,37 @@ from __future__ import annotations
 from collections.abc import Container, Iterator
 from typing import Final
 
+from threefold.engine.files.busy import BusyFiles
 from threefold.engine.files.changes import UNREADABLE_MAX, Change, is_within
+from threefold.engine.files.gaps import MassChange
 from threefold.engine.files.unstored import HAS_KEY
 from threefold.engine.health.files_beacon import FilesProblem, FilesProblemKind
 from threefold.kernel import words
-from threefold.kernel.time_text import iso
-from threefold.storage.files.version import Kind, Version, shown, time_of
+from threefold.storage.files.version import Kind, Version, shown
 
 _MASS_WINDOW_US: Final = 600_000_000
-_MASS_SHOWN_US: Final = 86_400_000_000
 _MASS_FILES: Final = (20, 10_000)  # between these, a quarter of the set
 
 
 class Condition:
     """Times are those of the primary's clock."""
 
-    def __init__(self, name: str, location: str) -> None:
+    def __init__(self, location: str) -> None:
         self.files = self.size = 0
-        self.root_missing = False
+        self.busy = BusyFiles()
+        self.mass_change: MassChange | None = None
+        self.is_empty_bucket = False
         self.blind_folders = 0
         self.failure: FilesProblem | None = None
         self.unreadable: dict[bytes, tuple[Change, str]] = {}
-        self._name = name
         self._location = location
         self._window_us = self._window_files = self._moved = self._first_lost_us = 0
         self._lost: set[bytes] = set()
-        self._mass: tuple[int, int, int] | None = None  # when it began, when it was found, and the number of files
+        self._accepted = 0
+
+    def accept_deletions(self, files: int) -> None:
+        """The administrator has accepted that this many files are gone, so their deletion is no mass change."""
+        self._accepted += files
 
     def cannot_read(self, change: Change, error: OSError) -> None:
         if len(self.unreadable) < UNREADABLE_MAX:
@@ -42,7 +47,8 @@ class Condition:
             del self.unreadable[path]
 
     def stored(self, version: Version, previous: Version | None, now_us: int, *, moved: bool) -> None:
-        """``moved``: another path had this content."""
+        """Count a new version. ``moved``: another path had this content."""
+        self.busy.stored(version, previous, now_us)
         if now_us - self._window_us > _MASS_WINDOW_US:
             self._window_us, self._window_files, self._moved, self._lost = now_us, self.files, 0, set()
         if version.kind is Kind.FILE:
@@ -53,10 +59,11 @@ class Condition:
             self.files, self.size = self.files - 1, self.size - previous.size
             if version.data != previous.data and len(self._lost) < 10 * _MASS_FILES[1]:
                 self._count_lost(version, now_us)
-            if version.kind is Kind.FILE and version.data == previous.data and previous.run < version.run:
-                self.root_missing = False  # the files are copied back, which starts no scan
 
     def _count_lost(self, version: Version, now_us: int) -> None:
+        if version.kind is Kind.DELETED and self._accepted:
+            self._accepted -= 1
+            return
         if version.kind is Kind.DELETED and self._moved:
             self._moved -= 1
             return
@@ -65,16 +72,17 @@ class Condition:
         self._first_lost_us = min(self._first_lost_us, version.changed_us)
         self._lost.add(version.path)
         if len(self._lost) >= min(max(self._window_files // 4, _MASS_FILES[0]), _MASS_FILES[1]):
-            self._mass = self._first_lost_us, self._window_us, len(self._lost)
+            self.mass_change = MassChange(len(self._lost), self._first_lost_us, self._window_us)
 
-    def problems(self, now_us: int) -> Iterator[FilesProblem]:
+    def problems(self) -> Iterator[FilesProblem]:
+        """The problems that the administrator cannot accept. gaps.py has the others."""
         if self.failure:
             yield self.failure
-        if self.root_missing:
+        if self.is_empty_bucket:
             yield FilesProblem(
                 FilesProblemKind.ROOT_MISSING,
                 f"{self._location} is missing or empty; the stored files are kept",
-                "is its volume mounted, and is `path` in [[files]] right?",
+                "is `path` in [[files]] right?",
             )
         if self.unreadable:
             path, (_, reason) = min(self.unreadable.items())
@@ -93,11 +101,4 @@ class Condition:
                 f"the kernel has no watch left for {words.plural(self.blind_folders, 'folder')}, so each commit waits "
                 "for a scan of them",
                 "raise the sysctl fs.inotify.max_user_watches",
-            )
-        if self._mass and now_us - self._mass[1] < _MASS_SHOWN_US:
-            since = iso(time_of(self._mass[0]).replace(microsecond=0))
-            yield FilesProblem(
-                FilesProblemKind.MASS_CHANGE,
-                f"{words.plural(self._mass[2], 'file')} were deleted or rewritten from {since} on",
-                f"the earlier versions are kept: threefold files restore {self._name} --at TIME --into DIR",
             )

@@ -1,4 +1,4 @@
-"""A folder or one file of this host as a `Source`. Only a link at the root is followed."""
+"""A folder or one file of this host as a `Source`. Only a link at the root, and those of `follow`, are followed."""
 
 # ruff: noqa: PTH115, PTH208 - names are bytes, and pathlib is too slow for a million files
 
@@ -9,6 +9,7 @@ import grp
 import os
 import pwd
 import stat as modes
+import time
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -18,6 +19,8 @@ from typing import Final
 
 from threefold.engine.files import xattrs
 from threefold.engine.files.holes import chunks_of
+from threefold.engine.files.links import OutwardLinks, is_below
+from threefold.engine.files.mounts import mounts_of, remote_file_system
 from threefold.engine.files.source import Opened, Stat, excluding
 from threefold.engine.files.unstored import HAS_KEY, MAX_NAMED, SPECIAL, WITHHELD
 from threefold.engine.files.volumes import is_volume
@@ -29,14 +32,19 @@ _GONE: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 _KINDS: Final = {modes.S_IFREG: Kind.FILE, modes.S_IFDIR: Kind.FOLDER, modes.S_IFLNK: Kind.LINK}
 _FOLDER: Final = Kind.FOLDER
 _READ: Final = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+_NEW_NS: Final = 600 * 10**9  # a file that was linked or changed this recently may still be open
 _NS_MAX: Final = 2**63 - 1
 _ATTRIBUTES_READ: Final = Flag.ATTRIBUTES_READ
 _OWNER_FLAGS: Final = {"name": Flag.OWNERS_BY_NAME, "number": Flag.OWNERS_BY_NUMBER}
 
 
 class Folder:
-    """``before_listing`` is called with each folder and with the root, before they are read.
+    """Reads a set from this host's file systems.
 
+    ``before_listing`` is called with each folder and with the root, before they are read. ``before_reading`` is called
+    with each file that can change without an event in its folder, and with whether that is so permanently.
+
+    ``follow``: the links that are read as their targets. ``others``: the paths of the other sets of this host.
     ``withheld``: the excluded paths with Threefold's secrets. ``store_keys``: a small file with one of these texts is
     unreadable. ``owners``: the set's setting.
     """
@@ -49,33 +57,73 @@ class Folder:
         withheld: Sequence[str] = (),
         store_keys: Mapping[bytes, str] | None = None,
         owners: str | None = None,
+        follow: Sequence[str] = (),
+        others: Sequence[Path] = (),
     ) -> None:
         self.root = root
+        self.links = OutwardLinks(lambda: self._protected)
+        self.has_hard_links = False
+        self.before_reading: Callable[[bytes, bytes, bool], None] = lambda *_: None
+        self._follow = sorted(map(os.fsencode, follow))
+        self._others = others
         self.left_out = {os.fsencode(each): WITHHELD for each in withheld if os.path.lexists(root / each)}
         self._store_keys = store_keys or {}
         self._root_flags = _OWNER_FLAGS[owners] if owners else 0
         self.excluded = excluding(exclude)
         self.before_listing: Callable[[bytes, bytes], None] = lambda *_: None  # the relative and the real path
-        self._real = os.path.realpath(bytes(root))
+        self.locate()
 
-    def identity(self) -> tuple[int, int, bytes] | None:
-        """Changes when the root is replaced or moved, or something is mounted there. None: it is absent."""
-        try:
-            descriptor = os.open(self.root, os.O_PATH | os.O_CLOEXEC)
-        except OSError:
-            return None
-        try:
-            found = os.fstat(descriptor)
-            return found.st_dev, found.st_ino, os.readlink(b"/proc/self/fd/%d" % descriptor)
-        finally:
-            os.close(descriptor)
+    def locate(self) -> None:
+        """Resolve the links that are followed, and read the mounts. Each scan of the whole set begins with this.
+
+        ``roots`` then has the real path of the root, and of each followed link. ``places`` has the paths of these and
+        of the mount points.
+        """
+        roots = self._find_roots()
+        mounted = {
+            b"/".join(filter(None, (top, bytes(each.place)[len(real) :].strip(b"/"))))
+            for top, real in roots.items()
+            for each in mounts_of(Path(os.fsdecode(real)))
+            if is_below(bytes(each.place), real)
+        }
+        self.roots, self.places = roots, {each for each in (*roots, *mounted) if not self.excluded(each)}
+        self._protected = [*roots.values(), *(os.path.realpath(bytes(each)) for each in self._others)]
+
+    def real_roots(self) -> list[Path]:
+        """Where the root and the followed links lead now."""
+        return [Path(os.fsdecode(each)) for each in self._find_roots().values()]
+
+    def remote_file_system(self) -> str:
+        """The type of a file system in the set on which changes cannot be watched; "" if there is none."""
+        return next(filter(None, map(remote_file_system, self.real_roots())), "")
+
+    def identity(self) -> tuple[object, ...] | None:
+        """Changes when the root or a followed link is replaced or moved, or gets a mount. None: the root is absent."""
+        root = _identity(bytes(self.root))
+        return root and (root, *(_identity(bytes(self.root) + b"/" + each) for each in self._follow))
+
+    def full(self, path: bytes) -> bytes:
+        """The real path of a path of the set."""
+        return _full(self.roots, path)
+
+    def look_for_link_targets(self) -> None:
+        """Find the links out of the set whose target has appeared. Blocks."""
+        for path in self.links.appeared():
+            self.links.examine(path, self.full(path))
 
     def has(self, path: bytes) -> bool:
-        return os.path.lexists(self._full(path))
+        return os.path.lexists(self.full(path))
+
+    def times(self, folder: bytes) -> tuple[int, int]:
+        """The ctime and the mtime of a folder, in nanoseconds; zeros if it is gone."""
+        with suppress(OSError):
+            found = os.lstat(self.full(folder))
+            return found.st_ctime_ns, found.st_mtime_ns
+        return 0, 0
 
     def has_attributes(self, path: bytes) -> bool:
         with suppress(OSError):
-            return bool(xattrs.names_of(self._full(path)))
+            return bool(xattrs.names_of(self.full(path)))
         return False
 
     def look_for_containers(self) -> bool:
@@ -86,9 +134,11 @@ class Folder:
 
     def walk(self, path: bytes, *, deep: bool = True) -> Iterator[tuple[bytes, Stat | OSError]]:
         if not path:
-            self._real = os.path.realpath(bytes(self.root))
-            self.before_listing(path, self._real)
+            self.locate()
+            self.before_listing(path, self.roots[b""])
         self._forget_gone(path, deep=deep)
+        for each in self.links.known(path, deep=deep):
+            self.links.examine(each, self.full(each))
         if not self._is_inside(path):
             return
         levels = [iter([path])]
@@ -126,7 +176,7 @@ class Folder:
     def prefetch(self, path: bytes) -> None:
         """The kernel's read-ahead works only within a file. This lets the disk read many small ones at a time."""
         with suppress(OSError):
-            if not modes.S_ISREG(os.lstat(full := self._full(path)).st_mode):
+            if not modes.S_ISREG(os.lstat(full := self.full(path)).st_mode):
                 return  # opening a device can have effects
             descriptor = os.open(full, _READ)
             try:
@@ -136,13 +186,19 @@ class Folder:
 
     def _status(self, path: bytes) -> Stat | None:
         """None for a socket, a pipe or a device."""
-        found = _stat(os.lstat(full := self._full(path)))
+        found = _stat(info := os.lstat(full := self.full(path)))
         if found is None:
             if len(self.left_out) < MAX_NAMED:
                 self.left_out[path] = SPECIAL
             return None
-        if found.kind is _FOLDER and (items := xattrs.read(full)):
-            found = found._replace(inode=_hash(items))
+        if found.kind is _FOLDER:
+            found = found._replace(inode=_hash(items)) if (items := xattrs.read(full)) else found
+        elif found.kind is Kind.LINK:
+            self.links.examine(path, full)
+        elif info.st_nlink > 1 or path in self.places:  # it can be written through a path in another folder
+            self.has_hard_links |= info.st_nlink > 1
+            self.before_reading(path, full, True)
+            found = _stat(os.lstat(full)) or found
         return found if path else found._replace(mode=found.mode | self._root_flags)
 
     def _forget_gone(self, path: bytes, *, deep: bool) -> None:
@@ -153,11 +209,11 @@ class Folder:
 
     def _is_special(self, path: bytes) -> bool:
         with suppress(OSError):
-            return _stat(os.lstat(self._full(path))) is None
+            return _stat(os.lstat(self.full(path))) is None
         return False
 
     def _open(self, path: bytes) -> tuple[int | None, Opened | None]:
-        full = self._full(path)
+        full = self.full(path)
         found = None if self.excluded(path) else self._status(path)
         if found is None or found.kind is not Kind.FILE:
             items = xattrs.read(full) if found and found.kind is _FOLDER else {}
@@ -166,6 +222,8 @@ class Folder:
             if found.kind is Kind.LINK:
                 return None, _opened(found, iter([os.readlink(full)]), items)
             return None, _opened(found._replace(inode=_hash(items)), iter([]), items)
+        if time.time_ns() - found.ctime_ns < _NEW_NS:
+            self.before_reading(path, full, False)
         descriptor = os.open(full, _READ)
         try:
             return descriptor, self._opened_file(descriptor, path)
@@ -174,7 +232,7 @@ class Folder:
             raise
 
     def _opened_file(self, descriptor: int, path: bytes) -> Opened | None:
-        found, full = _stat(os.fstat(descriptor)), self._full(path)
+        found, full = _stat(os.fstat(descriptor)), self.full(path)
         # A folder on the way may have become a link since.
         inside = os.readlink(b"/proc/self/fd/%d" % descriptor) in {full, full + b" (deleted)"} or self._is_inside(path)
         if found is None or found.kind is not Kind.FILE or not inside:
@@ -192,17 +250,46 @@ class Folder:
                 raise PermissionError(errno.EACCES, f"{HAS_KEY} {store}")
         return data
 
-    def _full(self, path: bytes) -> bytes:
-        return self._real + b"/" + path if path else self._real
+    def _find_roots(self) -> dict[bytes, bytes]:
+        """A link stays a link if its target overlaps the set, which would store files twice, or without end."""
+        roots = {b"": os.path.realpath(bytes(self.root))}
+        for link in self._follow:
+            parent, _, name = _full(roots, link).rpartition(b"/")
+            target = os.path.realpath(parent + b"/" + name)
+            overlaps = any(is_below(target, each) or is_below(each, target) for each in roots.values())
+            if not overlaps and os.path.realpath(parent) == parent:
+                roots[link] = target
+        return roots
 
     def _is_inside(self, path: bytes) -> bool:
-        parent = self._full(path.rpartition(b"/")[0])
+        parent = self.full(path.rpartition(b"/")[0])
         return not path or os.path.realpath(parent) == parent
 
     def _children(self, folder: bytes) -> Iterator[bytes]:
-        self.before_listing(folder, self._full(folder))
-        names = sorted(os.listdir(self._full(folder)))
+        self.before_listing(folder, self.full(folder))
+        names = sorted(os.listdir(self.full(folder)))
         return map((folder + b"/" if folder else b"").__add__, names)
+
+
+def _full(roots: dict[bytes, bytes], path: bytes) -> bytes:
+    """``roots``: in sorted order, so that the last one that matches is the innermost."""
+    if len(roots) > 1:
+        for link in reversed(roots):
+            if link and is_below(path, link):
+                return roots[link] + path[len(link) :]
+    return roots[b""] + b"/" + path if path else roots[b""]
+
+
+def _identity(path: bytes) -> tuple[int, int, bytes] | None:
+    try:
+        descriptor = os.open(path, os.O_PATH | os.O_CLOEXEC)
+    except OSError:
+        return None
+    try:
+        found = os.fstat(descriptor)
+        return found.st_dev, found.st_ino, os.readlink(b"/proc/self/fd/%d" % descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def _stat(found: os.stat_result) -> Stat | None:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from itertools import chain, islice
 from typing import Final
 
+from threefold.engine.files.absence import Absence
 from threefold.engine.files.backlog import Backlog
 from threefold.engine.files.changes import (
     UNREADABLE_MAX,
@@ -20,20 +21,25 @@ from threefold.engine.files.changes import (
 from threefold.engine.files.folder import Folder
 from threefold.engine.files.source import Source, Stat
 from threefold.engine.files.stored import StoredFiles
+from threefold.storage.files.version import Kind, Version
 
 _NEWEST: Final = (1000, 32_000_000)  # of a bulk, commits wait for this many files and bytes
 
 
 @dataclass(slots=True)
 class Intake:
-    """``root_missing``: None unless the whole set was scanned. Its methods block."""
+    """One comparison. Its methods block.
+
+    ``absence``: None for a bucket. ``is_empty_bucket``: None unless a whole bucket was scanned.
+    """
 
     source: Source
     stored: StoredFiles
     backlog: Backlog
     doubt_ns: int
+    absence: Absence | None
     unreadable: list[tuple[Change, OSError]] = field(default_factory=list)
-    root_missing: bool | None = None
+    is_empty_bucket: bool | None = None
     cancelled: bool = False
 
     def waited_for(self, noticed: Noticed) -> list[Change]:
@@ -53,22 +59,43 @@ class Intake:
         return sorted(found.values(), key=lambda change: change.size < 0)
 
     def changes(self, noticed: Noticed) -> Iterator[Change]:
+        if self.absence is not None and b"" in noticed.trees:
+            self.absence.review(self._walk)
         for path, stamp in noticed.paths.items():
-            yield from self._checked(path, stamp, next(self.source.walk(path, deep=False), (path, None))[1])
+            yield from self._checked(path, stamp, found := self._stat(path))
+            for other, changed in self._other_names(path, found):
+                yield from self._checked(other, stamp, changed)
         has_attributes = self.source.has_attributes if isinstance(self.source, Folder) else lambda _: False
         for tree, stamp in noticed.outermost_trees().items():
             for path, found in self.stored.differences(tree, self._walk(tree), self.doubt_ns, has_attributes):
-                if not (found is None and self.root_missing):
+                if not (found is None and self.is_empty_bucket):
                     yield from self._checked(path, stamp, found)
 
+    def _stat(self, path: bytes) -> Stat | OSError | None:
+        return next(self.source.walk(path, deep=False), (path, None))[1]
+
+    def _other_names(self, path: bytes, found: Stat | OSError | None) -> Iterator[tuple[bytes, Stat]]:
+        """The changed hard links of the file that is at a path, and of the one that was there.
+
+        A new or a removed name changes only the ctime of the others, of which there can be thousands.
+        """
+        if not (isinstance(self.source, Folder) and self.source.has_hard_links):
+            return
+        files = (each for each in (found, self.stored.current(path)) if isinstance(each, Stat | Version))
+        inodes = [each.inode for each in files if each.kind is Kind.FILE]
+        in_place = len(set(inodes)) < len(inodes)
+        for other in chain.from_iterable(map(self.stored.with_inode, set(inodes))):
+            now = None if other.path == path else self._stat(other.path)
+            if isinstance(now, Stat) and (in_place or (now.size, now.mtime_ns) != (other.size, other.mtime_ns)):
+                yield other.path, now
+
     def _walk(self, tree: bytes) -> Iterator[tuple[bytes, Stat | OSError]]:
-        """An absent or empty root is taken for a volume that is not mounted, and deletes nothing."""
+        """Walk a tree until the comparison is cancelled. A bucket has no identity, so an empty one deletes nothing."""
         found = self.source.walk(tree)
-        if not tree:
+        if not tree and self.absence is None:
             first = list(islice(found, 2))
-            is_file = bool(first) and not (isinstance(first[0][1], Stat) and first[0][1].is_folder)
-            self.root_missing = not first or (len(first) == 1 and not is_file and self.stored.has_files())
-            found = chain([] if self.root_missing else first, found)
+            self.is_empty_bucket = not first or (len(first) == 1 and any(self.stored.files(b"")))
+            found = chain([] if self.is_empty_bucket else first, found)
         for each in found:
             if self.cancelled:
                 raise InterruptedError
@@ -81,4 +108,5 @@ class Intake:
             return
         if found is None:
             self.stored.may_have_moved(path)
-        yield Change.of(path, stamp, found)
+        if self.absence is None or not self.absence.keeps(path, is_gone=found is None):
+            yield Change.of(path, stamp, found)

@@ -2,7 +2,8 @@
 
 Each time WAL has arrived, `received` empties the kernel's queue. A *round* reads what was noticed, and appends an
 entry. A position is confirmed when everything that was noticed up to it is in entries that are on two stores. Rounds do
-not wait for each other's entries. A second task stores the backlog, which confirmations do not wait for.
+not wait for each other's entries. Confirmations do not wait for two other tasks: one stores the backlog, and one the
+files that stay open or are busy.
 """
 
 from __future__ import annotations
@@ -10,20 +11,22 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing, suppress
 from dataclasses import dataclass
 from itertools import islice
-from typing import Final
+from typing import Final, TypeVar
 
+from threefold.engine.files.absence import Absence
 from threefold.engine.files.backlog import Backlog
 from threefold.engine.files.batch import Batch, Reading
 from threefold.engine.files.changes import WAIT_FILES, Change, Noticed, Stamp
 from threefold.engine.files.condition import Condition
 from threefold.engine.files.folder import Folder
+from threefold.engine.files.gaps import Observed
 from threefold.engine.files.holes import FileNamer
 from threefold.engine.files.intake import Intake
 from threefold.engine.files.observer import Observer, Primary, ProtectedSet
-from threefold.engine.files.recorder import Recorder, begin_recording
+from threefold.engine.files.recorder import Lane, Progress, Recorder, begin_recording
 from threefold.engine.files.unstored import MAX_NAMED, unstored_paths
 from threefold.engine.health.files_beacon import FilesProblem, FilesProblemKind, SetStatus
 from threefold.kernel import words
@@ -42,7 +45,12 @@ _FEW_FILES: Final = 16  # up to these local files, handing the work to a thread 
 _FEW_BYTES: Final = 2**20
 _REREADS: Final = 2
 _STALLED_S: Final = 10.0
+_STOP_S: Final = 2.0  # for the last entry of a run
+_DEFERRED_PAUSE: Final = (4, 60.0)  # times as long as storing the open and busy files took, and at most
 _REVIEW_S: Final = 300.0  # of a feature that is held back, and of the containers
+
+
+T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -69,6 +77,8 @@ class Keeper:
         self._observer = Observer(protected, primary, condition)
         self._backlog = Backlog()
         self._recorder: Recorder | None = None
+        self._absence: Absence | None = None
+        self._is_storing_deferred = False
         self._waits: deque[_Wait] = deque()
         self._round: list[Stamp] = []  # what the running round has taken
         self._from_backlog: Sequence[Change] = ()
@@ -84,7 +94,7 @@ class Keeper:
     @property
     def idle(self) -> bool:
         """Whether everything that was noticed is stored."""
-        busy = self._round or self._observer.noticed or self._backlog.files or self._waits
+        busy = self._round or self._observer.noticed or self._backlog.files or self._waits or self._is_storing_deferred
         return self._scanned and not busy and self._recorder is not None and self._recorder.settled
 
     def received(self) -> None:
@@ -110,17 +120,21 @@ class Keeper:
             stack.callback(self._backlog.close)
             stack.callback(self._observer.close)
             recorder = await stack.enter_async_context(begin_recording(self._set, self._primary, self._condition))
-            recorder.list_unstored = self._unstored
             await self._look_for_containers()
+            if isinstance(self._set.source, Folder):
+                self._absence = stack.enter_context(closing(self._absence_of(self._set.source, recorder)))
             self._first_copy = recorder.completeness.pending == NEVER_SCANNED
-            self._observer.begin(recorder.completeness.up_to, recorder.last_change_ns, self._on_event)
+            stored_to = Stamp(recorder.completeness.up_to, recorder.known_us)
+            began_us = self._observer.begin(stored_to, recorder.last_change_ns, self._on_event)
+            recorder.gaps.unseen(stored_to.at_us, began_us)
             self._recorder, recorder.writer.on_change = recorder, self._settled
-            namer = FileNamer(stores.keyring)
-            reading = Reading(self._set.source, recorder.stored, namer, self._observer.root_exists)
-            lanes = [await stack.enter_async_context(Uploads(stores.stores, self._clock)) for _ in range(2)]
+            may_delete = self._absence.may_delete if self._absence else lambda _: True
+            reading = Reading(self._set.source, recorder.stored, FileNamer(stores.keyring), may_delete)
+            lanes = [await stack.enter_async_context(Uploads(stores.stores, self._clock)) for _ in Lane]
             work = (
                 self._rounds(recorder, reading, lanes[0]),
                 self._work_off_backlog(recorder, reading, lanes[1]),
+                self._store_deferred(recorder, reading, lanes[2]),
                 self._ticks(recorder),
                 self._check_regularly(recorder),
                 self._review_regularly(recorder),
@@ -129,8 +143,18 @@ class Keeper:
             stack.push_async_callback(cancel_and_wait, *tasks)
             await asyncio.gather(*tasks)
 
+    async def record_stop(self) -> None:
+        """Record when the agent ends, so that no earlier moment is in doubt. It gives up after a short time."""
+        with suppress(ThreefoldError, TimeoutError):
+            async with asyncio.timeout(_STOP_S):
+                self.received()
+                while self._scanned and (self._round or self._observer.noticed):
+                    await self._clock.sleep(_TICK_S / 10)
+                if self._scanned and self._recorder is not None:
+                    await self._recorder.record_stop(self._progress)
+
     def status(self) -> SetStatus:
-        condition, backlog, now_us = self._condition, self._backlog, self._primary.now_us()
+        condition, backlog, gaps = self._condition, self._backlog, self._recorder.gaps if self._recorder else None
         earliest = backlog.earliest
         paths = [each.path for each in self._from_backlog[:3]]
         since = time_of(earliest.at_us - self._primary.ahead_us).replace(microsecond=0) if earliest else None
@@ -148,7 +172,20 @@ class Keeper:
             pending_since=iso(since) if since else "",
             pending_paths=tuple(shown(path) or self._set.location for path in paths),
             first_copy=self._first_copy and (bool(backlog.files) or not self.confirmed),
-            problems=(*self._stalled(), *condition.problems(now_us)),
+            problems=(*self._stalled(), *condition.problems(), *(gaps.problems if gaps else ())),
+            accepted=gaps.accepted if gaps else (),
+            notes=gaps.notes if gaps else (),
+        )
+
+    def _absence_of(self, folder: Folder, recorder: Recorder) -> Absence:
+        return Absence(
+            folder,
+            recorder.stored,
+            recorder.summary.volumes,
+            line=recorder.completeness.line,
+            now_us=self._primary.now_us,
+            is_accepted=recorder.gaps.accepts,
+            on_accepted=self._condition.accept_deletions,
         )
 
     # --- confirming ---
@@ -211,7 +248,7 @@ class Keeper:
             with recorder.batch(reading, uploads) as batch:
                 whole = await self._read_noticed(recorder, batch, began)
                 self._scanned = self._scanned or whole
-                again = await recorder.append(batch, uploads, self._completeness)
+                again = await recorder.append(batch, uploads, Lane.ROUND, self._progress)
             for change in (*again, *batch.deleted_since):
                 self._observer.noticed.add(change.path, change.stamp)
             self._round = []
@@ -251,7 +288,7 @@ class Keeper:
         return whole
 
     async def _compare(self, noticed: Noticed, reading: Reading, doubt_ns: int) -> list[Change]:
-        intake = Intake(reading.source, reading.stored, self._backlog, doubt_ns)
+        intake = Intake(reading.source, reading.stored, self._backlog, doubt_ns, self._absence)
         try:
             few = self._set.waits and not noticed.trees and len(noticed.paths) <= _FEW_FILES
             changes = intake.waited_for(noticed) if few else await asyncio.to_thread(intake.waited_for, noticed)
@@ -263,8 +300,8 @@ class Keeper:
     def _learn(self, noticed: Noticed, intake: Intake) -> None:
         if self._condition.unreadable and noticed.trees:
             self._condition.forget_unreadable(noticed.trees)
-        if intake.root_missing is not None:
-            self._condition.root_missing = intake.root_missing
+        if intake.is_empty_bucket is not None:
+            self._condition.is_empty_bucket = intake.is_empty_bucket
         for each in intake.unreadable:
             self._condition.cannot_read(*each)
 
@@ -304,7 +341,7 @@ class Keeper:
             while self._backlog.files and (changes := await self._take_backlog()):
                 with recorder.batch(reading, uploads) as batch:
                     await self._read(batch, changes)
-                    again = await recorder.append(batch, uploads, self._completeness, len(changes))
+                    again = await recorder.append(batch, uploads, Lane.BACKLOG, self._progress)
                 self._is_backlog_sent = not again
                 await recorder.writer.wait_for_slots(recorder.writer.sent)
                 self._backlog.add(again)
@@ -316,22 +353,84 @@ class Keeper:
         self._from_backlog = await asyncio.to_thread(self._backlog.take, WAIT_FILES, _BACKLOG_BYTES)
         return self._from_backlog
 
+    async def _store_deferred(self, recorder: Recorder, reading: Reading, uploads: Uploads) -> None:
+        """Store the open and the busy files. They are gaps of their own, and so do not count as pending."""
+        while True:
+            began = self._clock.monotonic()
+            if self._scanned and (noticed := self._observer.take_deferred()):
+                self._is_storing_deferred = True
+                with recorder.batch(reading, uploads) as batch:
+                    await self._read(batch, await self._in_background(noticed, recorder, list))
+                    again = await recorder.append(batch, uploads, Lane.DEFERRED, self._progress)
+                for change in again:
+                    self._observer.defer(change.path, change.stamp)
+                self._is_storing_deferred = False
+            await self._clock.sleep(
+                min(1.0 + _DEFERRED_PAUSE[0] * (self._clock.monotonic() - began), _DEFERRED_PAUSE[1])
+            )
+
     async def _check_regularly(self, recorder: Recorder) -> None:
         """Store what no event announces, without making commits wait."""
         while True:
             await self._clock.sleep(1.0)
+            self._condition.busy.expire(self._primary.now_us())
             if self._scanned and not self._round:
-                await recorder.name_unstored()
-            noticed = self._observer.take_unannounced(scan=self._scanned and not self._backlog.files)
-            if not noticed:
-                continue
-            intake = Intake(self._set.source, recorder.stored, self._backlog, microseconds(self._clock.now()) * 1000)
-            try:
-                await asyncio.to_thread(self._backlog.add, intake.changes(noticed))
-            finally:
-                intake.cancelled = True
-            self._learn(noticed, intake)
-            self._wake_backlog.set()
+                await recorder.record_gaps(self._progress)
+            if self._scanned and await asyncio.to_thread(self._needs_scan):
+                self._observer.scan_soon()
+            if noticed := self._observer.take_unannounced(scan=self._scanned and not self._backlog.files):
+                await self._in_background(noticed, recorder, self._backlog.add)
+                self._wake_backlog.set()
+
+    def _needs_scan(self) -> bool:
+        """Look at the links and the volumes, whose changes have no event. Blocks."""
+        if isinstance(self._set.source, Folder):
+            self._set.source.look_for_link_targets()
+        return self._set.waits and self._absence is not None and self._absence.needs_review()
+
+    async def _in_background(self, noticed: Noticed, recorder: Recorder, use: Callable[[Iterable[Change]], T]) -> T:
+        """Compare outside a round, and give the changes to ``use`` in another thread."""
+        now_ns = microseconds(self._clock.now()) * 1000
+        intake = Intake(self._set.source, recorder.stored, self._backlog, now_ns, self._absence)
+        try:
+            result = await asyncio.to_thread(use, intake.changes(noticed))
+        finally:
+            intake.cancelled = True
+        self._learn(noticed, intake)
+        return result
+
+    # --- what an entry says about the rest ---
+
+    def _progress(self, lane: Lane | None = None) -> Progress:
+        """The state once an entry of this lane is stored. It also brings the gaps up to date."""
+        recorder, unstored = self._recorder, self._unstored(lane is Lane.BACKLOG)
+        if recorder is None or not self._scanned:
+            return Progress(*(recorder.completeness[1:] if recorder else (0, NEVER_SCANNED)), 0, unstored)
+        now_us = self._primary.now_us()
+        recorder.gaps.update(self._observed(), min([now_us, *(each.at_us for each in self._round)]), now_us)
+        is_sent = lane is Lane.BACKLOG or self._is_backlog_sent
+        pending = self._backlog.files - (len(self._from_backlog) if is_sent else 0)
+        stamps = [self._observer.complete_to, *self._observer.noticed.stamps()]
+        stamps += self._round if lane is not Lane.ROUND else ()
+        stamps += [self._backlog.earliest] if pending and self._backlog.earliest else []
+        positions, unreadable = [each.after for each in stamps], self._condition.unreadable
+        if unreadable and recorder.completeness.pending > 0:
+            positions.append(recorder.completeness.up_to)  # a scan gives these paths later stamps
+        else:
+            positions += [change.stamp.after for change, _ in unreadable.values()]
+        return Progress(min(positions), pending + len(unreadable), min(each.earliest_us for each in stamps), unstored)
+
+    def _observed(self) -> Observed:
+        source, busy = self._set.source, self._condition.busy
+        return Observed(
+            *(self._absence.state if self._absence else ((), ())),
+            mass_change=self._condition.mass_change,
+            links=source.links.found.copy() if isinstance(source, Folder) else {},
+            still_open=self._observer.still_open(),
+            deferred=frozenset(busy.deferred),
+            small_busy=frozenset(busy.small),
+            is_scanned=not self._set.waits,
+        )
 
     def _unstored(self, from_backlog: bool) -> tuple[Unstored, ...]:
         source, taken = self._set.source, () if from_backlog or self._is_backlog_sent else self._from_backlog
@@ -343,17 +442,3 @@ class Keeper:
             still_open=self._observer.still_open(),
             left_out=dict(source.left_out) if isinstance(source, Folder) else {},
         )
-
-    def _completeness(self, from_backlog: int) -> tuple[int, int]:
-        """The position and the number of pending changes, once an entry with this many of the backlog is stored."""
-        if not self._scanned and self._recorder is not None:
-            return self._recorder.completeness.up_to, self._recorder.completeness.pending
-        pending = self._backlog.files - (len(self._from_backlog) if self._is_backlog_sent else from_backlog)
-        stamps = [*self._observer.noticed.stamps(), *(self._round if from_backlog else ())]
-        stamps += [self._backlog.earliest] if pending and self._backlog.earliest else []
-        up_to, unreadable = self._observer.complete_to, self._condition.unreadable
-        if unreadable and self._recorder is not None and self._recorder.completeness.pending > 0:
-            up_to = min(up_to, self._recorder.completeness.up_to)  # a scan gives these paths later stamps
-        else:
-            stamps += [change.stamp for change, _ in unreadable.values()]
-        return min([up_to, *(each.after for each in stamps)]), pending + len(unreadable)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import select
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -61,34 +61,37 @@ def mounted_within(path: Path) -> list[Path]:
     return [each.place for each in own_mounts() if each.place.is_relative_to(real)]
 
 
-def mounts_of(path: Path, table: bytes | None = None) -> dict[Path, tuple[bytes, str]]:
-    """The mount that has the path, and those below it, each with its id and its type."""
+def mounts_of(path: Path, table: bytes | None = None) -> list[Mount]:
+    """The mount that has the path, and the uppermost one at each place below it."""
     real, mounts = Path(os.path.realpath(path)), own_mounts() if table is None else parse_mounts(table)
     own = mount_with(real, mounts)
-    return {each.place: (each.id, each.kind) for each in mounts if each is own or each.place.is_relative_to(real)}
+    return list({each.place: each for each in mounts if each is own or each.place.is_relative_to(real)}.values())
 
 
 def remote_file_system(path: Path, table: bytes | None = None) -> str:
     """The type of a file system at or below this path on which changes cannot be watched; "" if there is none."""
-    return next((kind for _, kind in mounts_of(path, table).values() if _REMOTE.fullmatch(kind)), "")
+    return next((each.kind for each in mounts_of(path, table) if _REMOTE.fullmatch(each.kind)), "")
 
 
 class MountWatch:
-    """Notices a mount inside a watched folder, for which inotify has no event."""
+    """Notices a mount at, above or inside some folders, for which inotify has no event. ``paths``: gives them."""
 
-    def __init__(self, path: Path) -> None:
-        self._path = path
+    def __init__(self, paths: Callable[[], Iterable[Path]]) -> None:
+        self._paths = paths
         self._table = _TABLE.open("rb")
         self._poll = select.poll()
         self._poll.register(self._table, select.POLLPRI)
-        self._mounts = mounts_of(path)
+        self._mounts = self._read()
 
     def changed(self) -> bool:
         """Whether the mounts differ from those at the last call."""
         if not self._poll.poll(0):
             return False
-        before, self._mounts = self._mounts, mounts_of(self._path)
+        before, self._mounts = self._mounts, self._read()
         return before != self._mounts
 
     def close(self) -> None:
         self._table.close()
+
+    def _read(self) -> list[list[Mount]]:
+        return [mounts_of(each) for each in self._paths()]

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
-from threefold.engine.files.changes import Noticed, Stamp
+from threefold.engine.files.changes import Noticed, Stamp, is_within
 from threefold.engine.files.condition import Condition
 from threefold.engine.files.folder import Folder
 from threefold.engine.files.source import Source
@@ -19,10 +19,11 @@ from threefold.storage.files.choice import Forks
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import microseconds
 
-OPEN_S: Final = 10.0  # a file that stays open is stored this often
-_NAMED_OPEN_S: Final = 2.0  # after this, the stores get its name; most files are closed sooner
+OPEN_S: Final = 10.0  # a file that stays open, or a large busy one, is stored this often
+_STAYS_OPEN_S: Final = 600.0  # without a write; truncate(2) is a write that no close follows
+_NAMED_OPEN_S: Final = 2.0  # after this, it is a gap; most files are closed sooner
 _RETRY_S: Final = 60.0  # for unreadable paths
-_FULL_SCAN_S: Final = 3600.0  # finds writes through a mapping, or through another hard link
+_FULL_SCAN_S: Final = 3600.0  # finds the writes without an event, as through a mapping
 _PAUSE_AFTER_S: Final = 1.0
 _DOUBT_NS: Final = 2_000_000_000  # the coarsest clock of a file system
 
@@ -31,7 +32,7 @@ _DOUBT_NS: Final = 2_000_000_000  # the coarsest clock of a file system
 class ProtectedSet:
     """``waits``: the source is a `Folder` that is watched. Otherwise it is scanned every ``scan_s``.
 
-    ``store_all``: upload every file again at the start, because the stores have lost content.
+    ``store_all``: upload every file again at the start, because the stores have lost content. ``accept``: the setting.
     """
 
     stores: SetStores
@@ -41,6 +42,7 @@ class ProtectedSet:
     scan_s: float = 10.0
     store_all: bool = False
     gate: FeatureGate = allow_all
+    accept: Sequence[str] = ()
 
     @property
     def name(self) -> str:
@@ -62,6 +64,21 @@ class Primary:
         return microseconds(self.clock.now()) + self.ahead_us
 
 
+class _Point(NamedTuple):
+    """A position in the WAL, and a time by the primary's clock."""
+
+    position: int
+    time_us: int
+
+
+class _Writes(NamedTuple):
+    """When a file that is still open was first and last written to. ``first_us`` is by the primary's clock."""
+
+    first_us: int
+    first: float
+    last: float
+
+
 class Observer:
     """``position``: what had arrived when the queue was last empty."""
 
@@ -76,28 +93,30 @@ class Observer:
         self._watch: Watch | None = None
         self._held = Noticed()  # during a pause
         self._paused_at: float | None = None
-        self._open: dict[bytes, tuple[Stamp, float]] = {}
-        self._stored_open: dict[bytes, float] = {}  # when each was last stored
+        self._deferred: dict[bytes, tuple[Stamp, float]] = {}  # the changes of open and busy files, and since when
+        self._open: dict[bytes, _Writes] = {}
+        self._collected_us = 0
         self._doubt_ns = 0
         self._scan_began = 0.0
-        self._scan_position = self._scanned_to = 0  # at the start of the last scan, and of the last finished one
+        self._scan_start = self._scanned_to = _Point(0, 0)  # of the last scan, and of the last finished one
         self._next_scan = self._next_retry = float("inf")
 
     @property
-    def complete_to(self) -> int:
-        """Every change from before this position has been noticed."""
+    def complete_to(self) -> Stamp:
+        """The earliest stamp that a change can have which has not been noticed."""
         if not self._set.waits:
-            return self._scanned_to
-        return min((each.after for each in self._held.stamps()), default=self.position)
+            return Stamp(*self._scanned_to)
+        return min(self._held.stamps(), default=Stamp(self.position, self._collected_us))
 
-    def begin(self, complete_to: int, last_change_ns: int, on_event: Callable[[], None]) -> None:
-        """Begin with a scan. ``on_event`` has to call `collect`. Raises ThreefoldError."""
+    def begin(self, complete_to: Stamp, last_change_ns: int, on_event: Callable[[], None]) -> int:
+        """Begin with a scan, and return its time. ``on_event`` has to call `collect`. Raises ThreefoldError."""
         if self._set.waits and isinstance(self._set.source, Folder):
             self._watch = Watch(self._set.source)
             asyncio.get_running_loop().add_reader(self._watch.fileno(), on_event)
-        self._scanned_to, self._doubt_ns = complete_to, last_change_ns - _DOUBT_NS
+        self._scanned_to, self._doubt_ns = _Point(*complete_to[:2]), last_change_ns - _DOUBT_NS
         self._next_retry = self._clock.monotonic() + _RETRY_S
         self._request_scan(self.noticed)
+        return self._scan_start.time_us
 
     def close(self) -> None:
         watch, self._watch = self._watch, None
@@ -105,14 +124,13 @@ class Observer:
             asyncio.get_running_loop().remove_reader(watch.fileno())
             watch.close()
 
-    def root_exists(self) -> bool:
-        source = self._set.source
-        return not isinstance(source, Folder) or source.identity() is not None
-
     def pause(self) -> None:
         self._paused_at = self._clock.monotonic() + _PAUSE_AFTER_S
         if not self._set.waits:
             self._request_scan(self.noticed)
+        while self._deferred:  # a planned switch waits until everything is stored
+            path, (stamp, _) = self._deferred.popitem()
+            self.noticed.add(path, stamp.unwatched())
 
     def resume(self) -> None:
         self._paused_at = None
@@ -126,12 +144,14 @@ class Observer:
         """Empty the kernel's queue, and only then take over the primary's position."""
         watch, position = self._watch, self._primary.position
         if watch is not None:
+            self._collected_us = self._primary.now_us()
             events = watch.read()
             if watch.blind and position > self.position:
                 events += [(path, Happened.TREE) for path in watch.take_blind()]
             if events:
                 paused = self._is_paused()
-                stamp = Stamp(self.position, self._primary.now_us(), watched=not paused)
+                stamp = Stamp(self.position, self._primary.now_us())
+                stamp = stamp.unwatched() if paused else stamp
                 for path, happened in events:
                     self._note(self._held if paused else self.noticed, path, happened, stamp)
         self.position = position
@@ -157,7 +177,7 @@ class Observer:
 
     def scanned(self, seconds: float) -> None:
         """A scan of the whole set has ended."""
-        self._scanned_to = self._scan_position
+        self._scanned_to = self._scan_start
         self._next_scan = self._clock.monotonic() + (_FULL_SCAN_S if self._set.waits else self._set.scan_s)
         self._measure(seconds)
 
@@ -169,14 +189,10 @@ class Observer:
             self.scan_seconds = round(1.2 * measured + 0.5, 1)
 
     def take_unannounced(self, *, scan: bool) -> Noticed:
-        """Of a watched set: files that stay open, those that were unreadable, and with ``scan`` rarely everything."""
+        """Of a watched set: the paths that were unreadable, and with ``scan`` rarely everything."""
         found, now = Noticed(), self._clock.monotonic()
         if self._watch is None or self._is_paused():
             return found
-        for path in [path for path, (_, since) in self._open.items() if now - since >= OPEN_S]:
-            found.add(path, self._open.pop(path)[0]._replace(watched=False))
-            self._stored_open[path] = now
-        self._stored_open = {path: at for path, at in self._stored_open.items() if now - at < OPEN_S}
         if now >= self._next_retry:
             self._next_retry = now + _RETRY_S
             for path, (change, _) in self._condition.unreadable.items():
@@ -186,10 +202,22 @@ class Observer:
             self.scanned(0)
         return found
 
-    def still_open(self) -> set[bytes]:
-        """The files whose last writes the stores may lack. One that is written all the time stays among them."""
+    def take_deferred(self) -> Noticed:
+        """The open and the busy files that are due to be stored."""
+        found, now = Noticed(), self._clock.monotonic()
+        self._open = {path: writes for path, writes in self._open.items() if now - writes.last < _STAYS_OPEN_S}
+        for path in [path for path, (_, since) in self._deferred.items() if now - since >= OPEN_S]:
+            (self._held if self._is_paused() else found).add(path, self._deferred.pop(path)[0].unwatched())
+        return found
+
+    def defer(self, path: bytes, stamp: Stamp) -> None:
+        """Store a change later, without making commits wait for it."""
+        self._deferred.setdefault(path, (stamp, self._clock.monotonic()))
+
+    def still_open(self) -> dict[bytes, int]:
+        """The files that are written to and stay open, each with the time of its first write."""
         now = self._clock.monotonic()
-        return {path for path, (_, since) in self._open.items() if now - since >= _NAMED_OPEN_S} | {*self._stored_open}
+        return {path: writes.first_us for path, writes in self._open.items() if now - writes.first >= _NAMED_OPEN_S}
 
     def scan_soon(self) -> None:
         self._next_scan = min(self._next_scan, self._clock.monotonic())
@@ -198,19 +226,26 @@ class Observer:
         return self._paused_at is not None and self._clock.monotonic() >= self._paused_at
 
     def _request_scan(self, into: Noticed) -> None:
-        into.add_tree(b"", Stamp(self._scanned_to, self._primary.now_us(), watched=False))
-        self._scan_position, self._scan_began = self.position, self._clock.monotonic()
+        self._scan_start, self._scan_began = _Point(self.position, self._primary.now_us()), self._clock.monotonic()
+        into.add_tree(b"", Stamp(self._scanned_to.position, self._scan_start.time_us, False, self._scanned_to.time_us))
         self._next_scan = self._clock.monotonic() + (_FULL_SCAN_S if self._set.waits else self._set.scan_s)
 
     def _note(self, into: Noticed, path: bytes, happened: Happened, stamp: Stamp) -> None:
         if happened is Happened.WRITTEN:
             into.is_open(path)
-            self._open.setdefault(path, (stamp, self._clock.monotonic()))
+            self.defer(path, stamp)
+            now = self._clock.monotonic()
+            self._open[path] = (self._open.get(path) or _Writes(stamp.at_us, now, now))._replace(last=now)
         elif happened is Happened.TREE or (happened is Happened.ATTRIBUTES and path in self._condition.unreadable):
             into.add_tree(path, stamp)
+            # The close of such a file has another path now, or was lost. Its next write notes it again.
+            self._open = {each: writes for each, writes in self._open.items() if not is_within(each, {path})}
+        elif path in self._condition.busy.deferred and self._paused_at is None:
+            self._open.pop(path, None)
+            self.defer(path, stamp)
         elif happened is Happened.CLOSED:
             self._open.pop(path, None)
-            self._stored_open.pop(path, None)
+            self._deferred.pop(path, None)
             into.add(path, stamp)
-        elif path not in self._open:
+        elif path not in self._deferred:
             into.add(path, stamp, created=happened is Happened.CREATED)

@@ -6,11 +6,15 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from typing import Final
+from dataclasses import replace
+from enum import Enum, auto
+from typing import Final, NamedTuple
 
 from threefold.engine.files.batch import Batch, Read, Reading
 from threefold.engine.files.changes import Change
 from threefold.engine.files.condition import Condition
+from threefold.engine.files.dating import time_of_change
+from threefold.engine.files.gaps import GapBook
 from threefold.engine.files.observer import Primary, ProtectedSet
 from threefold.engine.files.stored import StoredFiles
 from threefold.kernel.errors import ThreefoldError, Unavailable
@@ -34,10 +38,28 @@ _JOURNAL_BYTES: Final = 512 * 2**20
 _COMPACTION_RETRY_S: Final = 60.0
 
 
-class Recorder:
-    """``completeness``: as last stored. ``last_change_ns``: the newest ctime that the stores had at the start.
+class Lane(Enum):
+    """What an entry comes from. Only a round makes commits wait."""
 
-    ``list_unstored``: gives the paths that an entry names; its argument says whether the entry is from the backlog.
+    ROUND = auto()
+    BACKLOG = auto()
+    DEFERRED = auto()  # open and busy files
+
+
+class Progress(NamedTuple):
+    """What is stored together with an entry. The fields are as in `Completeness` and `Entry`."""
+
+    up_to: int
+    pending: int
+    known_us: int
+    unstored: tuple[Unstored, ...]
+
+
+class Recorder:
+    """Writes the entries of one run.
+
+    ``completeness``: as last stored. ``last_change_ns``: the newest ctime that the stores had at the start.
+    ``summary``: of the journal at the start.
     """
 
     def __init__(
@@ -55,7 +77,8 @@ class Recorder:
         self.stored = StoredFiles(catalogue.table, lines, writer.run, trusted=trusted)
         self.completeness = catalogue.summary.completeness[moment.line]
         self.last_change_ns = 0
-        self.list_unstored: Callable[[bool], tuple[Unstored, ...]] = lambda _: ()
+        self.summary = catalogue.summary
+        self.gaps = GapBook(protected.name, protected.location, protected.accept, self.summary, writer.run, moment.line)
         self._unstored = catalogue.summary.unstored.get(moment.line, ())
         self._set = protected
         self._primary = primary
@@ -69,6 +92,17 @@ class Recorder:
     @property
     def settled(self) -> bool:
         return self.writer.settled == self.writer.sent
+
+    @property
+    def known_us(self) -> int:
+        """The time up to which the earlier runs have stored every change; 0 if there is none.
+
+        An earlier build did not record it. Its newest file is then the best evidence.
+        """
+        if self.summary.known_us or self.completeness.pending or not self.last_change_ns:
+            return min(self.summary.known_us, self._primary.now_us())
+        began_us = min(each.began_us for each in self.summary.branches.values())
+        return min(max(began_us, self.last_change_ns // 1000 + self._primary.ahead_us), self._primary.now_us())
 
     @property
     def unsettled_since(self) -> float | None:
@@ -96,7 +130,7 @@ class Recorder:
                 other.compared.update(trees)
 
     async def append(
-        self, batch: Batch, uploads: Uploads, completeness: Callable[[int], tuple[int, int]], from_backlog: int = 0
+        self, batch: Batch, uploads: Uploads, lane: Lane, progress: Callable[[Lane], Progress]
     ) -> list[Change]:
         """Send the batch as an entry, if it says anything new. Returns the changes that have to be read again."""
         entry, own_pack = await batch.packer.entry(Entry())
@@ -105,31 +139,39 @@ class Recorder:
         # Nothing is awaited from here on, so the entry is checked against exactly the entries before it.
         again = batch.outdated()
         self._note_unreadable(batch)
-        for other in self._batches if not from_backlog else ():
+        for other in self._batches if lane is Lane.ROUND else ():
             if other is not batch:  # it may have read a file that is gone by now
                 other.replaced.update(batch.examined)
-        up_to, pending = completeness(from_backlog)
+        records = self._record(batch)
+        up_to, pending, known_us, unstored = progress(lane)
         now = Completeness(self.completeness.line, min([up_to, *(each.stamp.after for each in again)]), pending)
-        unstored, before = self.list_unstored(bool(from_backlog)), self.completeness.pending
+        known_us, before = min([known_us, *(each.stamp.earliest_us for each in again)]), self.completeness.pending
         renamed = [each for each in unstored if each.pending] != [each for each in self._unstored if each.pending]
-        if batch.reads or renamed or bool(pending) != bool(before) or before < 0 <= pending:
-            records = self._record(batch)
+        if records or renamed or self.gaps.has_news or bool(pending) != bool(before) or before < 0 <= pending:
             healed = () if pending else tuple((key, self._primary.now_us()) for key in self._lost)
             self._lost = self._lost if pending else []
             entry = Entry(
                 records, entry.chunks, entry.containers, completeness=(now,), healed=healed, unstored=unstored
             )
-            self._send(entry, own_pack, batch.packer)
+            self._send(replace(entry, known_us=known_us), own_pack, batch.packer)
         return again
 
-    async def name_unstored(self) -> None:
-        """Send an entry if the paths that the stores lack have changed without one."""
-        if self.list_unstored(False) != self._unstored:
+    async def record_gaps(self, progress: Callable[[], Progress]) -> None:
+        """Send an entry if the gaps, or the paths that the stores lack, have changed without one."""
+        if progress().unstored != self._unstored or self.gaps.has_news:
             await self.writer.wait_for_room()
-            self._send(Entry(completeness=(self.completeness,), unstored=self.list_unstored(False)))
+            self._send(Entry(completeness=(self.completeness,), unstored=progress().unstored))
+
+    async def record_stop(self, progress: Callable[[], Progress]) -> None:
+        """Store the position and the time at which the agent ends. The next run's scan finds the later changes."""
+        await self.writer.wait_for_room()
+        up_to, pending, known_us, unstored = progress()
+        now = Completeness(self.completeness.line, up_to, pending)
+        self._send(Entry(completeness=(now,), unstored=unstored, known_us=known_us, stopped=True))
+        await self.writer.wait_for_slots(self.writer.sent)
 
     def _send(self, entry: Entry, own_pack: bytes = b"", packer: Packer | None = None) -> None:
-        self._bytes += self.writer.append(entry, own_pack, packer)
+        self._bytes += self.writer.append(self.gaps.added_to(entry), own_pack, packer)
         self._sent_at.append((self.writer.sent, self._primary.clock.monotonic()))
         self._entries, self.completeness, self._unstored = self._entries + 1, entry.completeness[0], entry.unstored
 
@@ -163,8 +205,10 @@ class Recorder:
             self._condition.cannot_read(*each)
 
     def _record(self, batch: Batch) -> bytes:
+        if not batch.reads:
+            return b""
         reads, now_us = batch.reads.values(), self._primary.now_us()
-        versions = list(map(self._stamped, reads))
+        versions = [self._stamped(each, now_us) for each in reads]
         for read, version in zip(reads, versions, strict=True):
             self._condition.stored(version, read.previous, now_us, moved=bool(read.reused))
         records = b"".join(map(encode, versions))
@@ -176,11 +220,10 @@ class Recorder:
             other.released.update(released - named)
         return records
 
-    def _stamped(self, read: Read) -> Version:
+    def _stamped(self, read: Read, now_us: int) -> Version:
         stamp, version, previous = read.change.stamp, read.version, read.previous
-        changed_us = stamp.at_us
-        if not stamp.watched and version.ctime_ns:
-            changed_us = min(version.ctime_ns // 1000 + self._primary.ahead_us, self._primary.now_us())
+        ahead_us = self._primary.ahead_us
+        changed_us = time_of_change(stamp, version, previous, read.folders, ahead_us=ahead_us, now_us=now_us)
         after = max(stamp.after, previous.after if previous else 0)
         origin = self.writer.run, self.completeness.line, after, self._primary.position, changed_us, stamp.watched
         return Version(*version[:12], *origin, *version[-2:])

@@ -189,7 +189,8 @@ class Writer:
     @cached_property
     def _mounted(self) -> set[bytes]:
         real = Path(os.path.realpath(self._target.parent), self._target.name)
-        return {bytes(each.relative_to(real.parent)) for each in mounts_of(real) if each.is_relative_to(real)}
+        places = (each.place for each in mounts_of(real))
+        return {bytes(each.relative_to(real.parent)) for each in places if each.is_relative_to(real)}
 
     def _begin_in_place(self, folders: Folders, path: bytes, version: Version, *, replaces: bool) -> bool:
         """Empty a mounted file if it may be replaced, or has only what an interrupted restore has written."""

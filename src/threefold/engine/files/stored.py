@@ -40,8 +40,14 @@ class StoredFiles:
         """Whether the stores have its content."""
         return self._trusted or version.run == self._run
 
-    def has_files(self) -> bool:
-        return any(versions.stat_of(record)[0] == Kind.FILE for _, record in self._walk(b""))
+    def files(self, tree: bytes) -> Iterator[bytes]:
+        """The paths of the regular files at and below a path."""
+        return (key.replace(b"\0", b"/") for key, record in self._walk(tree) if record[versions.KIND_AT] == Kind.FILE)
+
+    def with_inode(self, inode: int) -> list[Version]:
+        """The files that were stored with this inode number: the names of a hard link."""
+        current = map(self.current, self._table.paths_with_inode(inode))
+        return [each for each in current if each and (each.kind, each.inode) == (Kind.FILE, inode)]
 
     def totals(self) -> tuple[int, int, int]:
         """The number of files, their bytes, and their newest ctime."""

@@ -22,10 +22,13 @@ _FORMAT: Final = DocumentFormat("files beacon")
 
 
 class FilesProblemKind(StrEnum):
-    ROOT_MISSING = "root-missing"  # the set's path is absent or empty; the stored files stay as they were
+    ROOT_MISSING = "root-missing"  # a path or a volume is absent, or is another one; the stored files are kept
     UNREADABLE = "unreadable"  # these files are not protected
     TOO_FEW_WATCHES = "too-few-watches"  # commits wait for a scan of the folders without a watch
     MASS_CHANGE = "mass-change"  # many files were deleted or rewritten within a short time
+    LINK_OUT = "link-out"  # the files behind a link are not protected
+    OPEN_FILE = "open-file"  # commits do not wait for a file that stays open
+    BUSY_FILE = "busy-file"  # commits do not wait for a large file that changes all the time
     FAILING = "failing"  # nothing is stored now: the stores do not answer, or the agent's disk is full
 
 
@@ -46,6 +49,7 @@ class SetStatus:
     the set is scanned, and a change is stored within ``scan_seconds``: the pause and the measured time of a scan.
     ``files``, ``bytes``: the stored ones. ``pending_*``: changes that commits do not wait for, and that are not
     stored yet. ``store_seconds``: the longest measured time from a change until it was stored, among recent ones.
+    ``accepted``: the gaps that the settings accept. ``notes``: advice about files that are fully protected.
     """
 
     name: str
@@ -62,6 +66,8 @@ class SetStatus:
     pending_paths: tuple[str, ...] = ()  # the first few, escaped
     first_copy: bool = False  # the pending files were never stored
     problems: tuple[FilesProblem, ...] = ()
+    accepted: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,5 +114,5 @@ def _status(record: Mapping[str, Any]) -> AgentStatus:
 
 def _set(record: Mapping[str, Any]) -> SetStatus:
     problems = tuple(FilesProblem(**known_fields(FilesProblem, each)) for each in record["problems"])
-    tuples = {"problems": problems, "pending_paths": tuple(record["pending_paths"])}
-    return SetStatus(**known_fields(SetStatus, record) | tuples)
+    texts = {name: tuple(record.get(name, ())) for name in ("pending_paths", "accepted", "notes")}
+    return SetStatus(**known_fields(SetStatus, record) | texts | {"problems": problems})

@@ -22,10 +22,13 @@ _LAG: Final = "lag"
 _ENDED: Final[dict[str, str]] = {
     _LAG: "their lag is within max_files_lag again",
     Cause.NOT_AWAITED: "commits wait for their agent again",
-    FilesProblemKind.ROOT_MISSING: "their path is back",
+    FilesProblemKind.ROOT_MISSING: "no stored file is missing any more",
     FilesProblemKind.UNREADABLE: "the agent can read all of them again",
     FilesProblemKind.TOO_FEW_WATCHES: "all folders are watched again",
-    FilesProblemKind.MASS_CHANGE: "there was no further mass change",
+    FilesProblemKind.MASS_CHANGE: "their mass change was accepted",
+    FilesProblemKind.LINK_OUT: "no link leads out of the set any more",
+    FilesProblemKind.OPEN_FILE: "no file stays open any more",
+    FilesProblemKind.BUSY_FILE: "no large file changes all the time any more",
     FilesProblemKind.FAILING: "the agent stores them again",
 }
 

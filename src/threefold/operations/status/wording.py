@@ -93,7 +93,8 @@ def state_text(assessment: Assessment) -> str:
 def protected_text(status: ProtectionStatus) -> str:
     """What is true of a system without a fault."""
     if status.files and not status.applications:
-        return f"{PROTECTED_TEXT}, with its files ({', '.join(each.wanted.name for each in status.files)})"
+        accepted = ", except the accepted gaps" * any(each.status.accepted for each in status.files if each.status)
+        return f"{PROTECTED_TEXT}, with its files ({', '.join(each.wanted.name for each in status.files)}){accepted}"
     names = " and ".join(dict.fromkeys(each.preset.name for each in status.applications))
     return f"{PROTECTED_TEXT}, but the files of {names} are not" if names else PROTECTED_TEXT
 

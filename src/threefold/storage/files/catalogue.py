@@ -20,6 +20,7 @@ from threefold.kernel.time_text import iso
 from threefold.storage.files import object_keys, objects
 from threefold.storage.files.choice import Chooser, Chosen, Moment, as_tree, lineage
 from threefold.storage.files.journal import WINDOW, RewoundError, Slot, copies_of, read_journal
+from threefold.storage.files.notices import Notice, NoticeKind
 from threefold.storage.files.objects import ChunkRow, Container, Entry, Manifest, Place, Summary, Unstored
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import Version, decode, microseconds, split, time_of
@@ -49,6 +50,7 @@ class Catalogue:
         self.tail: deque[Slot] = deque(maxlen=WINDOW)  # the last of these in the head, without their settled ones
         self._pieces: set[int] = set()  # the containers of the manifest's pieces
         self._changed: set[bytes] | None = None
+        self._unseen: dict[int, Notice] | None = None  # by run; None until it is needed
 
     def close(self) -> None:
         self.table.close()
@@ -121,6 +123,15 @@ class Catalogue:
             return []
         paths = self.summary.unstored.get(state.line, ())
         return [each for each in paths if (state.up_to < moment.end if each.pending else moment.at is None)]
+
+    def unseen_period(self, version: Version) -> Notice | None:
+        """The period without an agent after which this version was found. It has changed at any time in it."""
+        if version.watched:
+            return None
+        if self._unseen is None:
+            self._unseen = {each.run: each for each in self.summary.notices.values() if each.kind == NoticeKind.UNSEEN}
+        period = self._unseen.get(version.run)
+        return period if period and version.changed_us <= period.until_us else None
 
     def place(self, name: bytes) -> Place:
         """Raises NotFound."""
@@ -212,7 +223,7 @@ class Catalogue:
         if slot.entry is None:
             self.summary.lost.setdefault(object_keys.slot_key(self.stores.name, slot.run, slot.slot), 0)
         self.summary.add(slot.run, slot.slot, entry)
-        self.entries += 1
+        self.entries, self._unseen = self.entries + 1, None
         while self.tail and _settles(slot, self.tail[0]):
             self.tail.popleft()
         self.tail.append(slot)

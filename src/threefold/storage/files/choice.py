@@ -10,9 +10,10 @@ that was made after c was confirmed. The queue was empty after c had arrived, so
 version with ``after < c`` is the content at c. A change that overlaps the commit can be on either side.
 
 A scan finds changes that the queue missed, and stamps them with the last position before which nothing was missed. That
-keeps ``after < c``, but can be long before the change. So the version of a scan does not *replace* another for a time
-before its ctime. It still counts for a path that would be missing otherwise, and for the end of the log. Apart from
-this, times only add files: those that the application deletes before their row, or writes after it.
+keeps ``after < c``, but can be long before the change. So the version of a scan does not *replace* another before
+the estimated time of its change, and a recovery names it as in doubt. It still counts for a path that would be missing
+otherwise, and for the end of the log. Apart from this, times only add files: those that the application deletes before
+their row, or writes after it.
 
 **Histories.** Positions are comparable only within one history. Each line (part and timeline) on which an agent has run
 is a `Branch`. It inherits its parent's versions up to the position where the histories separate, and only those of

@@ -21,6 +21,7 @@ from threefold.storage.files import version as versions
 from threefold.storage.files.catalogue import Catalogue, newer_manifest, open_catalogue
 from threefold.storage.files.choice import Horizon, Retention
 from threefold.storage.files.journal import read_journal
+from threefold.storage.files.notices import NoticeKind
 from threefold.storage.files.objects import ChunkRow, Container, Manifest
 from threefold.storage.files.packing import Packer
 from threefold.storage.files.set_stores import SetStores, read_groups
@@ -81,8 +82,13 @@ def _drop_versions(catalogue: Catalogue, horizon: Horizon | None) -> int:
             table.add(b"".join(map(versions.encode, kept)))
         table.write("INSERT INTO used VALUES (?)", [(name,) for each in kept for name in each.chunks])
     table.query("DELETE FROM chunks WHERE name NOT IN used")
+    notices, horizon_us = catalogue.summary.notices, versions.microseconds(horizon.time)
+    for each in [
+        each for each in notices.values() if 0 < each.until_us < horizon_us and each.kind != NoticeKind.UNSEEN
+    ]:
+        del notices[each.identity]  # an unseen period stays, because it dates the versions that are kept
     if dropped:
-        expired = horizon.line, horizon.lsn, versions.microseconds(horizon.time)
+        expired = horizon.line, horizon.lsn, horizon_us
         catalogue.summary.expired = max(expired, catalogue.summary.expired)
     return dropped
 

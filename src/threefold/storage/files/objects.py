@@ -24,6 +24,7 @@ from threefold.kernel.keys import Keyring
 from threefold.kernel.sealed_document import open_object, seal_object
 from threefold.storage.files import object_keys
 from threefold.storage.files.choice import Branch
+from threefold.storage.files.notices import Notice, Notices, Volume, add_notices
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault import validation
 from threefold.storage.vault.chunker import CHUNK_ID_BYTES
@@ -85,7 +86,9 @@ class Entry:
     ``settled``: the slots of its run that were on two stores when it was sent. ``packs``: later entries of its run name
     no pack with a lower count. ``follows``, in slot 0: the previous run, and how many of its slots count.
     ``healed``: lost entries after which everything was stored again, with the time of that.
-    ``unstored``: the first such paths, on the line of the last ``completeness``.
+    ``unstored``: the first such paths, on the line of the last ``completeness``. ``known_us``: every change from before
+    this time is stored; 0 if that is unknown. ``stopped``: the agent ends with this entry. ``notices``: the new and
+    changed ones. ``volumes``: all of them, or None if they are unchanged.
     """
 
     versions: bytes = b""
@@ -99,6 +102,10 @@ class Entry:
     follows: tuple[int, int] = (0, 0)
     healed: tuple[tuple[str, int], ...] = ()
     unstored: tuple[Unstored, ...] = ()
+    known_us: int = 0
+    stopped: bool = False
+    notices: tuple[Notice, ...] = ()
+    volumes: tuple[Volume, ...] | None = None
 
 
 @dataclass(slots=True)
@@ -115,6 +122,10 @@ class Summary:
     lost: dict[str, int] = field(default_factory=dict)  # entries that no store has → when healed, or 0
     expired: tuple[int, int, int] = (0, 0, 0)  # line, position and time before which versions were dropped
     unstored: dict[int, tuple[Unstored, ...]] = field(default_factory=dict)  # by line
+    known_us: int = 0
+    stopped: bool = False
+    notices: Notices = field(default_factory=dict)
+    volumes: tuple[Volume, ...] = ()
 
     def add(self, run: int, slot: int, entry: Entry) -> None:
         self.run, self.count, self.packs = run, slot + 1, entry.packs
@@ -123,6 +134,10 @@ class Summary:
         self.completeness |= {each.line: each for each in entry.completeness}
         self.unstored |= {each.line: entry.unstored for each in entry.completeness[-1:]}
         self.lost |= dict(entry.healed)
+        self.known_us = entry.known_us or self.known_us
+        self.stopped = entry.stopped if entry.completeness else self.stopped
+        self.volumes = self.volumes if entry.volumes is None else entry.volumes
+        add_notices(self.notices, entry.notices)
         if slot == 0 and entry.follows[0]:
             self.ends[entry.follows[0]] = entry.follows[1]
 
@@ -165,6 +180,10 @@ def encode_entry(entry: Entry, pack: bytes, key: str, keyring: Keyring, nonce: b
         "follows": entry.follows,
         "healed": entry.healed,
         "unstored": entry.unstored,
+        "known": entry.known_us,
+        "stopped": entry.stopped,
+        "notices": entry.notices,
+        "volumes": entry.volumes,
         "chunks": len(entry.chunks),
     }
     return _encode(record, entry.chunks + entry.versions, key, keyring, nonce) + pack
@@ -185,6 +204,10 @@ def encode_manifest(manifest: Manifest, key: str, keyring: Keyring, nonce: bytes
         "completeness": list(summary.completeness.values()),
         "lost": summary.lost,
         "unstored": list(summary.unstored.items()),
+        "known": summary.known_us,
+        "stopped": summary.stopped,
+        "notices": list(summary.notices.values()),
+        "volumes": summary.volumes,
         "expired": summary.expired,
         "ends": list(summary.ends.items()),
         "containers": manifest.containers,
@@ -219,6 +242,10 @@ def decode_slot(key: str, body: bytes, keyring: Keyring) -> Entry | Seal:
         follows=tuple(record["follows"]),
         healed=tuple(map(tuple, record["healed"])),
         unstored=tuple(map(Unstored._make, record.get("unstored", ()))),
+        known_us=record.get("known", 0),
+        stopped=record.get("stopped", False),
+        notices=tuple(map(Notice._make, record.get("notices", ()))),
+        volumes=None if record.get("volumes") is None else tuple(map(Volume._make, record["volumes"])),
     )
 
 
@@ -237,6 +264,10 @@ def decode_manifest(key: str, body: bytes, keyring: Keyring) -> Manifest:
         lost=record["lost"],
         expired=tuple(record["expired"]),
         unstored={line: tuple(map(Unstored._make, paths)) for line, paths in record.get("unstored", ())},
+        known_us=record.get("known", 0),
+        stopped=record.get("stopped", False),
+        notices={each.identity: each for each in map(Notice._make, record.get("notices", ()))},
+        volumes=tuple(map(Volume._make, record.get("volumes", ()))),
     )
     containers = tuple(Container(*each) for each in record["containers"])
     return Manifest(summary, containers, pieces[: record["versions"]], pieces[record["versions"] :])
@@ -278,6 +309,10 @@ def joined(entries: Sequence[Entry]) -> Entry:
             completeness=found.completeness + entry.completeness,
             source=entry.source or found.source,
             unstored=entry.unstored if entry.completeness else found.unstored,
+            known_us=entry.known_us or found.known_us,
+            stopped=entry.stopped if entry.completeness else found.stopped,
+            notices=found.notices + entry.notices,
+            volumes=found.volumes if entry.volumes is None else entry.volumes,
         )
     return found
 

@@ -12,6 +12,7 @@ import struct
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from enum import IntEnum
+from hashlib import sha256
 from typing import Final, NamedTuple
 
 from threefold.kernel.errors import Damaged
@@ -51,7 +52,8 @@ class Version(NamedTuple):
 
     The change happened after the agent had received the WAL up to ``after`` on ``line`` (quorum/parts.py), and was read
     when it had received it up to ``before``. ``changed_us`` is its time by the primary's clock. ``watched``: the kernel
-    reported the change directly. Otherwise a scan found it, ``after`` may be much earlier, and the time is its ctime.
+    reported the change directly. Otherwise a scan found it, ``after`` may be much earlier, and the time is an estimate
+    (engine/files/dating.py).
     """
 
     path: bytes
@@ -88,6 +90,11 @@ class Version(NamedTuple):
     def changed(self) -> datetime:
         return time_of(self.changed_us)
 
+    @property
+    def id(self) -> str:
+        """Selects this version among those of its path, for `threefold files restore --version`."""
+        return sha256(encode(self)).hexdigest()[:8]
+
 
 def microseconds(moment: datetime) -> int:
     """A time in the unit of `Version.changed_us`."""
@@ -121,6 +128,7 @@ def decode(record: bytes) -> Version:
 stat_of: Final = _STAT.unpack_from  # from ``kind`` to ``inode``
 origin_of: Final = _ORIGIN.unpack_from  # from ``run`` to ``before``, and ``watched``
 KIND_AT: Final = _LENGTHS.size
+INODE_AT: Final = _STAT.size - 8
 
 
 def split(records: bytes | bytearray) -> Iterator[tuple[bytes | bytearray, bytes | bytearray]]:

@@ -15,6 +15,7 @@ from threefold.storage.files.objects import ChunkRow
 
 _PAGE: Final = 1000
 _ROWS_IN_INSERT: Final = 50  # each smaller number is another statement in the cache of 128
+_INODE: Final = f"substr(record, {versions.INODE_AT + 1}, 8)"
 _SETTINGS: Final = "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA temp_store = FILE;"
 _SCHEMA: Final = """
 PRAGMA cache_size = -16000;
@@ -82,6 +83,17 @@ class VersionTable(Scratch):
     def records(self, path: bytes) -> list[bytes]:
         rows = self.query("SELECT record FROM versions WHERE key = ? ORDER BY number", versions.sort_key(path))
         return [record for (record,) in rows]
+
+    def deletions(self) -> int:
+        """The number of versions that delete a path."""
+        statement = "SELECT count(*) FROM versions WHERE substr(record, ?, 1) = x'00'"
+        return int(self.query(statement, versions.KIND_AT + 1)[0][0])
+
+    def paths_with_inode(self, inode: int) -> list[bytes]:
+        """The paths that have a version with this inode number. The first call builds an index."""
+        self.query(f"CREATE INDEX IF NOT EXISTS inodes ON versions ({_INODE})")
+        rows = self.query(f"SELECT DISTINCT +key FROM versions WHERE {_INODE} = ?", inode.to_bytes(8))  # noqa: S608
+        return [key.replace(b"\0", b"/") for (key,) in rows]
 
     def walk(self, under: bytes = b"", start: bytes = b"") -> Iterator[tuple[bytes, list[bytes]]]:
         """The sort key and the records of a path and of each path below it, in tree order, from the key ``start``."""

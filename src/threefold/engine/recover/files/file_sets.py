@@ -11,6 +11,7 @@ point, but there only files with the set's names are set aside.
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager, suppress
@@ -19,6 +20,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
+from threefold.engine.files.doubts import Doubts, doubts_of
 from threefold.engine.files.mounts import mounted_within
 from threefold.engine.files.restore import Existing, Restored, restore_files
 from threefold.engine.files.retired import began_us, retired_sets
@@ -112,6 +114,7 @@ class RecoveredSet:
     retired: str = ""
     added_later: bool = False
     unstored: Sequence[Unstored] = ()
+    doubts: Doubts = field(default_factory=Doubts)
 
     @property
     def complete(self) -> bool:
@@ -320,6 +323,7 @@ class _FilesRecovery:
             owners=self._request.owners or self._request.configured_owners.get(found.name),
             all_must_fit=False,
         )
+        found.doubts = await asyncio.to_thread(doubts_of, catalogue, self._moment, restored=found.restored.files)
         found.notes += [*found.restored.notes(has_option=True), *(_exposure(found.into) if new_parent else ())]
         if found.written:
             self._record["done"].append(str(found.into))

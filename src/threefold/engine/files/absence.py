@@ -1,0 +1,167 @@
+"""Distinguishes deleted files from the files of a volume that is absent, or was replaced by another one.
+
+The journal has the identity of the set's root, of each mount point in it and of each followed link. If one of them has
+changed and stored files are missing below it, that place is *held*: its missing files stay in the stores as current
+files. New files are stored as usual. The hold survives restarts, and ends when no file is missing, or when the
+administrator accepts it.
+
+On another volume, one missing file is enough for a hold. More than half have to be missing in another folder of the
+same volume, which a deployment may have put there, and where a new identity is expected: after a recovery or a
+fail-over, and in a set whose journal has no identities yet.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+from threefold.engine.files.changes import is_within
+from threefold.engine.files.folder import Folder
+from threefold.engine.files.gaps import Missing
+from threefold.engine.files.identity import identify
+from threefold.engine.files.mounts import MountWatch, mount_with, own_mounts
+from threefold.engine.files.source import Stat
+from threefold.engine.files.stored import StoredFiles
+from threefold.storage.files.choice import NO_LIMIT
+from threefold.storage.files.notices import Volume
+from threefold.storage.files.version import Kind
+
+Walk = Callable[[bytes], Iterator[tuple[bytes, Stat | OSError]]]
+_SAMPLE: Final = 1000  # of the stored files, to find out whether most are missing
+
+
+class Absence:
+    """The holds of one set during one run. The methods block, and may run in several threads.
+
+    ``state``: the volumes for the journal, and the holds among them. ``on_accepted`` gets the number of files whose
+    deletion the administrator has accepted.
+    """
+
+    def __init__(
+        self,
+        folder: Folder,
+        stored: StoredFiles,
+        recorded: Sequence[Volume],
+        *,
+        line: int,
+        now_us: Callable[[], int],
+        is_accepted: Callable[[Missing], bool],
+        on_accepted: Callable[[int], None],
+    ) -> None:
+        self.state: tuple[tuple[Volume, ...], tuple[Missing, ...]] = tuple(recorded), ()
+        self._folder = folder
+        self._stored = stored
+        self._line = line
+        self._now_us = now_us
+        self._is_accepted = is_accepted
+        self._on_accepted = on_accepted
+        self._held: dict[bytes, int] = {}  # since when each held place has its present identity
+        self._mounts = MountWatch(folder.real_roots)
+        self._reviewed: object = None  # the identity of the folder at the last review; None: a review is needed
+        self._is_outdated = False
+        self._reviewing, self._polling = threading.Lock(), threading.Lock()
+
+    def close(self) -> None:
+        with self._polling:
+            self._mounts.close()
+
+    def review(self, walk: Walk) -> None:
+        """Decide which places are held. It precedes each scan of the whole set."""
+        with self._reviewing:
+            with self._polling:
+                self._reviewed, self._is_outdated = None, False
+                self._mounts.changed()
+            identity = self._folder.identity()
+            self._folder.locate()
+            old = {os.fsencode(each.path): each for each in self.state[0]}
+            expected = b"" not in old or old[b""].line != self._line
+            places = self._folder.places
+            found = {
+                path: self._judge(path, old.get(path), walk, expected=expected) for path in sorted({*places, *old})
+            }
+            self._held = {path: volume.seen_us for path, (volume, missing) in found.items() if missing}
+            volumes = tuple(volume for path, (volume, missing) in found.items() if missing or path in places)
+            self.state = volumes, tuple(missing for _, missing in found.values() if missing)
+            self._reviewed = identity
+
+    def keeps(self, path: bytes, *, is_gone: bool) -> bool:
+        """Whether the stored version of a path must stay the current one.
+
+        A held place keeps its own version too: an empty mount point has another owner and mode than the volume.
+        """
+        held = self._held
+        if not held or not (path in held or (is_gone and is_within(path, held))):
+            return False
+        version = self._stored.current(path)
+        if version is None or self._folder.excluded(path):
+            return False
+        return path in held or any(version.changed_us <= at for top, at in held.items() if is_within(path, {top}))
+
+    def may_delete(self, path: bytes) -> bool:
+        """Whether a path that was just found absent counts as deleted. A volume can go away during a scan."""
+        with self._polling:
+            if self._mounts.changed() or self._reviewed is None or self._reviewed != self._folder.identity():
+                self._is_outdated = True
+            if self._is_outdated:
+                return False
+        return not self.keeps(path, is_gone=True)
+
+    def needs_review(self) -> bool:
+        """Whether a deletion was refused without a review, or missing files are being copied back."""
+        returned = (each.first for each in self.state[1] if each.first is not None)
+        return self._is_outdated or any(self._is_there(path) for path in returned)
+
+    def _judge(self, path: bytes, old: Volume | None, walk: Walk, *, expected: bool) -> tuple[Volume, Missing | None]:
+        """Compare a place with its record. ``expected``: a new identity alone is no sign of a fault."""
+        now_us, (mount, folder) = self._now_us(), self._identify(path)
+        was_held = old is not None and bool(old.held_us)
+        is_same = old is not None and old.folder == folder
+        seen_us = old.seen_us if old and is_same else now_us
+        volume = Volume(os.fsdecode(path), mount, folder, self._line, seen_us)
+        is_absent = not folder and path in self._folder.roots
+        is_other_volume = not is_same and not expected and (old is None or old.mount != mount)
+        if not (is_absent or was_held or is_other_volume or (not is_same and self._most_are_missing(path))):
+            return volume, None
+        gone = self._missing(path, seen_us, walk)
+        first = next(gone, None)
+        held_us = old.held_us if old and was_held else now_us
+        missing = Missing(path, 0 if first is None else 1 + sum(1 for _ in gone), first, held_us, is_absent)
+        if not is_absent and (first is None or self._is_accepted(missing)):
+            self._on_accepted(missing.files)
+            return volume, None
+        return volume._replace(held_us=held_us), missing
+
+    def _identify(self, path: bytes) -> tuple[str, str]:
+        """The identities of the mount with this path, and of the path itself."""
+        full = self._folder.full(path)
+        mount = mount_with(Path(os.fsdecode(full)), own_mounts())
+        if not (folder := identify(full)):
+            return "", ""
+        return identify(bytes(mount.place)) if mount else "", folder
+
+    def _most_are_missing(self, path: bytes) -> bool:
+        sample = [each for each in islice(self._stored.files(path), _SAMPLE) if not self._folder.excluded(each)]
+        return 2 * sum(self._stat(each) is None for each in sample) > len(sample)
+
+    def _missing(self, place: bytes, seen_us: int, walk: Walk) -> Iterator[bytes]:
+        """The files that were stored before the place had its present identity, and that are not there."""
+        own = self._stored.current(place)
+        if own is not None and own.kind is Kind.FILE:
+            yield from [place] if own.size and not self._is_there(place) else []
+            return
+        for path, found in self._stored.differences(place, walk(place), NO_LIMIT):
+            version = None if found or self._folder.excluded(path) else self._stored.current(path)
+            if version is not None and version.kind is not Kind.FOLDER and version.changed_us <= seen_us:
+                yield path
+
+    def _is_there(self, path: bytes) -> bool:
+        """Whether a missing file is back. An unmounted file leaves an empty one, which does not count."""
+        found, version = self._stat(path), self._stored.current(path)
+        return found is not None and (isinstance(found, OSError) or bool(found.size) or not (version and version.size))
+
+    def _stat(self, path: bytes) -> Stat | OSError | None:
+        return next((found for _, found in self._folder.walk(path, deep=False)), None)

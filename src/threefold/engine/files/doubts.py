@@ -1,0 +1,138 @@
+"""Says how the files of a moment may differ from those that the application had. It sends no request."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any, Final
+
+from threefold.engine.files.browse import milliseconds
+from threefold.engine.files.restore_result import Listing
+from threefold.kernel.time_text import iso
+from threefold.kernel.words import plural
+from threefold.storage.files.catalogue import Catalogue
+from threefold.storage.files.choice import Chooser, Moment, lineage, visible
+from threefold.storage.files.notices import Notice, NoticeKind
+from threefold.storage.files.version import Kind, Version, decode, microseconds, origin_of, shown, time_of
+
+_NOTICE_LAG_US: Final = 1_000_000  # a notice can begin a little after its cause
+_SHORTLY_US: Final = 86_400_000_000
+_FAR_FEWER: Final = (10, 10_000)  # between these numbers, a quarter of the files
+
+
+@dataclass(slots=True)
+class Doubts:
+    """``notes``: sentences for people. ``files``: those that changed while no agent watched, around the moment.
+
+    ``fuller_at``: an earlier time at which the set had far more files.
+    """
+
+    notes: list[str] = field(default_factory=list)
+    files: Listing = field(default_factory=Listing)
+    fuller_at: datetime | None = None
+
+    def facts(self) -> dict[str, Any]:
+        """The JSON form. The notes are among those of the result."""
+        return {"in_doubt": self.files.facts(), "more_files_at": self.fuller_at}
+
+
+def doubts_of(catalogue: Catalogue, moment: Moment, under: bytes = b"", *, restored: int | None = None) -> Doubts:
+    """Find the doubts about a path and all below it. Blocks.
+
+    ``restored``: the number of files of a whole set's recovery, to compare it with earlier moments.
+    """
+    found, notices = Doubts(), list(_notices_at(catalogue, moment))
+    if restored is not None and (fuller := _fuller_moment(catalogue, moment, restored)):
+        files, found.fuller_at = fuller
+        at = milliseconds(found.fuller_at)
+        found.notes.append(
+            f"{plural(files - restored, 'file')} were deleted shortly before this moment: at {at} the set had "
+            f"{files:,}. To get them:  threefold files restore {catalogue.stores.name} --at '{at}' --into DIR"
+        )
+    named, prefix = {each.path for each in catalogue.unstored(moment)}, f"{shown(under)}/"
+    for each in notices:
+        applies = not (each.path and under) or f"{each.path}/".startswith(prefix) or prefix.startswith(f"{each.path}/")
+        if each.kind != NoticeKind.UNSEEN and applies and each.path not in named:
+            found.notes.append(f"at this moment: {each.text}")
+    if unseen := [each for each in notices if each.kind == NoticeKind.UNSEEN]:
+        found.notes.append(_unseen(catalogue, moment, under, unseen, found.files))
+    summary = catalogue.summary
+    if summary.stopped and summary.known_us and (moment.at is None or microseconds(moment.at) > summary.known_us):
+        found.notes.append(f"the files agent was stopped, so changes after {_second(summary.known_us)} may be missing")
+    return found
+
+
+def _notices_at(catalogue: Catalogue, moment: Moment) -> Iterator[Notice]:
+    """The notices whose period has the moment. The time before a set's first scan is `Catalogue.incomplete`."""
+    lines = lineage(catalogue.summary.branches, moment)
+    at_us = None if moment.at is None else microseconds(moment.at)
+    for each in catalogue.summary.notices.values():
+        lag_us = 0 if each.kind == NoticeKind.UNSEEN else _NOTICE_LAG_US
+        has_begun = at_us is None or each.since_us - lag_us <= at_us
+        lasts = not each.until_us or (at_us is not None and at_us < each.until_us)
+        if each.line in lines and each.since_us and has_begun and lasts:
+            yield each
+
+
+def _unseen(catalogue: Catalogue, moment: Moment, under: bytes, periods: Sequence[Notice], files: Listing) -> str:
+    """Describe a period without an agent, and list the files whose content its scan has found changed."""
+    lines, until = lineage(catalogue.summary.branches, moment), {each.run: each.until_us for each in periods}
+    for _, records in catalogue.table.walk(under):
+        if any(run in until and not watched for run, *_, watched in map(origin_of, records)):
+            history = visible(map(decode, records), lines)
+            for before, version in zip([Version(b""), *history], history, strict=False):
+                is_of_scan = not version.watched and version.changed_us <= until.get(version.run, -1)
+                if is_of_scan and (change := _change(before, version)):
+                    files.add(version.path, change)
+                    break
+    first, last = min(each.since_us for each in periods), max(until.values())
+    period = f"the files agent has no record from {_second(first)} to {_second(last)}"
+    if not files.count:
+        return f"{period}; it then found no changed file"
+    names = files.names() or catalogue.stores.name
+    return f"{period}; {plural(files.count, 'file')} changed in that time, before or after this moment: {names}"
+
+
+def _change(before: Version, after: Version) -> str:
+    """What has happened to the content of a path; "" if nothing. A folder has no content."""
+    had, has = (each.kind in {Kind.FILE, Kind.LINK} for each in (before, after))
+    if had and has:
+        return "" if (before.kind, before.data) == (after.kind, after.data) else "changed"
+    return "deleted" if had else "created" if has else ""
+
+
+def _fuller_moment(catalogue: Catalogue, moment: Moment, restored: int) -> tuple[int, datetime] | None:
+    """The largest number of files in the day before the moment, and its last time, if that is far more."""
+    far_fewer = min(max(restored // 3, _FAR_FEWER[0]), _FAR_FEWER[1])
+    if (end := moment.at or moment.committed_at) is None or catalogue.table.deletions() < far_fewer:
+        return None
+    steps = _steps(catalogue, moment, microseconds(end) - _SHORTLY_US)
+    files, most, at_us = restored, restored, 0
+    for changed_us, step in sorted(steps.items(), reverse=True):
+        if (files := files - step) > most:
+            most, at_us = files, changed_us
+    return (most, time_of((at_us - 1) // 1000 * 1000)) if most - restored >= far_fewer else None
+
+
+def _steps(catalogue: Catalogue, moment: Moment, since_us: int) -> Counter[int]:
+    """By how much the number of files changed at each time up to the moment, without the deletions that it ignores."""
+    chooser, lines = Chooser(catalogue.summary.branches, moment), lineage(catalogue.summary.branches, moment)
+    end_us, steps = microseconds(moment.at) if moment.at else None, Counter[int]()
+    for _, records in catalogue.table.walk():
+        versions, own, was_file = list(map(decode, records)), [], False
+        for each in visible(versions, lines):
+            if (each.kind is Kind.FILE) != was_file and (end_us is None or each.changed_us <= end_us):
+                was_file = not was_file
+                own.append((each.changed_us, 1 if was_file else -1))
+        if own and not was_file and (chosen := chooser.choose(versions)) and chosen.version.kind is Kind.FILE:
+            own.pop()
+        for changed_us, step in own:
+            if changed_us > since_us:
+                steps[changed_us] += step
+    return steps
+
+
+def _second(time_us: int) -> str:
+    return iso(time_of(time_us).replace(microsecond=0))

@@ -1,0 +1,247 @@
+"""Describes the gaps in the protection of a set, for `threefold status` and for a later recovery. Pure.
+
+Both get their text from the same `Gap`, so they say the same. The agent's beacon has the present gaps as problems. The
+journal has each as a notice with its period.
+"""
+
+from __future__ import annotations
+
+import glob
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import groupby
+from typing import Final, NamedTuple
+
+from threefold.engine.health.acceptance import accept_hint, is_accepted, quoted
+from threefold.engine.health.files_beacon import FilesProblem, FilesProblemKind
+from threefold.kernel.time_text import iso
+from threefold.kernel.words import plural
+from threefold.storage.files.notices import Notice, NoticeKind, Volume
+from threefold.storage.files.objects import Entry, Summary
+from threefold.storage.files.version import shown, time_of
+from threefold.storage.quorum.parts import part_of
+
+_MAX_NOTICES: Final = 20  # of one kind at a time
+_MAX_NAMED: Final = 3
+_PROBLEMS: Final = {
+    NoticeKind.MISSING: FilesProblemKind.ROOT_MISSING,
+    NoticeKind.MASS_CHANGE: FilesProblemKind.MASS_CHANGE,
+    NoticeKind.LINK: FilesProblemKind.LINK_OUT,
+    NoticeKind.OPEN: FilesProblemKind.OPEN_FILE,
+    NoticeKind.BUSY: FilesProblemKind.BUSY_FILE,
+}
+
+
+class Missing(NamedTuple):
+    """A place whose missing files are kept (absence.py). ``is_absent``: nothing at all is at its path."""
+
+    path: bytes
+    files: int
+    first: bytes | None
+    since_us: int
+    is_absent: bool
+
+
+class MassChange(NamedTuple):
+    """Many files were deleted or rewritten from ``since_us`` on. ``found_us`` identifies the event."""
+
+    files: int
+    since_us: int
+    found_us: int
+
+
+@dataclass(frozen=True, slots=True)
+class Observed:
+    """The state of a set. ``links``: with their targets. ``still_open``: with the time of their first write."""
+
+    volumes: tuple[Volume, ...] = ()
+    missing: tuple[Missing, ...] = ()
+    mass_change: MassChange | None = None
+    links: Mapping[bytes, bytes] = field(default_factory=dict)
+    still_open: Mapping[bytes, int] = field(default_factory=dict)
+    deferred: frozenset[bytes] = frozenset()
+    small_busy: frozenset[bytes] = frozenset()
+    is_scanned: bool = False
+
+
+class Gap(NamedTuple):
+    """``key``: accepts it in the settings; "" if it cannot be accepted. ``since_us``: 0 if it has just begun."""
+
+    kind: NoticeKind
+    path: str
+    text: str
+    hint: str = ""
+    key: str = ""
+    since_us: int = 0
+
+
+class GapBook:
+    """Keeps the gaps of a set during one run. ``accept``: the setting.
+
+    ``problems``: the gaps that are reasons in the state. ``accepted``: a sentence for the others. ``notes``: advice.
+    """
+
+    def __init__(self, name: str, location: str, accept: Sequence[str], summary: Summary, run: int, line: int) -> None:
+        self.problems: tuple[FilesProblem, ...] = ()
+        self.accepted: tuple[str, ...] = ()
+        self.notes: tuple[str, ...] = ()
+        self._name = name
+        self._location = location
+        self._accept = accept
+        self._run, self._line = run, line
+        self._lasting = {(each.kind, each.path): each for each in summary.notices.values() if not each.until_us}
+        self._unsent: dict[object, Notice] = {}
+        self._sent_volumes = summary.volumes
+        self._observed: Observed | None = None
+
+    @property
+    def has_news(self) -> bool:
+        """Whether the journal lacks something."""
+        return bool(self._unsent) or (self._observed is not None and self._observed.volumes != self._sent_volumes)
+
+    def accepts(self, missing: Missing) -> bool:
+        return is_accepted(self._key(NoticeKind.MISSING, missing.path, missing.since_us), self._accept)
+
+    def unseen(self, since_us: int, until_us: int) -> None:
+        """Record the period whose changes the first scan of this run finds."""
+        self._record(Notice(NoticeKind.UNSEEN, "", self._run, since_us, until_us, self._line))
+
+    def update(self, observed: Observed, began_us: int, now_us: int) -> None:
+        """Take over the state. ``began_us``: the time of the changes that have led to it."""
+        if observed == self._observed:
+            return
+        self._observed, noticed, problems, accepted = observed, list[Gap](), [], []
+        for kind, of_kind in groupby(self._gaps(observed), lambda gap: gap.kind):
+            gaps = list(of_kind)
+            left = [each for each in gaps if each.key and is_accepted(each.key, self._accept)]
+            keys = {each.key for each in left}
+            reasons = [each for each in gaps if each.key not in keys]
+            noticed += [*reasons, *left][:_MAX_NOTICES]
+            accepted += [_summary(left)] if left else []
+            if reasons and kind in _PROBLEMS:
+                problems.append(FilesProblem(_PROBLEMS[kind], _summary(reasons), reasons[0].hint))
+        self.problems, self.accepted, self.notes = tuple(problems), tuple(accepted), _advice(observed.small_busy)
+        self._keep_lasting(noticed, began_us, now_us)
+
+    def added_to(self, entry: Entry) -> Entry:
+        """Give an entry that is about to be sent what the journal lacks."""
+        if not self.has_news:
+            return entry
+        volumes = self._observed.volumes if self._observed else self._sent_volumes
+        notices, changed = tuple(self._unsent.values()), volumes != self._sent_volumes
+        self._unsent, self._sent_volumes = {}, volumes
+        return replace(entry, notices=notices, volumes=volumes if changed else None)
+
+    def _keep_lasting(self, gaps: Iterable[Gap], began_us: int, now_us: int) -> None:
+        ended, self._lasting = self._lasting, {}
+        for gap in gaps:
+            old = ended.pop((gap.kind, gap.path)) if self._continues(ended.get((gap.kind, gap.path))) else None
+            new = old or Notice(gap.kind, gap.path, self._run, gap.since_us or began_us, 0, self._line)
+            new = self._lasting[gap.kind, gap.path] = new._replace(text=gap.text, key=gap.key)
+            if new != old:
+                self._record(new)
+        for each in ended.values():
+            self._record(each._replace(until_us=now_us))
+
+    def _continues(self, notice: Notice | None) -> bool:
+        """Whether a notice is of this history. A recovery to an earlier moment begins a new part of the log."""
+        return notice is not None and part_of(notice.line) == part_of(self._line)
+
+    def _record(self, notice: Notice) -> None:
+        self._unsent[notice.identity] = notice
+
+    def _gaps(self, observed: Observed) -> Iterator[Gap]:
+        yield from map(self._missing, observed.missing)
+        if (mass := self._mass_change(observed.mass_change)) and not is_accepted(mass.key, self._accept):
+            yield mass
+        yield from (self._link(*each) for each in sorted(observed.links.items()))
+        yield from (self._open(*each) for each in sorted(observed.still_open.items()))
+        yield from map(self._busy, sorted(observed.deferred))
+        if observed.is_scanned:
+            yield Gap(NoticeKind.SCANNED, "", "the set is scanned, so the changes since a scan may be missing")
+
+    def _missing(self, missing: Missing) -> Gap:
+        path, kept = shown(missing.path), plural(missing.files, "stored file")
+        place = f"{self._location}/{path}" if path else self._location
+        if missing.is_absent:
+            text = f"{place} is missing" + (f"; the stores keep its {kept}" if missing.files else "")
+            hint = "is its volume mounted, and is `path` in [[files]] right?"
+            return Gap(NoticeKind.MISSING, path, text, hint, "", missing.since_us)
+        key = self._key(NoticeKind.MISSING, missing.path, missing.since_us)
+        text = (
+            f"{place} has changed to another volume or folder, where {kept} {'is' if missing.files == 1 else 'are'} "
+            f"missing ({shown(missing.first or b'') or place}{', ...' * (missing.files > 1)}); the stores keep them"
+        )
+        hint = (
+            f"mount the right volume, or bring them back: threefold files restore {self._name} --in-place; to count "
+            f"them as deleted, {accept_hint(key)}"
+        )
+        return Gap(NoticeKind.MISSING, path, text, hint, key, missing.since_us)
+
+    def _mass_change(self, mass: MassChange | None) -> Gap | None:
+        """The newest mass change. That of an earlier run lasts, unless a recovery has gone back in time since."""
+        old = self._lasting.get((NoticeKind.MASS_CHANGE, ""))
+        if old is not None and (not self._continues(old) or is_accepted(old.key, self._accept)):
+            old = None
+        if mass is not None:
+            key, since_us = self._key(NoticeKind.MASS_CHANGE, b"", mass.found_us), mass.since_us
+            text = f"{plural(mass.files, 'file')} were deleted or rewritten from {_second(since_us)} on"
+            if old is not None and _second(old.since_us) < _second(since_us):
+                text += f", and others from {_second(old.since_us)} on"
+        elif old is not None:
+            key, since_us, text = old.key, old.since_us, old.text
+        else:
+            return None
+        hint = (
+            f"until they expire, the earlier versions are kept: threefold files restore {self._name} --at TIME --into "
+            f"DIR; if the change was intended, {accept_hint(key)}"
+        )
+        return Gap(NoticeKind.MASS_CHANGE, "", text, hint, key, since_us)
+
+    def _link(self, path: bytes, target: bytes) -> Gap:
+        key, name = self._key(NoticeKind.LINK, path), shown(path)
+        text = f"the link {name} leads out of the set, to {shown(target)}, which is not protected"
+        hint = f"to protect it, add follow = [{quoted(name)}] to the set in [[files]]; or {accept_hint(key)}"
+        return Gap(NoticeKind.LINK, name, text, hint, key)
+
+    def _open(self, path: bytes, since_us: int) -> Gap:
+        key, name = self._key(NoticeKind.OPEN, path), shown(path)
+        text = f"{name or self._location} is written to and stays open, so commits do not wait for it"
+        hint = f"if it is a log or a cache, {_exclude_hint([path])}; or " if path else ""
+        return Gap(NoticeKind.OPEN, name, text, hint + accept_hint(key), key, since_us)
+
+    def _busy(self, path: bytes) -> Gap:
+        key, name = self._key(NoticeKind.BUSY, path), shown(path)
+        text = f"{name} is large and changes all the time, so it is stored in the background, after its commits"
+        hint = (
+            f"if it is a log or a cache, {_exclude_hint([path])}; if commits must wait for it, also give it a "
+            f"[[files]] table of its own; or {accept_hint(key)}"
+        )
+        return Gap(NoticeKind.BUSY, name, text, hint, key)
+
+    def _key(self, kind: NoticeKind, path: bytes, event_us: int = 0) -> str:
+        """The key of an event has its time, so that accepting it does not accept the next one."""
+        return f"{kind}:{self._name}{'/' * bool(path)}{shown(path)}" + (f"@{_second(event_us)}" if event_us else "")
+
+
+def _summary(gaps: Sequence[Gap]) -> str:
+    """The text of the first gap of a kind, and the paths of the next ones."""
+    others = [each.path for each in gaps[1:]]
+    more = f" and {len(others) - _MAX_NAMED:,} more" if len(others) > _MAX_NAMED else ""
+    return gaps[0].text + (f" (also {', '.join(others[:_MAX_NAMED])}{more})" if others else "")
+
+
+def _advice(busy: Iterable[bytes]) -> tuple[str, ...]:
+    if not (paths := sorted(busy)[:_MAX_NAMED]):
+        return ()
+    names = ", ".join(map(shown, paths))
+    return (f"commits wait for files that change all the time ({names}); for a log or a cache, {_exclude_hint(paths)}",)
+
+
+def _exclude_hint(paths: Iterable[bytes]) -> str:
+    patterns = ", ".join(quoted(f"/{glob.escape(shown(each))}") for each in paths)
+    return f"add exclude = [{patterns}] to the set in [[files]]"
+
+
+def _second(time_us: int) -> str:
+    return iso(time_of(time_us).replace(microsecond=0))

@@ -1,0 +1,38 @@
+"""Identifies a folder or a file across restarts of the machine (statfs(2), statx(2)).
+
+The number of a device can change with each start. An inode number alone is not enough either: the roots of all file
+systems of one type have the same, and a new folder can get that of a deleted one. So an identity has the id of the file
+system, the inode number and the time of the creation.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import struct
+from typing import Final
+
+# linux/fcntl.h and linux/stat.h
+_AT_FDCWD: Final = -100
+_AT_SYMLINK_NOFOLLOW: Final = 0x100
+_STATX_BTIME: Final = 0x800
+_STATX_BYTES: Final = 256
+_MASK_AND_BTIME: Final = struct.Struct("=I76xqI")
+_STATX: Final = getattr(ctypes.CDLL(None), "statx", None)
+
+
+def identify(path: bytes) -> str:
+    """The identity of what is at a path; "" if nothing is there, or if that is unknown. Blocks."""
+    try:
+        return f"{os.statvfs(path).f_fsid:x}:{os.lstat(path).st_ino:x}:{_created_ns(path):x}"
+    except OSError:
+        return ""
+
+
+def _created_ns(path: bytes) -> int:
+    """The time of the creation; 0 where the file system or the C library does not give it."""
+    answer = ctypes.create_string_buffer(_STATX_BYTES)
+    if _STATX is None or _STATX(_AT_FDCWD, path, _AT_SYMLINK_NOFOLLOW, _STATX_BTIME, answer):
+        return 0
+    mask, seconds, nanoseconds = _MASK_AND_BTIME.unpack_from(answer)
+    return int(seconds * 10**9 + nanoseconds) if mask & _STATX_BTIME else 0

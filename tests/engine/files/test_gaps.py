@@ -1,0 +1,163 @@
+"""Links out of a set, files that stay open and busy files: the agent's state and a recovery name them alike."""
+
+import os
+import re
+import tomllib
+
+import pytest
+
+from tests.support.storage.files import doubts, keeping, memory_set, stored_contents, write_files
+from threefold.engine.files import busy, observer
+from threefold.engine.files.folder import Folder
+from threefold.engine.files.source import excluding
+from threefold.storage.files.notices import Notice, add_notices
+
+LOG = os.urandom(300_000)
+
+
+@pytest.fixture
+def stores():
+    return memory_set()
+
+
+@pytest.fixture
+def root(tmp_path):
+    write_files(tmp_path, {"root/first": b"1", "disk/2026/contract": b"signed"})
+    return tmp_path / "root"
+
+
+def setting_in(hint, name):
+    """The value of a line that a hint gives for the settings."""
+    return tomllib.loads(re.search(rf'{name} = \[".*?"\]', hint)[0])[name]
+
+
+async def test_a_link_out_of_the_set_is_a_problem_until_it_is_followed(stores, root, tmp_path):
+    async with keeping(stores, root) as running:
+        before = await running.commit()
+        running.primary.ahead_us += 5_000_000
+        (root / "2026").symlink_to(tmp_path / "disk/2026")
+        await running.commit()
+        (problem,) = running.keeper.status().problems
+    assert (await doubts(stores)).notes == [f"at this moment: {problem.message}"]
+    assert not (await doubts(stores, before)).notes
+
+    source = Folder(root, follow=setting_in(problem.hint, "follow"))
+    async with keeping(stores, root, running.primary, source=source) as running:
+        write_files(tmp_path, {"disk/2026/12/offer": b"o"})
+        await running.commit()
+        assert not running.problems
+    assert await stored_contents(stores) == {"first": b"1", "2026/contract": b"signed", "2026/12/offer": b"o"}
+    assert not (await doubts(stores)).notes
+
+
+async def test_an_accepted_link_is_still_named_and_hides_no_other(stores, root, tmp_path):
+    for name in "ab":
+        (root / name).symlink_to(tmp_path / "disk")
+    async with keeping(stores, root, accept=["link:attachments/a"]) as running:
+        assert running.key_of("link-out") == "link:attachments/b"
+        (root / "b").unlink()
+        await running.commit()
+        assert not running.problems
+        assert "the link a leads out" in running.keeper.status().accepted[0]
+    assert "the link a leads out" in (await doubts(stores)).notes[0]
+
+
+async def test_only_a_link_to_unprotected_content_is_a_problem(stores, root, tmp_path):
+    targets = {"inside": "first", "other set": tmp_path / "disk/2026", "log": "/dev/stdout", "early": tmp_path / "late"}
+    for name, target in targets.items():
+        (root / name).symlink_to(target)
+    async with keeping(stores, root, source=Folder(root, others=[tmp_path / "disk"])) as running:
+        assert not running.problems
+        write_files(tmp_path, {"late/file": b"l"})
+        await running.until(lambda: running.problems, "the target")
+        assert running.key_of("link-out") == "link:attachments/early"
+
+
+async def test_a_followed_link_may_appear_later_and_may_lead_to_a_file_but_not_around_the_set(stores, root, tmp_path):
+    (root / "up").symlink_to(tmp_path)
+    async with keeping(stores, root, source=Folder(root, follow=["key", "up"])) as running:
+        (root / "key").symlink_to(tmp_path / "disk/2026/contract")
+        await running.commit()
+        write_files(tmp_path, {"disk/2026/contract": b"changed"})
+        await running.commit()
+        assert running.key_of("link-out") == "link:attachments/up"
+    assert await stored_contents(stores) == {"first": b"1", "key": b"changed"}
+
+
+async def test_a_file_that_stays_open_is_a_problem_until_it_is_closed(stores, root, monkeypatch):
+    monkeypatch.setattr(observer, "_NAMED_OPEN_S", 0)
+    monkeypatch.setattr(observer, "OPEN_S", 0)
+    async with keeping(stores, root) as running:
+        with (root / "index.db").open("wb", buffering=0) as file:
+            file.write(b"page")
+            await running.until(lambda: running.keeper.status().bytes == 5, "the open file")
+            assert running.key_of("open-file") == "open:attachments/index.db"
+            assert not running.keeper.status().pending_files
+            moment = await running.commit()
+        await running.until(lambda: not running.problems, "the close")
+        await running.idle()
+    assert "index.db is written to and stays open" in (await doubts(stores, moment)).notes[0]
+    assert not (await doubts(stores)).notes
+
+
+@pytest.mark.parametrize("how", ["appended to", "replaced"])
+async def test_commits_do_not_wait_for_a_large_busy_file(stores, root, monkeypatch, how):
+    monkeypatch.setattr(busy, "_DEFERRED_READ_BYTES", 0)
+    monkeypatch.setattr(observer, "OPEN_S", 3600)
+    log = root / "[app].log"
+    log.write_bytes(LOG)
+
+    def request():
+        if how == "replaced":
+            (root.parent / "new").write_bytes(os.urandom(len(LOG)))
+            (root.parent / "new").rename(log)
+        else:
+            with log.open("ab") as file:
+                file.write(b"line\n")
+
+    async with keeping(stores, root) as running:
+        for _ in range(5):
+            request()
+            await running.commit()
+        (problem,) = running.keeper.status().problems
+        assert excluding(setting_in(problem.hint, "exclude"))(b"[app].log")
+        request()
+        assert running.send_wal() == running.keeper.confirmed
+        assert (await doubts(stores)).notes == [f"at this moment: {problem.message}"]
+        monkeypatch.setattr(observer, "OPEN_S", 0)
+        await running.until(lambda: not running.keeper._observer._deferred and running.keeper.idle, "the log")
+        assert (await stored_contents(stores))["[app].log"] == log.read_bytes()
+
+        monkeypatch.setattr(observer, "OPEN_S", 3600)
+        request()
+        running.keeper.received()
+        running.keeper.pause()  # as at a planned switch
+        await running.idle()
+        assert (await stored_contents(stores))["[app].log"] == log.read_bytes()
+        running.primary.ahead_us += 601_000_000
+        await running.until(lambda: not running.problems, "the end of the quiet time")
+
+
+@pytest.mark.parametrize(("case", "step"), [("a small log", 9), ("an upload in parts", 100_000), ("its own set", 9)])
+async def test_commits_keep_waiting_for_other_files_that_change_often(stores, root, monkeypatch, case, step):
+    monkeypatch.setattr(busy, "_DEFERRED_READ_BYTES", 0)
+    monkeypatch.setattr(busy, "_NAMED_CHANGES", 6)
+    path = root / "file"
+    path.write_bytes(b"" if case == "a small log" else LOG)
+    async with keeping(stores, path if case == "its own set" else root) as running:
+        for _ in range(8):
+            with path.open("ab") as file:
+                file.write(os.urandom(step))
+            await running.commit()
+        assert path.read_bytes() in (await stored_contents(stores)).values()
+        assert not running.problems
+        notes = running.keeper.status().notes
+    assert [setting_in(each, "exclude") for each in notes] == [["/file"]] * (case == "a small log")
+
+
+def test_the_notices_of_a_set_are_limited_and_lasting_ones_stay():
+    known = {}
+    add_notices(known, [Notice("link", "a", 1, 1, 0, 1), Notice("missing", "", 1, 1, 2, 1)])
+    add_notices(known, (Notice("open", "upload", 1, n, n + 1, 1) for n in range(3, 5000)))
+    assert len(known) <= 2000
+    assert {each.kind for each in known.values()} == {"link", "missing", "open"}
