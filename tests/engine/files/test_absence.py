@@ -91,7 +91,8 @@ async def test_the_hold_ends_when_the_volume_is_back(stores, root, volume, mount
         await running.commit()
         assert not running.problems
         (root / "2026/1").unlink()
-        await running.commit()
+        await running.until(lambda: running.keeper.status().files == 29, "the deletion")
+        await running.idle()
     assert await stored_contents(stores) == {"2026/0": b"changed", **dict(list(FILES.items())[2:])}
     assert not (await doubts(stores)).notes
 
@@ -113,7 +114,7 @@ async def test_the_administrator_accepts_one_change_of_the_volume(stores, root, 
     mounts.bind(volume, root)
     async with after(lambda: mounts.new_disk(root), stores, root, is_running=True) as running:
         write_files(root, {"new": b"n"})
-        accept = [running.key_of("root-missing")]
+        accept = [running.key_of("root-missing"), "*"]
     async with keeping(stores, root, running.primary, accept=accept) as running:
         assert not running.problems
         assert await stored_contents(stores) == {"new": b"n"}
@@ -165,6 +166,13 @@ async def test_the_last_file_of_the_same_folder_can_be_deleted(stores, root):
     async with after((root / "only").unlink, stores, root, is_running=False) as running:
         assert not running.problems
     assert await stored_contents(stores) == {}
+
+
+async def test_without_a_usable_identity_an_empty_folder_deletes_nothing(stores, volume, monkeypatch):
+    monkeypatch.setattr(absence, "identify", lambda _: "0:1:0")
+    async with after(lambda: shutil.rmtree(volume / "2026"), stores, volume, is_running=False) as running:
+        assert "root-missing" in running.problems
+    assert await stored_contents(stores) == FILES
 
 
 async def test_an_unmounted_file_is_not_replaced_by_its_empty_mount_point(stores, root, tmp_path, mounts):

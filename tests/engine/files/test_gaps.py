@@ -2,14 +2,17 @@
 
 import os
 import re
+import threading
 import tomllib
 
 import pytest
 
 from tests.support.storage.files import doubts, keeping, memory_set, stored_contents, write_files
-from threefold.engine.files import busy, observer
+from threefold.engine.files import busy, links, observer
 from threefold.engine.files.folder import Folder
 from threefold.engine.files.source import excluding
+from threefold.kernel.time_text import read_moment
+from threefold.storage.files.choice import Moment
 from threefold.storage.files.notices import Notice, add_notices
 
 LOG = os.urandom(300_000)
@@ -84,12 +87,60 @@ async def test_a_followed_link_may_appear_later_and_may_lead_to_a_file_but_not_a
     assert await stored_contents(stores) == {"first": b"1", "key": b"changed"}
 
 
+async def test_a_second_link_into_a_followed_target_leads_out_unless_a_recovery_keeps_it_working(
+    stores, root, tmp_path
+):
+    (root / "2026").symlink_to(tmp_path / "disk/2026")
+    (root / "through the set").symlink_to("2026/contract")
+    (root / "2026/relative").symlink_to("contract")
+    (root / "direct").symlink_to(tmp_path / "disk/2026")
+    async with keeping(stores, root, source=(source := Folder(root, follow=["2026"]))):
+        assert list(source.links.found) == [b"direct"]
+
+
+async def test_a_target_that_does_not_answer_does_not_stop_commits(stores, root, tmp_path, monkeypatch):
+    answers = threading.Event()
+    monkeypatch.setattr(links, "_ANSWER_S", 0.01)
+    monkeypatch.setattr(links, "_resolved", lambda _: answers.wait())
+    async with keeping(stores, root) as running:
+        (root / "archive").symlink_to(tmp_path / "disk")
+        await running.commit()
+        assert "link-out" in running.problems
+    answers.set()
+
+
+async def test_a_recovery_says_how_to_get_the_files_of_a_folder_that_became_a_link(stores, root, tmp_path):
+    write_files(root, {"2025/offer": b"o"})
+    async with keeping(stores, root) as running:
+        running.primary.ahead_us += 1_000_000
+        (root / "2025").rename(tmp_path / "disk/2025")
+        (root / "2025").symlink_to(tmp_path / "disk/2025")
+        await running.commit()
+    at = read_moment(re.search(r"restore attachments/2025 --at '(.*)'", (await doubts(stores)).notes[0])[1])
+    assert (await stored_contents(stores, Moment(0, 1, at=at)))["2025/offer"] == b"o"
+
+
+async def test_temporary_files_are_no_mass_change_unless_many_go_together(stores, root):
+    async with keeping(stores, root) as running:
+        for together, problems in ((1, set()), (25, {"mass-change"})):
+            for first in range(0, 25, together):
+                files = {f"tmp/{together}-{n}": b"%d %d" % (together, n) for n in range(first, first + together)}
+                write_files(root, files)
+                await running.commit()
+                for name in files:
+                    (root / name).unlink()
+                await running.commit()
+            assert set(running.problems) == problems
+
+
 async def test_a_file_that_stays_open_is_a_problem_until_it_is_closed(stores, root, monkeypatch):
     monkeypatch.setattr(observer, "_NAMED_OPEN_S", 0)
     monkeypatch.setattr(observer, "OPEN_S", 0)
     async with keeping(stores, root) as running:
         with (root / "index.db").open("wb", buffering=0) as file:
-            file.write(b"page")
+            for half in (b"pa", b"ge"):
+                file.write(half)
+                running.keeper.received()
             await running.until(lambda: running.keeper.status().bytes == 5, "the open file")
             assert running.key_of("open-file") == "open:attachments/index.db"
             assert not running.keeper.status().pending_files
@@ -134,8 +185,14 @@ async def test_commits_do_not_wait_for_a_large_busy_file(stores, root, monkeypat
         running.keeper.pause()  # as at a planned switch
         await running.idle()
         assert (await stored_contents(stores))["[app].log"] == log.read_bytes()
+        running.keeper.resume()
+        request()
+        running.keeper.received()
         running.primary.ahead_us += 601_000_000
-        await running.until(lambda: not running.problems, "the end of the quiet time")
+        await running.until(lambda: not running.keeper._observer._deferred, "the end of the quiet time")
+        await running.idle()
+        assert (await stored_contents(stores))["[app].log"] == log.read_bytes()
+        await running.until(lambda: not running.problems, "the end of the gap")
 
 
 @pytest.mark.parametrize(("case", "step"), [("a small log", 9), ("an upload in parts", 100_000), ("its own set", 9)])

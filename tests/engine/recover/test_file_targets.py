@@ -159,7 +159,7 @@ async def test_a_folder_with_the_settings_is_written_only_if_it_has_nothing_else
 async def test_the_settings_of_this_machine_decide_the_owners(tmp_path: Path) -> None:
     written = WrittenSet(source=str(live := tmp_path / "live"))
     await written.store({b"": FOLDER, b"a": b"1"}, user=b"root", uid=4242)
-    table = SimpleNamespace(name="docs", path=str(live), is_bucket=False, owners="number")
+    table = SimpleNamespace(name="docs", path=str(live), is_bucket=False, owners="number", follow=())
     settings: Any = SimpleNamespace(files=[table], folder=tmp_path / "dr", path=Path)
     owners = _with_settings(FilesRequest(tmp_path / "data"), settings).configured_owners
     await _recover(written.stores, tmp_path, configured_owners=owners)

@@ -27,7 +27,7 @@ def referenced_sets(parts: Components, sites: Sequence[Site]) -> tuple[Reference
         stores = SetStores(parts.stores, parts.keyring, parts.clock, each.name)
         local = () if each.is_bucket else tuple(map(Path, dict.fromkeys(paths)))
         is_copy = _is_copy_here(parts.settings, each, paths[0])
-        found.append(ReferencedSet(stores, paths[0], local, each.database, each.references, is_copy))
+        found.append(ReferencedSet(stores, paths[0], local, each.database, each.references, is_copy, each.follow))
     return tuple(found)
 
 

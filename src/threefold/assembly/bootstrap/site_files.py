@@ -53,7 +53,7 @@ def _copy_of(parts: Components, site: Site, files: FileSet, progress: Progress, 
 
     path = Path(path_at(parts.settings, site, files))
     excluded = excluding(all_excluded(parts.settings, files, path))
-    place = CopyPlace(path, files_folder(site), excluded, _conflict(parts.settings, site, files))
+    place = CopyPlace(path, files_folder(site), excluded, _conflict(parts.settings, site, files), files.follow)
     return FilesCopy(set_stores(parts, files.name, progress.note), place, newest, progress, report)
 
 

@@ -18,6 +18,7 @@ from threefold.cli.files import listing
 from threefold.cli.files.options import ListOptions, RestoreOptions
 from threefold.engine.files import browse
 from threefold.engine.files.doubts import Doubts, doubts_of
+from threefold.engine.files.folder import followed_folders
 from threefold.engine.files.in_place import folders_above
 from threefold.engine.files.restore import Existing, restore_files
 from threefold.engine.files.restore_result import Restored, unstored_lines
@@ -94,12 +95,13 @@ async def restore(given: RestoreOptions) -> None:
         else:
             root, under = given.into.absolute() / (os.fsdecode(path.rpartition(b"/")[2]) or name), path
             target = root
-        configured = next((each.owners for each in parts.settings.files if each.name == name), None)
+        files = next((each for each in parts.settings.files if each.name == name), None)
+        links = followed_folders(root, files.follow if files and given.in_place else ())
         with output.progress() as progress:
             done = await restore_files(
                 catalogue.stores, catalogue, chosen, root, progress, under=under, follow=given.in_place,
                 existing=Existing.ADOPT if given.owners else Existing.KEEP, trusted_before_ns=0,
-                owners=given.owners or configured, all_must_fit=False,
+                owners=given.owners or (files.owners if files else None), all_must_fit=False, links=links,
             )  # fmt: skip
         moment, prefix = catalogue.moment_at(at), f"{shown(path)}/" if path else ""
         unstored = unstored_lines(each for each in catalogue.unstored(moment) if f"{each.path}/".startswith(prefix))

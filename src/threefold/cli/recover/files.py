@@ -202,6 +202,7 @@ def _with_settings(request: FilesRequest, settings: Settings) -> FilesRequest:
         exclude = {each.name: all_excluded(settings, each, Path(paths[each.name])) for each in folders}
         reuse = replace(reuse, exclude={**reuse.exclude, **exclude})
     owners = {each.name: each.owners for each in settings.files}
+    request = replace(request, follow={each.name: each.follow for each in settings.files})
     return replace(request, configured=paths, configured_owners=owners, settings=settings.folder, reuse=reuse)
 
 
@@ -221,12 +222,13 @@ def _set_lines(found: RecoveredSet) -> list[str]:
             f"  for its newest files:  threefold files restore {found.name} --into DIR",
         ]
     done, where = found.restored, f"[bold]{escape(shown_path(str(found.into)))}[/]"
+    doubts = [f"  [yellow]{escape(line)}[/]" for line in found.doubts.notes]
     if done is None:
-        return [f"{where} contains the files of {found.name}, from the earlier run."]
+        return [f"{where} contains the files of {found.name}, from the earlier run.", *doubts]
     missing = "" if found.written else f", [red]except {done.failed.count + done.conflicts.count:,}[/]"
     return [
         f"{where} contains {found.name}: {plural(done.files, 'file')}, {size(done.size)}{missing}.",
         *([f"  the newest file is from {moment(time_of(done.newest_us))}"] if done.newest_us else []),
-        *(f"  [yellow]{escape(line)}[/]" for line in found.doubts.notes),
+        *doubts,
         *(f"  {escape(line)}" for line in (*done.problems(), *unstored_lines(found.unstored), *found.notes)),
     ]

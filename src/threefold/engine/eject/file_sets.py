@@ -11,6 +11,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
+from threefold.engine.files.doubts import gap_notes
 from threefold.engine.files.restore import Existing, restore_files
 from threefold.engine.files.restore_result import Listing, unstored_lines
 from threefold.engine.files.retired import retired_sets
@@ -112,6 +113,8 @@ async def _export(
         found.problems.append(incomplete)
     found.problems += unstored_lines(each for each in catalogue.unstored(moment) if each.pending)
     for line in unstored_lines(each for each in catalogue.unstored(moment) if not each.pending):
+        progress.note(f"{found.name}: {line}")
+    for line in gap_notes(catalogue, moment):
         progress.note(f"{found.name}: {line}")
     current = _current(catalogue, moment, to / FILES / found.name) if newest else catalogue.select(moment)
     found.files, found.bytes = await write(FILES, current)

@@ -7,7 +7,8 @@ administrator accepts it.
 
 On another volume, one missing file is enough for a hold. More than half have to be missing in another folder of the
 same volume, which a deployment may have put there, and where a new identity is expected: after a recovery or a
-fail-over, and in a set whose journal has no identities yet.
+fail-over, and in a set whose journal has no identities yet. Where a file system has no usable identity, all have to be
+missing.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from typing import Final
 from threefold.engine.files.changes import is_within
 from threefold.engine.files.folder import Folder
 from threefold.engine.files.gaps import Missing
-from threefold.engine.files.identity import identify
+from threefold.engine.files.identity import identify, is_weak
 from threefold.engine.files.mounts import MountWatch, mount_with, own_mounts
 from threefold.engine.files.source import Stat
 from threefold.engine.files.stored import StoredFiles
@@ -72,10 +73,10 @@ class Absence:
     def review(self, walk: Walk) -> None:
         """Decide which places are held. It precedes each scan of the whole set."""
         with self._reviewing:
-            with self._polling:
-                self._reviewed, self._is_outdated = None, False
-                self._mounts.changed()
             identity = self._folder.identity()
+            with self._polling:
+                if self._mounts.changed() or self._is_outdated or identity != self._reviewed:
+                    self._reviewed, self._is_outdated = None, False
             self._folder.locate()
             old = {os.fsencode(each.path): each for each in self.state[0]}
             expected = b"" not in old or old[b""].line != self._line
@@ -124,8 +125,11 @@ class Absence:
         volume = Volume(os.fsdecode(path), mount, folder, self._line, seen_us)
         is_absent = not folder and path in self._folder.roots
         is_other_volume = not is_same and not expected and (old is None or old.mount != mount)
-        if not (is_absent or was_held or is_other_volume or (not is_same and self._most_are_missing(path))):
-            return volume, None
+        if not (is_absent or was_held or is_other_volume):
+            share = self._missing_share(path) if not is_same or is_weak(folder) else 0.0
+            if share < 1 if is_same else share <= 0.5:
+                return volume, None
+            volume = volume._replace(seen_us=(seen_us := now_us))
         gone = self._missing(path, seen_us, walk)
         first = next(gone, None)
         held_us = old.held_us if old and was_held else now_us
@@ -143,9 +147,9 @@ class Absence:
             return "", ""
         return identify(bytes(mount.place)) if mount else "", folder
 
-    def _most_are_missing(self, path: bytes) -> bool:
+    def _missing_share(self, path: bytes) -> float:
         sample = [each for each in islice(self._stored.files(path), _SAMPLE) if not self._folder.excluded(each)]
-        return 2 * sum(self._stat(each) is None for each in sample) > len(sample)
+        return sum(self._stat(each) is None for each in sample) / max(len(sample), 1)
 
     def _missing(self, place: bytes, seen_us: int, walk: Walk) -> Iterator[bytes]:
         """The files that were stored before the place had its present identity, and that are not there."""

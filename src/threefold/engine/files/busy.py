@@ -45,7 +45,7 @@ class BusyFiles:
             self._forget(path)
         elif path in self.deferred:
             self._counts[path] = self._counts[path]._replace(last_us=now_us)
-        elif version.watched and version.size - previous.size < _PART_BYTES:
+        elif version.watched and version.data != previous.data and version.size - previous.size < _PART_BYTES:
             self._count(path, version.size, now_us)
 
     def expire(self, now_us: int) -> None:

@@ -32,6 +32,7 @@ class Condition:
         self._window_us = self._window_files = self._moved = self._first_lost_us = 0
         self._lost: set[bytes] = set()
         self._accepted = 0
+        self._short_lived = 0  # new files that were deleted again, less those that have come since
 
     def accept_deletions(self, files: int) -> None:
         """The administrator has accepted that this many files are gone, so their deletion is no mass change."""
@@ -51,28 +52,39 @@ class Condition:
         self.busy.stored(version, previous, now_us)
         if now_us - self._window_us > _MASS_WINDOW_US:
             self._window_us, self._window_files, self._moved, self._lost = now_us, self.files, 0, set()
+            self._short_lived = self._first_lost_us = 0
         if version.kind is Kind.FILE:
             self.files, self.size = self.files + 1, self.size + version.size
             self._window_files = max(self._window_files, self.files)
             self._moved += moved and previous is None
+            self._short_lived = max(self._short_lived - (previous is None), 0)
         if previous is not None and previous.kind is Kind.FILE:
             self.files, self.size = self.files - 1, self.size - previous.size
             if version.data != previous.data and len(self._lost) < 10 * _MASS_FILES[1]:
-                self._count_lost(version, now_us)
+                self._count_lost(version, previous, now_us)
 
-    def _count_lost(self, version: Version, now_us: int) -> None:
+    def _count_lost(self, version: Version, previous: Version, now_us: int) -> None:
+        """Count a deleted or rewritten file. Temporary files that follow each other count as one."""
         if version.kind is Kind.DELETED and self._accepted:
             self._accepted -= 1
             return
         if version.kind is Kind.DELETED and self._moved:
             self._moved -= 1
             return
-        if not self._lost:
+        is_new = previous.watched and now_us - previous.changed_us < _MASS_WINDOW_US and version.path not in self._lost
+        if is_new and version.kind is Kind.FILE and not previous.size:
+            return  # it was read before its first write
+        if not self._lost and not self._short_lived:
             self._window_us = self._first_lost_us = now_us
         self._first_lost_us = min(self._first_lost_us, version.changed_us)
-        self._lost.add(version.path)
-        if len(self._lost) >= min(max(self._window_files // 4, _MASS_FILES[0]), _MASS_FILES[1]):
-            self.mass_change = MassChange(len(self._lost), self._first_lost_us, self._window_us)
+        if is_new and version.kind is Kind.DELETED:
+            self._short_lived += 1
+        else:
+            self._lost.add(version.path)
+        if (lost := len(self._lost) + self._short_lived) >= min(
+            max(self._window_files // 4, _MASS_FILES[0]), _MASS_FILES[1]
+        ):
+            self.mass_change = MassChange(lost, self._first_lost_us, self._window_us)
 
     def problems(self) -> Iterator[FilesProblem]:
         """The problems that the administrator cannot accept. gaps.py has the others."""

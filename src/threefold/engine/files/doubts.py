@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import shlex
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Final
 
-from threefold.engine.files.browse import milliseconds
+from threefold.engine.files.browse import full_name, milliseconds, stored_path
 from threefold.engine.files.restore_result import Listing
 from threefold.kernel.time_text import iso
 from threefold.kernel.words import plural
@@ -18,6 +19,7 @@ from threefold.storage.files.notices import Notice, NoticeKind
 from threefold.storage.files.version import Kind, Version, decode, microseconds, origin_of, shown, time_of
 
 _NOTICE_LAG_US: Final = 1_000_000  # a notice can begin a little after its cause
+_MOVE_US: Final = 3_600_000_000  # moving a folder to another disk can take this long
 _SHORTLY_US: Final = 86_400_000_000
 _FAR_FEWER: Final = (10, 10_000)  # between these numbers, a quarter of the files
 
@@ -55,13 +57,36 @@ def doubts_of(catalogue: Catalogue, moment: Moment, under: bytes = b"", *, resto
     for each in notices:
         applies = not (each.path and under) or f"{each.path}/".startswith(prefix) or prefix.startswith(f"{each.path}/")
         if each.kind != NoticeKind.UNSEEN and applies and each.path not in named:
-            found.notes.append(f"at this moment: {each.text}")
+            found.notes.append(f"at this moment: {each.text}{_before_the_link(catalogue, each)}")
     if unseen := [each for each in notices if each.kind == NoticeKind.UNSEEN]:
         found.notes.append(_unseen(catalogue, moment, under, unseen, found.files))
     summary = catalogue.summary
     if summary.stopped and summary.known_us and (moment.at is None or microseconds(moment.at) > summary.known_us):
         found.notes.append(f"the files agent was stopped, so changes after {_second(summary.known_us)} may be missing")
     return found
+
+
+def gap_notes(catalogue: Catalogue, moment: Moment) -> list[str]:
+    """Only the gaps of a moment, for the work that follows a planned stop of the agent, or repeats regularly."""
+    gaps = (each for each in _notices_at(catalogue, moment) if each.kind not in {NoticeKind.UNSEEN, NoticeKind.SCANNED})
+    return [each.text for each in gaps]
+
+
+def _before_the_link(catalogue: Catalogue, notice: Notice) -> str:
+    """Say how to get the files of a folder that was moved away shortly before a link took its place."""
+    if notice.kind != NoticeKind.LINK or not notice.path:
+        return ""
+    path = stored_path(catalogue, notice.path.encode())
+    last = (decode(records[-1]) for _, records in catalogue.table.walk(path))
+    times = (each.changed_us for each in last if not each.kind and each.changed_us > notice.since_us - _MOVE_US)
+    if (first_us := min(times, default=None)) is None:
+        return ""
+    name, at = shlex.quote(full_name(catalogue.stores.name, path)), milliseconds(_just_before(first_us))
+    return f". For the files that were there before:  threefold files restore {name} --at '{at}' --into DIR"
+
+
+def _just_before(time_us: int) -> datetime:
+    return time_of((time_us - 1) // 1000 * 1000)
 
 
 def _notices_at(catalogue: Catalogue, moment: Moment) -> Iterator[Notice]:
@@ -105,7 +130,7 @@ def _change(before: Version, after: Version) -> str:
 
 def _fuller_moment(catalogue: Catalogue, moment: Moment, restored: int) -> tuple[int, datetime] | None:
     """The largest number of files in the day before the moment, and its last time, if that is far more."""
-    far_fewer = min(max(restored // 3, _FAR_FEWER[0]), _FAR_FEWER[1])
+    far_fewer = min(max(restored // 3, _FAR_FEWER[0]), _FAR_FEWER[1]) if restored else 2
     if (end := moment.at or moment.committed_at) is None or catalogue.table.deletions() < far_fewer:
         return None
     steps = _steps(catalogue, moment, microseconds(end) - _SHORTLY_US)
@@ -113,7 +138,7 @@ def _fuller_moment(catalogue: Catalogue, moment: Moment, restored: int) -> tuple
     for changed_us, step in sorted(steps.items(), reverse=True):
         if (files := files - step) > most:
             most, at_us = files, changed_us
-    return (most, time_of((at_us - 1) // 1000 * 1000)) if most - restored >= far_fewer else None
+    return (most, _just_before(at_us)) if most - restored >= far_fewer else None
 
 
 def _steps(catalogue: Catalogue, moment: Moment, since_us: int) -> Counter[int]:

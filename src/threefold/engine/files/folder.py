@@ -61,7 +61,7 @@ class Folder:
         others: Sequence[Path] = (),
     ) -> None:
         self.root = root
-        self.links = OutwardLinks(lambda: self._protected)
+        self.links = OutwardLinks()
         self.has_hard_links = False
         self.before_reading: Callable[[bytes, bytes, bool], None] = lambda *_: None
         self._follow = sorted(map(os.fsencode, follow))
@@ -87,7 +87,7 @@ class Folder:
             if is_below(bytes(each.place), real)
         }
         self.roots, self.places = roots, {each for each in (*roots, *mounted) if not self.excluded(each)}
-        self._protected = [*roots.values(), *(os.path.realpath(bytes(each)) for each in self._others)]
+        self.links.protected = [roots[b""], *(os.path.realpath(bytes(each)) for each in self._others)]
 
     def real_roots(self) -> list[Path]:
         """Where the root and the followed links lead now."""
@@ -109,7 +109,7 @@ class Folder:
     def look_for_link_targets(self) -> None:
         """Find the links out of the set whose target has appeared. Blocks."""
         for path in self.links.appeared():
-            self.links.examine(path, self.full(path))
+            self._examine_link(path)
 
     def has(self, path: bytes) -> bool:
         return os.path.lexists(self.full(path))
@@ -138,7 +138,7 @@ class Folder:
             self.before_listing(path, self.roots[b""])
         self._forget_gone(path, deep=deep)
         for each in self.links.known(path, deep=deep):
-            self.links.examine(each, self.full(each))
+            self._examine_link(each)
         if not self._is_inside(path):
             return
         levels = [iter([path])]
@@ -194,7 +194,7 @@ class Folder:
         if found.kind is _FOLDER:
             found = found._replace(inode=_hash(items)) if (items := xattrs.read(full)) else found
         elif found.kind is Kind.LINK:
-            self.links.examine(path, full)
+            self._examine_link(path)
         elif info.st_nlink > 1 or path in self.places:  # it can be written through a path in another folder
             self.has_hard_links |= info.st_nlink > 1
             self.before_reading(path, full, True)
@@ -250,6 +250,10 @@ class Folder:
                 raise PermissionError(errno.EACCES, f"{HAS_KEY} {store}")
         return data
 
+    def _examine_link(self, path: bytes) -> None:
+        full = self.full(path)
+        self.links.examine(path, full, next((each for each in self.roots.values() if is_below(full, each)), full))
+
     def _find_roots(self) -> dict[bytes, bytes]:
         """A link stays a link if its target overlaps the set, which would store files twice, or without end."""
         roots = {b"": os.path.realpath(bytes(self.root))}
@@ -269,6 +273,21 @@ class Folder:
         self.before_listing(folder, self.full(folder))
         names = sorted(os.listdir(self.full(folder)))
         return map((folder + b"/" if folder else b"").__add__, names)
+
+
+def followed_folders(root: Path, follow: Sequence[str]) -> frozenset[bytes]:
+    """The links of the setting `follow` through which a restore into ``root`` writes. Blocks.
+
+    A user who can replace a link must not direct root's writes to another user's folder. So the link has to belong to
+    the owner of its target, to root, or to this process.
+    """
+    found = set()
+    for link, target in Folder(root, follow=follow).roots.items() if follow else ():
+        with suppress(OSError):
+            owner, folder = os.lstat(bytes(root) + b"/" + link).st_uid, os.lstat(target)
+            if link and modes.S_ISDIR(folder.st_mode) and owner in {0, os.geteuid(), folder.st_uid}:
+                found.add(link)
+    return frozenset(found)
 
 
 def _full(roots: dict[bytes, bytes], path: bytes) -> bytes:

@@ -100,7 +100,7 @@ class GapBook:
         return bool(self._unsent) or (self._observed is not None and self._observed.volumes != self._sent_volumes)
 
     def accepts(self, missing: Missing) -> bool:
-        return is_accepted(self._key(NoticeKind.MISSING, missing.path, missing.since_us), self._accept)
+        return self._is_accepted(self._key(NoticeKind.MISSING, missing.path, missing.since_us))
 
     def unseen(self, since_us: int, until_us: int) -> None:
         """Record the period whose changes the first scan of this run finds."""
@@ -113,10 +113,10 @@ class GapBook:
         self._observed, noticed, problems, accepted = observed, list[Gap](), [], []
         for kind, of_kind in groupby(self._gaps(observed), lambda gap: gap.kind):
             gaps = list(of_kind)
-            left = [each for each in gaps if each.key and is_accepted(each.key, self._accept)]
+            left = [each for each in gaps if each.key and self._is_accepted(each.key)]
             keys = {each.key for each in left}
             reasons = [each for each in gaps if each.key not in keys]
-            noticed += [*reasons, *left][:_MAX_NOTICES]
+            noticed += _limited([*reasons, *left])
             accepted += [_summary(left)] if left else []
             if reasons and kind in _PROBLEMS:
                 problems.append(FilesProblem(_PROBLEMS[kind], _summary(reasons), reasons[0].hint))
@@ -143,6 +143,12 @@ class GapBook:
         for each in ended.values():
             self._record(each._replace(until_us=now_us))
 
+    def _is_accepted(self, key: str) -> bool:
+        """Accepting an event leaves no line in the status, so a value with ``*`` has to name its kind for that."""
+        kind = key.partition(":")[0]
+        is_event = kind in {NoticeKind.MISSING, NoticeKind.MASS_CHANGE}
+        return is_accepted(key, (each for each in self._accept if not is_event or each.startswith(f"{kind}:")))
+
     def _continues(self, notice: Notice | None) -> bool:
         """Whether a notice is of this history. A recovery to an earlier moment begins a new part of the log."""
         return notice is not None and part_of(notice.line) == part_of(self._line)
@@ -152,7 +158,7 @@ class GapBook:
 
     def _gaps(self, observed: Observed) -> Iterator[Gap]:
         yield from map(self._missing, observed.missing)
-        if (mass := self._mass_change(observed.mass_change)) and not is_accepted(mass.key, self._accept):
+        if (mass := self._mass_change(observed.mass_change)) and not self._is_accepted(mass.key):
             yield mass
         yield from (self._link(*each) for each in sorted(observed.links.items()))
         yield from (self._open(*each) for each in sorted(observed.still_open.items()))
@@ -181,7 +187,7 @@ class GapBook:
     def _mass_change(self, mass: MassChange | None) -> Gap | None:
         """The newest mass change. That of an earlier run lasts, unless a recovery has gone back in time since."""
         old = self._lasting.get((NoticeKind.MASS_CHANGE, ""))
-        if old is not None and (not self._continues(old) or is_accepted(old.key, self._accept)):
+        if old is not None and (not self._continues(old) or self._is_accepted(old.key)):
             old = None
         if mass is not None:
             key, since_us = self._key(NoticeKind.MASS_CHANGE, b"", mass.found_us), mass.since_us
@@ -229,6 +235,14 @@ def _summary(gaps: Sequence[Gap]) -> str:
     others = [each.path for each in gaps[1:]]
     more = f" and {len(others) - _MAX_NAMED:,} more" if len(others) > _MAX_NAMED else ""
     return gaps[0].text + (f" (also {', '.join(others[:_MAX_NAMED])}{more})" if others else "")
+
+
+def _limited(gaps: Sequence[Gap]) -> Sequence[Gap]:
+    """The gaps of one kind for the journal. The last one stands for all that follow, and so for the whole set."""
+    if len(gaps) <= _MAX_NOTICES:
+        return gaps
+    rest = gaps[_MAX_NOTICES - 1 :]
+    return [*gaps[: _MAX_NOTICES - 1], rest[0]._replace(path="", text=_summary(rest))]
 
 
 def _advice(busy: Iterable[bytes]) -> tuple[str, ...]:

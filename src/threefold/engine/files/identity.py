@@ -1,8 +1,9 @@
 """Identifies a folder or a file across restarts of the machine (statfs(2), statx(2)).
 
 The number of a device can change with each start. An inode number alone is not enough either: the roots of all file
-systems of one type have the same, and a new folder can get that of a deleted one. So an identity has the id of the file
-system, the inode number and the time of the creation.
+systems of one type have the same, and a new folder can get that of a deleted one. So an identity has the inode number
+and the time of the creation. Where that time lacks nanoseconds, it also has the id of the file system, which can change
+with the device.
 """
 
 from __future__ import annotations
@@ -24,9 +25,16 @@ _STATX: Final = getattr(ctypes.CDLL(None), "statx", None)
 def identify(path: bytes) -> str:
     """The identity of what is at a path; "" if nothing is there, or if that is unknown. Blocks."""
     try:
-        return f"{os.statvfs(path).f_fsid:x}:{os.lstat(path).st_ino:x}:{_created_ns(path):x}"
+        created_ns = _created_ns(path)
+        file_system = 0 if created_ns % 10**9 else os.statvfs(path).f_fsid
+        return f"{file_system:x}:{os.lstat(path).st_ino:x}:{created_ns:x}"
     except OSError:
         return ""
+
+
+def is_weak(identity: str) -> bool:
+    """Whether another volume can have the same identity, as on a FUSE or a network file system. Pure."""
+    return identity.startswith("0:") and identity.endswith(":0")
 
 
 def _created_ns(path: bytes) -> int:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from dataclasses import dataclass, field
 from itertools import chain, islice
 from typing import Final
@@ -61,9 +61,13 @@ class Intake:
     def changes(self, noticed: Noticed) -> Iterator[Change]:
         if self.absence is not None and b"" in noticed.trees:
             self.absence.review(self._walk)
+        inodes: dict[tuple[int, bool], Stamp] = {}
         for path, stamp in noticed.paths.items():
             yield from self._checked(path, stamp, found := self._stat(path))
-            for other, changed in self._other_names(path, found):
+            for each in self._inodes_at(path, found):
+                inodes[each] = min(stamp, inodes.get(each, stamp))
+        for (inode, in_place), stamp in inodes.items():
+            for other, changed in self._other_names(inode, noticed.paths, in_place=in_place):
                 yield from self._checked(other, stamp, changed)
         has_attributes = self.source.has_attributes if isinstance(self.source, Folder) else lambda _: False
         for tree, stamp in noticed.outermost_trees().items():
@@ -74,18 +78,18 @@ class Intake:
     def _stat(self, path: bytes) -> Stat | OSError | None:
         return next(self.source.walk(path, deep=False), (path, None))[1]
 
-    def _other_names(self, path: bytes, found: Stat | OSError | None) -> Iterator[tuple[bytes, Stat]]:
-        """The changed hard links of the file that is at a path, and of the one that was there.
-
-        A new or a removed name changes only the ctime of the others, of which there can be thousands.
-        """
+    def _inodes_at(self, path: bytes, found: Stat | OSError | None) -> list[tuple[int, bool]]:
+        """The inodes of the file that is at a path and of the one that was there, and whether they are the same."""
         if not (isinstance(self.source, Folder) and self.source.has_hard_links):
-            return
+            return []
         files = (each for each in (found, self.stored.current(path)) if isinstance(each, Stat | Version))
         inodes = [each.inode for each in files if each.kind is Kind.FILE]
-        in_place = len(set(inodes)) < len(inodes)
-        for other in chain.from_iterable(map(self.stored.with_inode, set(inodes))):
-            now = None if other.path == path else self._stat(other.path)
+        return [(each, inodes.count(each) > 1) for each in inodes]
+
+    def _other_names(self, inode: int, known: Container[bytes], *, in_place: bool) -> Iterator[tuple[bytes, Stat]]:
+        """The changed hard links of a file. A new or a removed name changes only their ctime, which does not count."""
+        for other in self.stored.with_inode(inode):
+            now = None if other.path in known else self._stat(other.path)
             if isinstance(now, Stat) and (in_place or (now.size, now.mtime_ns) != (other.size, other.mtime_ns)):
                 yield other.path, now
 

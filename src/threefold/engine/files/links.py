@@ -1,17 +1,24 @@
 """Finds the symbolic links that lead out of a set. The stores have such a link, but not the files behind it."""
 
-# ruff: noqa: PTH115, PTH116 - names are bytes
+# ruff: noqa: PTH115, PTH116, PTH118, PTH120 - names are bytes
 
 from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Callable, Iterable
-from typing import Final
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import Future
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from threefold.kernel.threads import in_own_thread
 
 _MAX_LINKS: Final = 10_000  # that are remembered
+_ANSWER_S: Final = 2.0  # of a target's file system; commits wait for this once if it hangs
 _OF_THE_KERNEL: Final = (b"/dev/", b"/proc/", b"/sys/")  # an image links its logs to /dev/stdout
 _SHARED_MEMORY: Final = b"/dev/shm/"
+
+T = TypeVar("T")
 
 
 def is_below(path: bytes, folder: bytes) -> bool:
@@ -19,43 +26,56 @@ def is_below(path: bytes, folder: bytes) -> bool:
     return path == folder or path.startswith(folder.rstrip(b"/") + b"/")
 
 
-def outward_target(link: bytes, protected: Iterable[bytes]) -> bytes | None:
-    """The target of a link, unless it is in a protected folder, or belongs to the kernel. It may not exist. Blocks."""
+def _written_target(link: bytes, top: bytes, protected: Iterable[bytes]) -> bytes | None:
+    """Where the text of a link leads, unless that is protected. It does not touch the target's file system.
+
+    ``top``: the root, or the target of the followed link, that has the link. A recovery puts a followed target in the
+    place of its link, so only a relative link into it keeps working.
+    """
     try:
         written = os.readlink(link)
     except OSError:
         return None
-    if written.startswith(_OF_THE_KERNEL) and not written.startswith(_SHARED_MEMORY):
+    target = os.path.normpath(os.path.join(os.path.dirname(link), written))
+    if target.startswith(_OF_THE_KERNEL) and not target.startswith(_SHARED_MEMORY):
         return None
-    target = os.path.realpath(link)
-    return None if any(is_below(target, each) for each in protected) else target
+    inside = protected if written.startswith(b"/") else (top, *protected)
+    return None if any(is_below(target, each) for each in inside) else target
 
 
-def has_content(target: bytes) -> bool:
-    """Whether a file or a folder is at this path. What this user may not see counts too. Blocks."""
+def _has_content(target: bytes) -> bool:
+    """Whether a file or a folder is at this path. What this user may not see counts too."""
     try:
         return stat.S_IFMT(os.stat(target).st_mode) in {stat.S_IFREG, stat.S_IFDIR}
     except OSError as error:
         return isinstance(error, PermissionError)
 
 
-class OutwardLinks:
-    """``found``: the target of each link that leads out. ``protected``: gives the real paths that are stored.
+def _resolved(link: bytes) -> tuple[bytes, bool]:
+    return (target := os.path.realpath(link)), _has_content(target)
 
-    The methods block, and may run in several threads.
+
+class OutwardLinks:
+    """``found``: the target of each link that leads out. ``protected``: the folders of the set and of the other sets.
+
+    The methods block, and may run in several threads. A target whose file system does not answer counts as outside.
     """
 
-    def __init__(self, protected: Callable[[], Iterable[bytes]]) -> None:
+    def __init__(self) -> None:
         self.found: dict[bytes, bytes] = {}
+        self.protected: Sequence[bytes] = ()
         self._dangling: dict[bytes, bytes] = {}  # no event announces that their target appears
-        self._protected = protected
+        self._unanswered: Future[Any] | None = None
 
-    def examine(self, path: bytes, full: bytes) -> None:
+    def examine(self, path: bytes, full: bytes, top: bytes) -> None:
         """Note what is at this path of the set now. It need not be a link, and need not exist."""
-        target = outward_target(full, self._protected())
-        kept = None if target is None else self.found if has_content(target) else self._dangling
-        if target is not None and kept is not None and len(kept) < _MAX_LINKS:
-            kept[path] = target
+        kept = None
+        if target := _written_target(full, top, self.protected):
+            target, exists = self._in_time(partial(_resolved, full), (target, True))
+            if not any(is_below(target, each) for each in self.protected):
+                kept = self.found if exists else self._dangling
+                if len(kept) < _MAX_LINKS:
+                    kept[path] = target
         for links in (self.found, self._dangling):
             if links is not kept:
                 links.pop(path, None)
@@ -68,4 +88,16 @@ class OutwardLinks:
 
     def appeared(self) -> list[bytes]:
         """The links whose target was absent, and exists now."""
-        return [path for path, target in self._dangling.copy().items() if has_content(target)]
+        links = self._dangling.copy()
+        return self._in_time(lambda: [path for path in links if _has_content(links[path])], []) if links else []
+
+    def _in_time(self, question: Callable[[], T], otherwise: T) -> T:
+        """Ask a file system outside the set. While one question has no answer, no further one is asked."""
+        if self._unanswered is not None and not self._unanswered.done():
+            return otherwise
+        answer = in_own_thread(question)
+        try:
+            return answer.result(_ANSWER_S)
+        except TimeoutError:
+            self._unanswered = answer
+            return otherwise

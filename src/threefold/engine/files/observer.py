@@ -20,7 +20,7 @@ from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import microseconds
 
 OPEN_S: Final = 10.0  # a file that stays open, or a large busy one, is stored this often
-_STAYS_OPEN_S: Final = 600.0  # without a write; truncate(2) is a write that no close follows
+_STAYS_OPEN_S: Final = 600.0  # after its last write, in case its close was missed
 _NAMED_OPEN_S: Final = 2.0  # after this, it is a gap; most files are closed sooner
 _RETRY_S: Final = 60.0  # for unreadable paths
 _FULL_SCAN_S: Final = 3600.0  # finds the writes without an event, as through a mapping
@@ -162,6 +162,8 @@ class Observer:
             raise ThreefoldError(f"{self._set.location} is now on {self._watch.remote}, which cannot be watched")
         if scanning and self._set.scan_s + (took := self._clock.monotonic() - self._scan_began) > self.scan_seconds:
             self._measure(took)
+        for path in self._deferred.keys() - self._open.keys() - self._condition.busy.deferred:  # no gap names it now
+            (self._held if self._is_paused() else self.noticed).add(path, self._deferred.pop(path)[0].unwatched())
         if self._watch is not None and not scanning and not self.noticed:
             self._condition.blind_folders = len(self._watch.blind)
         if not self._set.waits and self._clock.monotonic() >= self._next_scan and not (scanning or self._is_paused()):
@@ -208,6 +210,8 @@ class Observer:
         self._open = {path: writes for path, writes in self._open.items() if now - writes.last < _STAYS_OPEN_S}
         for path in [path for path, (_, since) in self._deferred.items() if now - since >= OPEN_S]:
             (self._held if self._is_paused() else found).add(path, self._deferred.pop(path)[0].unwatched())
+            if (writes := self._open.get(path)) and writes.first == writes.last:
+                del self._open[path]  # truncate(2) and a change of the mtime are single writes that no close follows
         return found
 
     def defer(self, path: bytes, stamp: Stamp) -> None:

@@ -18,6 +18,7 @@ class ReferencedSet:
     database: str | None = None
     references: str | None = None
     is_copy_here: bool = False  # at the first path, this machine has a standby's copy
+    follow: tuple[str, ...] = ()
 
     @property
     def name(self) -> str:

@@ -11,7 +11,7 @@ import asyncio
 import errno
 import os
 import sqlite3
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from functools import partial
@@ -60,6 +60,7 @@ async def restore_files(  # noqa: PLR0913 - options with defaults, given by name
     sync: bool = True,
     owners: str | None = None,
     all_must_fit: bool = True,
+    links: Collection[bytes] = (),
 ) -> Restored:
     """Write ``chosen``, which is in tree order. The path ``under`` becomes ``target``.
 
@@ -67,6 +68,7 @@ async def restore_files(  # noqa: PLR0913 - options with defaults, given by name
     read one that has the right size and mtime, unless its ctime is ``trusted_before_ns`` or later. ``owners``: an
     `OwnerRule`; None chooses one. Raises Unavailable for stores that do not answer, and BadInput for a target that
     cannot be written. With ``all_must_fit``, it also raises `lack_of_room`, after it has written the files that fit.
+    ``links``: the `followed_folders` of a whole set's target.
     """
     began = stores.clock.monotonic()
     target = _resolved(target, follow=follow and not under)
@@ -76,6 +78,7 @@ async def restore_files(  # noqa: PLR0913 - options with defaults, given by name
         writer = Writer(
             top, target=target, under=under, existing=existing, trusted_before_ns=trusted,
             namer=FileNamer(stores.keyring), owners=accounts, work=work,
+            followed={os.fsencode(target.name) + b"/" + each for each in links},
         )  # fmt: skip
         restore = _Restore(stores, work, writer, progress, target if sync else None)
         try:
@@ -88,7 +91,7 @@ async def restore_files(  # noqa: PLR0913 - options with defaults, given by name
             await restore.close()
     if sync:
         progress.step("files-sync", f"{stores.name}: writing the files to the disk", unit="files")
-        await sync_files(target)
+        await sync_files(target, links)
     writer.result.seconds = round(stores.clock.monotonic() - began, 3)
     if all_must_fit and (error := lack_of_room(writer.result, target)):
         raise error
@@ -101,10 +104,11 @@ def lack_of_room(done: Restored, target: Path) -> Unavailable | None:
     return Unavailable(message, hint=FULL_HINT) if done.no_room else None
 
 
-async def sync_files(target: Path) -> None:
-    """Make the restored files durable. Raises as `restore_files`."""
+async def sync_files(target: Path, links: Iterable[bytes] = ()) -> None:
+    """Make the restored files durable, also those behind ``links``. Raises as `restore_files`."""
     with _disk_errors(target):
-        await asyncio.to_thread(sync_file_system, target)
+        for each in (target, *(Path(os.path.realpath(target / os.fsdecode(link))) for link in links)):  # noqa: ASYNC240 - one lookup
+            await asyncio.to_thread(sync_file_system, each)
 
 
 def _resolved(target: Path, *, follow: bool) -> Path:

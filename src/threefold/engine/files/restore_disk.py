@@ -1,7 +1,8 @@
 """The system calls of a restore. All functions raise OSError.
 
 Nothing is written outside the target. Each folder is opened from its parent's descriptor without following a link, and
-each call names one entry of such a folder. This also holds while another process replaces a folder by a link.
+each call names one entry of such a folder. This also holds while another process replaces a folder by a link. The
+only exception is a link that the set's settings follow.
 
 A file is written under its `partial_name`, and gets its own name when content, owner, mode and time are complete.
 Only a mounted file is written in place.
@@ -14,7 +15,7 @@ import errno
 import hashlib
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, Self
@@ -28,9 +29,13 @@ _PARTIAL: Final = b".threefold-partial-"
 
 
 class Folders:
-    """Opens the folders below ``top``, and keeps the last one open. For one thread; use it in a ``with`` statement."""
+    """Opens the folders below ``top``, and keeps the last one open. For one thread; use it in a ``with`` statement.
 
-    def __init__(self, top: int) -> None:
+    ``followed``: the links that count as folders.
+    """
+
+    def __init__(self, top: int, followed: Container[bytes] = ()) -> None:
+        self._followed = followed
         self._top = self._descriptor = top
         self._path = b""
 
@@ -47,7 +52,8 @@ class Folders:
                 self._move(self._top, b"")
             for name in filter(None, path[len(self._path) :].split(b"/")):
                 inner = self._path + b"/" + name if self._path else name
-                self._move(os.open(name, _FOLDER, dir_fd=self._descriptor), inner)
+                flags = _FOLDER & ~os.O_NOFOLLOW if inner in self._followed else _FOLDER
+                self._move(os.open(name, flags, dir_fd=self._descriptor), inner)
         return self._descriptor
 
     def entry(self, path: bytes) -> tuple[int, bytes]:

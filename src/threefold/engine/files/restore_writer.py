@@ -13,7 +13,7 @@ import errno
 import os
 import stat
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from contextlib import suppress
 from enum import Enum
 from functools import cached_property, partial
@@ -62,7 +62,7 @@ class Existing(Enum):
 class Writer:
     """Paths begin with the target's name, and are relative to ``top``, its parent. ``under``: its path in the set."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - options, given by name
         self,
         top: int,
         *,
@@ -73,7 +73,9 @@ class Writer:
         namer: holes.FileNamer,
         owners: Owners,
         work: WorkList,
+        followed: Container[bytes] = (),
     ) -> None:
+        self._followed = followed
         self.result, self.room = Restored(), Room()
         self._trusted_before_ns = trusted_before_ns if existing.adopts else 0
         self._top, self._under, self._existing, self._namer, self._work = top, under, existing, namer, work
@@ -87,7 +89,7 @@ class Writer:
     def prepare(self, versions: Iterable[tuple[bytes, Version]]) -> list[Piece]:
         """``versions``: in tree order, each with its path in the target."""
         pieces: list[Piece] = []
-        with Folders(self._top) as folders:
+        with Folders(self._top, self._followed) as folders:
             for path, version in versions:
                 try:
                     pieces += self._prepare(folders, path, version)
@@ -121,7 +123,7 @@ class Writer:
             return []
         found = None if path.startswith(self._new_folder) else disk.status_of(*folders.entry(path))
         if version.kind is Kind.FOLDER:
-            self._folder(folders, path, version, found)
+            self._folder(folders, path, version, os.fstat(folders.open(path)) if path in self._followed else found)
         elif version.kind is Kind.LINK:
             self._link(folders, path, version, found)
         elif (placing := self._placing(folders, path, version, found) if found else Placing.NEW) is not None:
@@ -269,7 +271,7 @@ class Writer:
     def write(self, read: Read, content: Callable[[Place, bytes], bytes]) -> tuple[Read, list[tuple[Piece, str]]]:
         """Returns the pieces for which ``content`` raises Damaged, and failed ones with the reason. Thread-safe."""
         damaged, failed, last, data = [], [], None, b""
-        with Folders(self._top) as folders:
+        with Folders(self._top, self._followed) as folders:
             for place, piece in read:
                 try:
                     if piece.name != last:
@@ -345,7 +347,7 @@ class Writer:
     def finish(self) -> None:
         """Delete the partial files of those that have failed, and set the folders' attributes."""
         result, given_up = self.result, self.room.given_up
-        with Folders(self._top) as folders:
+        with Folders(self._top, self._followed) as folders:
             others = (each for each in self._work.failed_files() if each[0] not in given_up)
             for path, reason in chain(given_up.items(), others):
                 result.failed.add(self.set_path(path), reason)

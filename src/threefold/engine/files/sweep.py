@@ -12,7 +12,7 @@ import errno
 import os
 import shutil
 import stat
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
@@ -96,24 +96,26 @@ async def paired(
         yield pairs
 
 
-def entries_at(root: Path, wanted: Iterable[Version], excluded: Excluded) -> Iterator[Entry]:
+def entries_at(
+    root: Path, wanted: Iterable[Version], excluded: Excluded, links: Collection[bytes] = ()
+) -> Iterator[Entry]:
     """The entries that writing ``wanted`` would replace. It is in tree order, and includes all parents."""
     covered: bytes | None = None  # nothing below it is left to list
     for version in wanted:
         path, stays_folder = version.path, version.kind is Kind.FOLDER
         if (covered is not None and path.startswith(covered)) or excluded(path):
             continue
-        found = list(islice(entries_below(os.fsencode(root), path, excluded), 1 if stays_folder else None))
+        found = list(islice(entries_below(os.fsencode(root), path, excluded, links), 1 if stays_folder else None))
         if not (stays_folder and found and found[0].kind is Kind.FOLDER):
             covered = path + b"/" if path else b""
         yield from found
 
 
-def entries_below(root: bytes, path: bytes, excluded: Excluded) -> Iterator[Entry]:
-    """The entry at ``path`` and all below it, in tree order."""
+def entries_below(root: bytes, path: bytes, excluded: Excluded, links: Collection[bytes] = ()) -> Iterator[Entry]:
+    """The entry at ``path`` and all below it, in tree order. ``links``: those that count as folders."""
     where = os.path.join(root, path) if path else root  # noqa: PTH118 - names are bytes
     try:
-        found = os.lstat(where)
+        found = os.stat(where, follow_symlinks=path in links)  # noqa: PTH116
         kind = _KINDS.get(stat.S_IFMT(found.st_mode))
         target = os.readlink(where) if kind is Kind.LINK else b""  # noqa: PTH115
         if kind is not None:
@@ -124,13 +126,13 @@ def entries_below(root: bytes, path: bytes, excluded: Excluded) -> Iterator[Entr
     for name in names:
         inner = path + b"/" + name if path else name
         if inner != b"lost+found" and not is_temporary(name) and not excluded(inner):
-            yield from entries_below(root, inner, excluded)
+            yield from entries_below(root, inner, excluded, links)
 
 
-def remove_surplus(root: Path, surplus: Surplus, aside: Path) -> None:
+def remove_surplus(root: Path, surplus: Surplus, aside: Path, links: Collection[bytes] = ()) -> None:
     """Move what exists only here below ``aside``, and delete the rest."""
     name = os.fsencode(root.name)
-    with opened_parent(root) as top, Folders(top) as folders:
+    with opened_parent(root) as top, Folders(top, {name + b"/" + each for each in links}) as folders:
 
         def entry(path: bytes) -> tuple[int, bytes]:
             return folders.entry(name + b"/" + path if path else name)

@@ -11,7 +11,7 @@ import asyncio
 import json
 import os
 import pwd
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from enum import StrEnum
@@ -21,6 +21,8 @@ from math import inf
 from pathlib import Path
 from typing import Any, Final
 
+from threefold.engine.files.doubts import gap_notes
+from threefold.engine.files.folder import followed_folders
 from threefold.engine.files.restore import Existing, Restored, lack_of_room, restore_files, sync_files
 from threefold.engine.files.restore_result import unstored_lines
 from threefold.engine.files.restore_room import free_bytes
@@ -72,6 +74,7 @@ class CopyPlace:
     folder: Path
     excluded: Excluded
     refusal: ThreefoldError | None = None
+    follow: Sequence[str] = ()  # the set's setting: a former primary keeps its links
 
 
 def marker_of(folder: Path, name: str) -> Path:
@@ -127,6 +130,10 @@ class FilesCopy:
     def _root(self) -> Path:
         """A link at the set's path is followed."""
         return Path(os.path.realpath(self._place.path))
+
+    @property
+    def _links(self) -> frozenset[bytes]:
+        return followed_folders(self._root, self._place.follow)
 
     @property
     def _is_in_own_folder(self) -> bool:
@@ -228,7 +235,7 @@ class FilesCopy:
         self._synced_ns()
         self._unsynced, root, wanted = True, self._root, await _versions_at(catalogue, moment, paths)
         chosen = [each for each in wanted if each.kind]
-        await self._sweep(catalogue, moment, entries_at(root, wanted, self._place.excluded), chosen)
+        await self._sweep(catalogue, moment, entries_at(root, wanted, self._place.excluded, self._links), chosen)
         restored = await restore_files(
             self._stores,
             catalogue,
@@ -239,6 +246,7 @@ class FilesCopy:
             trusted_before_ns=0,
             sync=False,
             all_must_fit=False,
+            links=self._links,
         )
         self._note_lack_of_room(restored)
         if not restored.complete:
@@ -250,7 +258,7 @@ class FilesCopy:
         if self.state is not CopyState.CURRENT and self._error is None:
             self.state = CopyState.COPYING
         self._unsynced = True
-        entries = entries_below(os.fsencode(root), b"", self._place.excluded)
+        entries = entries_below(os.fsencode(root), b"", self._place.excluded, self._links)
         chosen = (each.version for each in catalogue.select(moment))
         await self._sweep(catalogue, moment, entries, chosen, first=not trusted)
         restored = await restore_files(
@@ -263,6 +271,7 @@ class FilesCopy:
             trusted_before_ns=trusted,
             sync=False,
             all_must_fit=False,
+            links=self._links,
         )
         self._full = None
         self._note_lack_of_room(restored)
@@ -304,7 +313,7 @@ class FilesCopy:
         aside = self._aside / f"{self._clock.now():%Y%m%dT%H%M%S.%fZ}"
         with disk_errors(root):
             surplus = await find_surplus(entries, chosen, history)
-            removal = asyncio.ensure_future(asyncio.to_thread(remove_surplus, root, surplus, aside))
+            removal = asyncio.ensure_future(asyncio.to_thread(remove_surplus, root, surplus, aside, self._links))
             try:
                 await asyncio.shield(removal)
             finally:
@@ -350,7 +359,7 @@ class FilesCopy:
 
     async def _sync(self) -> None:
         until_ns = microseconds(self._clock.now()) * 1000 - _CTIME_LAG_NS
-        await sync_files(self._root)
+        await sync_files(self._root, self._links)
         self._write_marker(until_ns)
         self._unsynced, self._synced_at = False, self._clock.monotonic()
 
@@ -366,7 +375,7 @@ class FilesCopy:
             restored = await self._compare(catalogue, moment, self._progress)
             if self._full:  # a switch must not go on without files that the stores have
                 raise self._full[0]
-            self.notes, self._updated_at = restored.notes(), self._clock.monotonic()
+            self.notes, self._updated_at = [*restored.notes(), *gap_notes(catalogue, moment)], self._clock.monotonic()
             self._is_current(catalogue, moment)
             if restored.complete:
                 return

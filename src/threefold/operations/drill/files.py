@@ -12,6 +12,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
+from threefold.engine.files.doubts import gap_notes
 from threefold.engine.files.holes import FileNamer, space_of
 from threefold.engine.files.referenced_set import ReferencedSet
 from threefold.engine.files.references import Folder, check_references
@@ -78,6 +79,7 @@ class DrilledFiles:
             async with open_catalogue(each.stores) as catalogue:
                 doubt, chosen = catalogue.incomplete(moment), catalogue.select(moment)
                 done = await restore_files(each.stores, catalogue, chosen, target, _Unrecorded(self.log), sync=False)
+                gaps = gap_notes(catalogue, moment)
         except NotFound:
             return Check(name, passed=False, detail="the stores have none of its files")
         self.results[each.name] = FileSetResult(each.name, each.source, done.files, done.size)
@@ -91,6 +93,9 @@ class DrilledFiles:
         detail = f"{plural(done.files, 'file')}, {size(done.size)}"
         if each.references is None:
             detail += "; not checked against rows"
+        for gap in gaps:
+            self.log.show(f"{each.name}: {gap}")
+        detail += f"; its protection had {plural(len(gaps), 'gap')}, which `threefold status` names" * bool(gaps)
         return Check(name, None, f"{detail}; {doubt}") if doubt else Check(name, passed=True, detail=detail)
 
     async def compare(self, each: ReferencedSet, copy: Copy) -> Check | None:

@@ -67,7 +67,7 @@ Notices = dict[tuple[str, str, int, int], Notice]
 
 
 def add_notices(known: Notices, new: Iterable[Notice]) -> None:
-    """Add the notices of an entry. Above the limit, old ones are dropped, and first those about open files."""
+    """Add the notices of an entry. Above the limit, old ones are dropped, and first those of the frequent kinds."""
     known |= {each.identity: each for each in new}
     if len(known) > _MAX_NOTICES:
         ended = sorted((each for each in known.values() if each.until_us), key=_importance)
@@ -75,5 +75,5 @@ def add_notices(known: Notices, new: Iterable[Notice]) -> None:
             del known[each.identity]
 
 
-def _importance(notice: Notice) -> tuple[bool, bool, int]:
-    return notice.kind == NoticeKind.UNSEEN, notice.kind != NoticeKind.OPEN, notice.until_us
+def _importance(notice: Notice) -> tuple[bool, int]:
+    return notice.kind not in {NoticeKind.OPEN, NoticeKind.UNSEEN}, notice.until_us

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from threefold.engine.files.doubts import Doubts, doubts_of
+from threefold.engine.files.folder import followed_folders
 from threefold.engine.files.mounts import mounted_within
 from threefold.engine.files.restore import Existing, Restored, restore_files
 from threefold.engine.files.retired import began_us, retired_sets
@@ -75,6 +76,7 @@ class FilesRequest:
     owners: str | None = None  # "name" or "number"; None: chosen for each set
     configured_owners: Mapping[str, str | None] = field(default_factory=dict)  # the setting of each set
     settings: Path | None = None  # their folder
+    follow: Mapping[str, Sequence[str]] = field(default_factory=dict)  # the setting of each set
 
     @property
     def folder(self) -> Path:
@@ -293,6 +295,7 @@ class _FilesRecovery:
                 aside=aside,
                 recovered=datetime.fromisoformat(self._marker["finished_at"]),
                 progress=self._progress,
+                links=self._links(found, root),
             )
         if moved:
             kind = "different file" if merged else "later or different file"
@@ -302,7 +305,10 @@ class _FilesRecovery:
         self._save(self._record)
 
     async def restore(self, found: RecoveredSet, stores: SetStores, catalogue: Catalogue) -> None:
-        if found.into is None or found.error or (str(found.into) in self._record["done"] and found.into.exists()):
+        if found.into is None or found.error:
+            return
+        if str(found.into) in self._record["done"] and found.into.exists():
+            found.doubts = await asyncio.to_thread(doubts_of, catalogue, self._moment)
             return
         if found.into.parent == self._request.folder:
             with disk_errors(found.into.parent):  # private, because a parent folder may have protected the original
@@ -322,12 +328,20 @@ class _FilesRecovery:
             trusted_before_ns=microseconds(self._now) * 1000 if found.name in self._compared else 0,
             owners=self._request.owners or self._request.configured_owners.get(found.name),
             all_must_fit=False,
+            links=self._links(found, found.into),
         )
         found.doubts = await asyncio.to_thread(doubts_of, catalogue, self._moment, restored=found.restored.files)
         found.notes += [*found.restored.notes(has_option=True), *(_exposure(found.into) if new_parent else ())]
         if found.written:
             self._record["done"].append(str(found.into))
             self._save(self._record)
+
+    def _links(self, found: RecoveredSet, root: Path) -> frozenset[bytes]:
+        """The followed links that the application's own folder still has. A restored link is not among them."""
+        is_own = str(found.into) == found.original and (
+            self._request.reuse or str(found.into) in self._record["merged"]
+        )
+        return followed_folders(root, self._request.follow.get(found.name, ())) if is_own else frozenset()
 
     def finish(self, sets: Sequence[RecoveredSet]) -> None:
         """As root, give a private folder that has only the sets to their owner, so that the application can use it."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime
 from itertools import zip_longest
 from pathlib import Path
@@ -26,7 +26,7 @@ def inside(root: Path, paths: Iterable[Path]) -> list[bytes]:
     return [bytes(each.relative_to(root)) for each in resolved if each.is_relative_to(root)]
 
 
-async def set_aside_differing(
+async def set_aside_differing(  # noqa: PLR0913 - options, given by name
     root: Path,
     catalogue: Catalogue,
     moment: Moment,
@@ -36,6 +36,7 @@ async def set_aside_differing(
     recovered: datetime,
     progress: Progress,
     keep_others: bool = False,
+    links: Collection[bytes] = (),
 ) -> int:
     """Returns the number of files that were moved to ``aside``. Raises OSError.
 
@@ -56,10 +57,10 @@ async def set_aside_differing(
 
     progress.step("files-reuse", f"{catalogue.stores.name}: comparing existing files", unit="files")
     chosen = (each.version for each in catalogue.select(moment))
-    async for batch in paired(entries_below(bytes(root), b"", excluded), chosen):
+    async for batch in paired(entries_below(bytes(root), b"", excluded, links), chosen):
         await asyncio.to_thread(judge, batch)
         progress.advance(len(batch))
-    await asyncio.to_thread(remove_surplus, root, surplus, aside)
+    await asyncio.to_thread(remove_surplus, root, surplus, aside, links)
     return len(surplus.only_here)
 
 

@@ -1,0 +1,58 @@
+"""A restore into the application's own folder keeps the links of the setting `follow`, and writes behind them."""
+
+import os
+
+import pytest
+
+from tests.support.storage.files import memory_set, store_folder, write_files
+from threefold.engine.files.folder import Folder, followed_folders
+from threefold.engine.files.restore import restore_files
+from threefold.engine.files.source import excluding
+from threefold.engine.standby.files_copy import CopyPlace, FilesCopy
+from threefold.kernel.progress import NoProgress
+from threefold.kernel.report import discard_event
+from threefold.storage.files.catalogue import open_catalogue
+from threefold.storage.files.choice import Moment
+
+
+@pytest.fixture
+async def stores(tmp_path, monkeypatch):
+    for module in ("restore", "sweep"):
+        monkeypatch.setattr(f"threefold.engine.files.{module}.sync_file_system", lambda _: None)
+    write_files(tmp_path, {"root/first": b"1", "disk/12/contract": b"signed"})
+    (tmp_path / "root/2026").symlink_to(tmp_path / "disk")
+    await store_folder(stores := memory_set(), tmp_path / "root", source=Folder(tmp_path / "root", follow=["2026"]))
+    (tmp_path / "disk/12/contract").unlink()
+    return stores
+
+
+async def test_a_missing_file_returns_to_the_target(stores, tmp_path):
+    root = tmp_path / "root"
+    async with open_catalogue(stores) as catalogue:
+        chosen, links = catalogue.select(Moment(0, 1)), followed_folders(root, ["2026", "absent"])
+        assert (await restore_files(stores, catalogue, chosen, root, NoProgress(), links=links)).complete
+    assert (tmp_path / "disk/12/contract").read_bytes() == b"signed"
+
+
+async def test_a_former_primary_keeps_its_link_and_sets_aside_what_the_stores_lack(stores, tmp_path):
+    async def newest():
+        return Moment(0, 1)
+
+    write_files(tmp_path, {"disk/unconfirmed": b"u"})
+    place = CopyPlace(tmp_path / "root", tmp_path / "own", excluding([]), follow=["2026"])
+    copy = FilesCopy(stores, place, newest, NoProgress(), discard_event)
+    copy.claim()
+    await copy.update()
+    await copy.close()
+    assert (tmp_path / "root/2026").is_symlink()
+    assert [each.name for each in (tmp_path / "disk").rglob("*")] == ["12", "contract"]
+    assert [each.read_bytes() for each in (tmp_path / "own").rglob("unconfirmed")] == [b"u"]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a link to another user")
+@pytest.mark.usefixtures("stores")
+def test_a_link_of_another_user_than_its_target_is_not_written_through(tmp_path):
+    os.lchown(tmp_path / "root/2026", 1234, 1234)
+    assert not followed_folders(tmp_path / "root", ["2026"])
+    os.chown(tmp_path / "disk", 1234, 1234)
+    assert followed_folders(tmp_path / "root", ["2026"]) == {b"2026"}
