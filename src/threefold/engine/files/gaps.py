@@ -179,8 +179,8 @@ class GapBook:
             f"missing ({shown(missing.first or b'') or place}{', ...' * (missing.files > 1)}); the stores keep them"
         )
         hint = (
-            f"mount the right volume, or bring them back: threefold files restore {self._name} --in-place; to count "
-            f"them as deleted, {accept_hint(key)}"
+            f"if that is the wrong volume, mount the right one. To bring the files here: threefold files restore "
+            f"{self._name} --in-place. To count them as deleted, {accept_hint(key)}"
         )
         return Gap(NoticeKind.MISSING, path, text, hint, key, missing.since_us)
 
