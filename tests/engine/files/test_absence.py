@@ -161,6 +161,14 @@ async def test_a_removed_root_deletes_nothing(stores, volume, again):
     assert (await stored_contents(stores)).items() >= FILES.items()
 
 
+async def test_a_moment_before_the_agent_has_found_the_volume_absent_is_in_doubt(stores, root, volume, mounts):
+    mounts.bind(volume, root)
+    moment = replace(await store_folder(stores, root), at=stores.clock.now())
+    mounts.remove(root)
+    await store_folder(stores, root, Primary(stores.clock, 0, 1, (), moment.end, ahead_us=5_000_000))
+    assert "30 stored files are missing" in (await doubts(stores, moment)).notes[-1]
+
+
 async def test_the_last_file_of_the_same_folder_can_be_deleted(stores, root):
     write_files(root, {"only": b"1"})
     async with after((root / "only").unlink, stores, root, is_running=False) as running:

@@ -19,6 +19,7 @@ from threefold.storage.files.notices import Notice, NoticeKind
 from threefold.storage.files.version import Kind, Version, decode, microseconds, origin_of, shown, time_of
 
 _NOTICE_LAG_US: Final = 1_000_000  # a notice can begin a little after its cause
+_REVIEW_US: Final = 10_000_000  # the first scan of a run begins with the volumes
 _MOVE_US: Final = 3_600_000_000  # moving a folder to another disk can take this long
 _SHORTLY_US: Final = 86_400_000_000
 _FAR_FEWER: Final = (10, 10_000)  # between these numbers, a quarter of the files
@@ -60,6 +61,8 @@ def doubts_of(catalogue: Catalogue, moment: Moment, under: bytes = b"", *, resto
             found.notes.append(f"at this moment: {each.text}{_before_the_link(catalogue, each)}")
     if unseen := [each for each in notices if each.kind == NoticeKind.UNSEEN]:
         found.notes.append(_unseen(catalogue, moment, under, unseen, found.files))
+        holds = _holds_after(catalogue, unseen)
+        found.notes += [f"at this moment, or soon after: {each.text}" for each in holds if each not in notices]
     summary = catalogue.summary
     if summary.stopped and summary.known_us and (moment.at is None or microseconds(moment.at) > summary.known_us):
         found.notes.append(f"the files agent was stopped, so changes after {_second(summary.known_us)} may be missing")
@@ -98,6 +101,14 @@ def _notices_at(catalogue: Catalogue, moment: Moment) -> Iterator[Notice]:
         has_begun = at_us is None or each.since_us - lag_us <= at_us
         lasts = not each.until_us or (at_us is not None and at_us < each.until_us)
         if each.line in lines and each.since_us and has_begun and lasts:
+            yield each
+
+
+def _holds_after(catalogue: Catalogue, periods: Sequence[Notice]) -> Iterator[Notice]:
+    """The volumes that were found absent at the end of these periods. Their files have no version that shows it."""
+    for each in catalogue.summary.notices.values():
+        starts = (period.until_us for period in periods if period.run == each.run)
+        if each.kind == NoticeKind.MISSING and any(each.since_us - at_us < _REVIEW_US for at_us in starts):
             yield each
 
 

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 FOLDER, FILE, LINK = "folder", "file: ", "link: "
 Tree = Mapping[str, str]  # for each path: `FOLDER`, `FILE` and the content, or `LINK` and the target
 
-_OF_A_GAP = "at this moment: "
+_OF_A_GAP = "at this moment"
 _KEPT = "the stores keep"
 _OF_THE_SET = ("may be missing", "had not been stored yet")
 
