@@ -29,6 +29,8 @@ class PresetFiles:
     paths: Collection[str] = ()  # the usual places; none of them has to exist
     exclude: Collection[str] = ()
     references: str = ""
+    elsewhere: str = ""  # a query for `place` and `rows`: the rows whose files are in a bucket or at another provider
+    after_row: bool = False  # the application writes the file after the row's commit
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +62,7 @@ class Application:
                 where=each.where.format(**names),
                 paths=[path.format(**names) for path in each.paths],
                 references=each.references.replace("{schema}", identifier(self.schema)),
+                elsewhere=each.elsewhere.replace("{schema}", identifier(self.schema)),
             )
             for each in self.preset.files
         )
