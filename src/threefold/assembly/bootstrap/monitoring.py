@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 
 from threefold.assembly.bootstrap.alerts import channels_of, check_secrets, heartbeat_url, receivers_of
 from threefold.assembly.bootstrap.components import Components, primary_of, warm_site
-from threefold.assembly.bootstrap.file_sets import wanted_sets
+from threefold.assembly.bootstrap.file_sets import coverage_of, wanted_sets
 from threefold.assembly.bootstrap.health import forecast_of, setup_of
 from threefold.assembly.bootstrap.reports import schedule_of
 from threefold.assembly.settings.sections import Settings
@@ -21,6 +21,7 @@ from threefold.operations.monitoring.condition import WorkFailure
 from threefold.operations.monitoring.endpoint import Endpoint, serve_metrics
 from threefold.operations.monitoring.files_faults import FilesFaults
 from threefold.operations.monitoring.heartbeat import Heartbeat
+from threefold.operations.monitoring.left_out_watch import LeftOutWatch
 from threefold.operations.monitoring.notifier import Notifier
 from threefold.operations.monitoring.site_faults import SiteFaults
 from threefold.operations.monitoring.source_fault import SourceFault
@@ -144,6 +145,7 @@ def _configure(monitor: SystemMonitor, settings: Settings) -> None:
     monitor.heartbeat = Heartbeat(lambda: heartbeat_url(settings), delay_s) if alerts.heartbeat else None
     monitor.read_forecast = lambda site: forecast_of(settings, _dsn(settings, site), SystemClock(), timeout_s=5)
     monitor.files = FilesFaults(wanted_sets(settings), SystemClock(), refresh_s, alerts.max_files_lag.total_seconds())
+    monitor.left_out = LeftOutWatch(coverage_of(settings), SystemClock(), refresh_s)
     try:
         if alerts.faults:
             check_secrets(settings)

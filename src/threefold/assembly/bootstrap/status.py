@@ -20,18 +20,19 @@ from threefold.assembly.bootstrap.components import (
     primary_of,
     warm_site,
 )
-from threefold.assembly.bootstrap.file_sets import wanted_sets, with_holds
+from threefold.assembly.bootstrap.file_sets import coverage_of, wanted_sets, with_holds
 from threefold.assembly.bootstrap.health import forecast_of, setup_of
 from threefold.assembly.bootstrap.idle_leader import wake_for_status
 from threefold.assembly.bootstrap.keys import load_keyring
 from threefold.assembly.bootstrap.reports import schedule_of
+from threefold.assembly.bootstrap.status_left_out import read_applications, read_stored_sets
 from threefold.assembly.bootstrap.status_memory import StatusMemory
 from threefold.assembly.bootstrap.status_sites import read_sites
 from threefold.assembly.bootstrap.systems import load_system
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.failover.switching.steps import Switches
 from threefold.engine.health.active_site import PrimaryAddress
-from threefold.engine.health.applications import Application, lacking_files, may_lack_files
+from threefold.engine.health.applications import Application, lacking_files
 from threefold.engine.health.beacon import LEADER, LeaderStatus, decode_each
 from threefold.engine.health.files_beacon import find_agent
 from threefold.engine.health.files_condition import BeaconSeen, SetCondition, assess_files
@@ -39,7 +40,6 @@ from threefold.engine.health.forecast import Forecast, for_observer
 from threefold.engine.health.judgement import Core, Surroundings, judge
 from threefold.engine.health.loss import Loss
 from threefold.engine.health.protection import GRAVEST, Assessment, Commits, Protection, Reason
-from threefold.engine.health.recognition import recognise
 from threefold.engine.health.stored_losses import StoredLosses
 from threefold.engine.protect.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.engine.snapshot.damaged_pages import read_damage
@@ -79,7 +79,6 @@ _MIN_TIMEOUT_S: Final = 0.8
 _STARVED_S: Final = 0.25  # of waiting for a processor
 _COPY_TIMEOUT_S: Final = 1.5  # for the copy of a managed database and its source
 _HOST_CHOICE_S: Final = 1.0  # added with several hosts, where finding the primary takes a further login
-_RECOGNISE_TIMEOUT_S: Final = 1.0
 _JOURNAL_TIMEOUT_S: Final = 5.0  # for the journal of switches, if two stores answer
 _LOG_TIMEOUT_S: Final = 10.0  # for a long log, if all stores answer
 _NO_BEACONS: Final[Mapping[str, BeaconSeen]] = {}
@@ -111,7 +110,7 @@ async def read_status(
 
 
 async def read_protection(parts: Components, *, used_s: float = 0.0) -> ProtectionStatus:
-    """`read_status` without the recovery points, the watcher and the search for known applications."""
+    """`read_status` without the recovery points, the watcher and the applications that lack [[files]]."""
     return await _Queries(parts, used_s).run()
 
 
@@ -192,6 +191,7 @@ class _Queries:
         )
         losses = asyncio.create_task(recent.get("losses", partial(self._read_losses, leader), _are_decided))
         agents = asyncio.create_task(self._read_files_agents())
+        sets = asyncio.create_task(read_stored_sets(self._parts, recent)) if has_quorum else None
         unknown_sites = Sites(None, Switches(), {}, {}, "too few stores answer")
         # The journal is read only from stores that have just answered. A longer deadline helps slow machines.
         if has_quorum:
@@ -203,7 +203,7 @@ class _Queries:
             query, source, hosts = self._ask_site(dsn)
         primary = await query
         forecast = asyncio.create_task(self._read_forecast(dsn, primary, leader))
-        applications = asyncio.create_task(self._recognise(dsn, primary)) if recognises else None
+        applications = asyncio.create_task(self._recognise(dsn, primary, for_files=recognises))
         archiver = await self._before_deadline(self._query_archiver(dsn, primary), list[Finding]())
         seen = leader_seen(leader, primary, self._clock.now(), asked=asked)
         stores = stores_seen(voters, answers, beacons, leader, seen.age_s if seen else None)
@@ -218,13 +218,20 @@ class _Queries:
         faults = damage_reasons(damaged, now) + self._site_reasons(sites, archiver)
         faults += filter(None, (await self._before_deadline(forecast, _NO_FORECAST)).values())
         files = await self._assess_files(await self._before_deadline(agents, _NO_BEACONS), commits, leader, now)
-        known, lost = await applications if applications else (), await self._before_deadline(losses, None)
+        stored, lost = (
+            await self._before_deadline(sets, None) if sets else None,
+            await self._before_deadline(losses, None),
+        )
+        found, coverage = await applications, coverage_of(self._settings)
+        known = lacking_files(found, coverage.sets) if recognises else ()
+        left_out = (*coverage.forgotten_sets(stored or ()), *coverage.missing_keys(found))
         around = Surroundings(setup_of(self._settings), faults, files, lost if leader else (), await hosts, copy)
-        health, system = judge(core, around), self._settings.system
+        health, system = judge(core, replace(around, left_out=left_out)), self._settings.system
         status = ProtectionStatus(
             system.name, system.site, now, health.whole, sites, stores, leader, seen, copy, drilled
         )
         status = replace(status, damage=damaged, files=files, database=health.database, applications=known)
+        status = replace(status, left_out=left_out, stored_sets=stored)
         return replace(status, commits=commits, losses=lost, hosts=await hosts, manager=commits.manager)
 
     async def recovery_points(self, *, extend_deadline: bool) -> RecoveryPoints | ThreefoldError:
@@ -343,18 +350,13 @@ class _Queries:
             return files
         return await self._before_deadline(asyncio.to_thread(with_holds, self._settings, files, leader.timeline), files)
 
-    async def _recognise(self, dsn: str, primary: PrimaryAnswer | ThreefoldError) -> tuple[Application, ...]:
-        """The known applications that lack [[files]]. `threefold check` has more time for many databases."""
-        sets = [each.name for each in self._settings.files]
-        if not may_lack_files(sets) or isinstance(primary, ThreefoldError):
+    async def _recognise(
+        self, dsn: str, primary: PrimaryAnswer | ThreefoldError, *, for_files: bool
+    ) -> tuple[Application, ...]:
+        if isinstance(primary, ThreefoldError):
             return ()
-        try:
-            async with asyncio.timeout(_RECOGNISE_TIMEOUT_S):
-                read = partial(recognise, self._primary(dsn)[0].dsn, timeout_s=_RECOGNISE_TIMEOUT_S)
-                found = await self._memory.recent.get("applications", read)
-        except (ThreefoldError, TimeoutError):
-            return ()
-        return lacking_files(found.applications, sets)
+        coverage, recent = coverage_of(self._settings), self._memory.recent
+        return await read_applications(coverage, lambda: self._primary(dsn)[0].dsn, recent, for_files=for_files)
 
     async def _read_losses(self, leader: LeaderStatus | None) -> tuple[Loss, ...] | None:
         stored = StoredLosses(self._parts.stores, self._parts.keyring, self._clock)

@@ -17,12 +17,13 @@ from threefold.assembly.bootstrap.alerts import check_secrets
 from threefold.assembly.bootstrap.calls import call_switch_of
 from threefold.assembly.bootstrap.components import Components, active_site_reader, open_parts, primary_of
 from threefold.assembly.bootstrap.failover import failover_readiness
+from threefold.assembly.bootstrap.file_sets import coverage_of
 from threefold.assembly.bootstrap.health import forecast_of
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.check.options import CheckOptions
 from threefold.cli.protect.run import spool_of
 from threefold.engine.check import unattended
-from threefold.engine.check.applications import NO_FILES, without_files, without_keys
+from threefold.engine.check.applications import NO_FILES, of_left_out, without_files, without_keys, written_after_row
 from threefold.engine.check.cluster_rules import judge_cluster, with_catch_up
 from threefold.engine.check.log_check import LogCheck, check_log
 from threefold.engine.check.queries import Level, PreflightFinding, judge, query_primary, try_replication
@@ -34,6 +35,7 @@ from threefold.engine.health.manager_advice import is_verbatim
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.words import duration
+from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.quorum.object_keys import WRAPPED
 from threefold.storage.stores.lock_proof import probe_lock
 from threefold.storage.stores.probe import ProbeReport, probe
@@ -45,6 +47,7 @@ _SHORT_LOCK: Final = timedelta(days=3)
 _WITH_FILES: Final = "Outside the database, only the paths in [[files]] are protected."
 _NAME_WIDTH: Final = 26
 _FORECAST_S: Final = 5.0
+_LISTING_S: Final = 10.0
 _MARKS = {Level.FINE: "[green]✓[/]", Level.WARNING: "[yellow]![/]", Level.FAILED: "[bold red]✗[/]"}
 
 
@@ -53,15 +56,24 @@ async def check(given: CheckOptions) -> None:
     async with open_parts(given.settings, verb="check") as parts:
         with output.progress() as progress:
             progress.step("check", "checking the primary and the three stores", unit="objects")
-            primary, stores, locks, readiness, calls = await asyncio.gather(
+            primary, stores, locks, readiness, calls, forgotten = await asyncio.gather(
                 _active_site(parts),
                 asyncio.gather(*(probe(store, parts.clock) for store in parts.stores.values())),
                 _locks(parts),
                 failover_readiness(parts),
                 _calls(parts),
+                _forgotten_sets(parts),
             )
         tried = [finding for report in stores for finding in _store(report)]
-        findings = [*primary, *tried, *locks, *await _keys(parts), *_alerts(given.settings), *_spool(given.settings)]
+        findings = [
+            *primary,
+            *forgotten,
+            *tried,
+            *locks,
+            *await _keys(parts),
+            *_alerts(given.settings),
+            *_spool(given.settings),
+        ]
         findings += [*check_readiness(readiness), *calls]
     failed = [finding for finding in findings if finding.level is Level.FAILED]
     scope = _WITH_FILES if given.settings.files else NO_FILES
@@ -120,7 +132,11 @@ async def _primary(parts: Components, primary: PrimaryAddress, site: str) -> lis
         findings += check_cluster_site(facts.manager, parts.settings.failover.policy, data_dir_set=has_folder)
     known = [each.application for each in facts.databases if each.application]
     sets = [each.name for each in parts.settings.files]
-    findings += [*map(without_files, lacking_files(known, sets)), *without_keys(known, sets)]
+    findings += [
+        *map(without_files, lacking_files(known, sets)),
+        *without_keys(known, sets, parts.settings.system.accept),
+    ]
+    findings += written_after_row(known) if sets else ()
     findings += await _files(parts, primary.dsn, site)
     findings += unattended.of_forecast(await forecast_of(parts.settings, primary.dsn, parts.clock, _FORECAST_S))
     findings += unattended.of_guard(facts, 1 + len(primary.agents)) if parts.settings.system.max_wait else ()
@@ -133,6 +149,15 @@ async def _files(parts: Components, dsn: str | None, site: str) -> list[Prefligh
     from threefold.assembly.bootstrap.files_check import check_files  # noqa: PLC0415 - only with [[files]]
 
     return await check_files(parts, dsn, site)
+
+
+async def _forgotten_sets(parts: Components) -> list[PreflightFinding]:
+    """The sets that only the stores know. The stores have their own findings if too few answer."""
+    try:
+        async with asyncio.timeout(_LISTING_S):
+            return of_left_out(coverage_of(parts.settings).forgotten_sets(await stored_sets(parts.stores)))
+    except (ThreefoldError, TimeoutError):
+        return []
 
 
 async def _snapshot_interval(parts: Components) -> timedelta | None:

@@ -9,11 +9,10 @@ from rich.markup import escape
 
 from threefold.cli.shared.words import table
 from threefold.engine.check.applications import NO_FILES, without_files
-from threefold.engine.health.files_condition import SetCondition
 from threefold.engine.health.protection import Protection
 from threefold.kernel.words import size
 from threefold.operations.status.system_status import ProtectionStatus
-from threefold.operations.status.wording import TONES, Tone, files_rpo_text
+from threefold.operations.status.wording import TONES, Tone, accepted_lines, files_rpo_text
 
 COLOURS: Final = {Tone.BAD: "red", Tone.UNKNOWN: "yellow", Tone.WARNING: "yellow", Tone.GOOD: "green"}
 
@@ -24,8 +23,9 @@ def files_lines(status: ProtectionStatus) -> list[RenderableType]:
         for each in map(without_files, status.applications)
         for line in (f"[yellow]{escape(each.detail)}[/]", f"  [bold]hint:[/] {escape(each.remedy)}")
     ]
+    accepted = [escape(each) for each in accepted_lines(status)]
     if not status.files:
-        return warnings or [NO_FILES]
+        return [*(warnings or [NO_FILES]), *accepted]
     rows = table("files", "state", "RPO now", "commits wait", "number", "size", spare=("number", "size"))
     for each in status.files:
         known = each.status
@@ -37,17 +37,8 @@ def files_lines(status: ProtectionStatus) -> list[RenderableType]:
             f"{known.files:,}" if known else "",
             size(known.bytes) if known else "",
         )
-    return [rows, *(escape(line) for each in status.files for line in _remarks(each)), *warnings]
-
-
-def _remarks(condition: SetCondition) -> list[str]:
-    """The accepted gaps of a set, and the advice about it."""
-    name, known = condition.wanted.name, condition.status
-    return (
-        [*(f"{name}, accepted: {each}" for each in known.accepted), *(f"{name}: {each}" for each in known.notes)]
-        if known
-        else []
-    )
+    notes = (f"{each.wanted.name}: {note}" for each in status.files if each.status for note in each.status.notes)
+    return [rows, *accepted, *map(escape, notes), *warnings]
 
 
 def coloured(state: Protection) -> str:

@@ -36,10 +36,10 @@ def rpo(status: ProtectionStatus) -> Fact:
         return Fact("unknown", Tone.UNKNOWN, "it cannot be measured in this state")
     value, _, note = text.replace("; ", ": ").partition(": ")
     value = "0 s" if value == "0" else value
-    if whole or not (status.files or status.applications):
+    if whole or not (status.files or status.applications or status.leaves_out_files):
         return Fact(value, Tone.GOOD if whole else Tone.WARNING, note)
     files = [f"files {each.wanted.name}: {wording.files_rpo_text(each)}" for each in status.files]
-    lost = ["its files would be lost"] if status.applications else []
+    lost = ["its files would be lost"] if status.applications else [wording.LEFT_OUT_RPO] * status.leaves_out_files
     return Fact(f"database: {value}", Tone.WARNING, "; ".join(filter(None, [note, *files, *lost])))
 
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from dataclasses import replace
 from typing import Final
 
 from threefold.engine.check.rules import Level, PreflightFinding
-from threefold.engine.health.applications import Application
+from threefold.engine.health.applications import Application, PresetFiles
+from threefold.engine.health.left_out import Coverage, LeftOut
 
 NO_FILES: Final = "Files outside the database (attachments, keys) are not protected."
 
@@ -23,20 +23,35 @@ def without_files(application: Application) -> PreflightFinding:
     return PreflightFinding("files", Level.WARNING, detail, f"add [[files]] (docs/howto/protect-files.md) for {places}")
 
 
-def without_keys(found: Iterable[Application], sets: Collection[str]) -> list[PreflightFinding]:
-    """Warns if all ``sets`` have the names that `threefold init` gives to attachments. Any other may have the keys."""
-    applications = list(found)
-    attachments = {
-        name
-        for application in applications
+def of_left_out(gaps: Iterable[LeftOut]) -> list[PreflightFinding]:
+    """Warn about each gap, unless the settings accept it."""
+    return [
+        PreflightFinding("files", Level.FINE, f"accepted: {each.text}")
+        if each.accepted
+        else PreflightFinding("files", Level.WARNING, each.text, each.hint)
+        for each in gaps
+    ]
+
+
+def without_keys(
+    found: Iterable[Application], sets: Collection[str], accept: Collection[str] = ()
+) -> list[PreflightFinding]:
+    """Warn if all ``sets`` have names that `threefold init` gives to other files. Any other may have the keys."""
+    return of_left_out(Coverage(sets, accept).missing_keys(list(found)))
+
+
+def written_after_row(found: Iterable[Application]) -> list[PreflightFinding]:
+    """Name a limit that no setting removes, so it is no warning."""
+    return [
+        PreflightFinding("files", Level.FINE, after_row_text(application, each))
+        for application in found
         for each in application.files
-        if not each.keys
-        for name in (each.name, f"{each.name}-{application.database}")
-    }
-    if not sets or not attachments.issuperset(sets):
-        return []
-    only_keys = (
-        replace(each, preset=replace(each.preset, files=tuple(part for part in each.preset.files if part.keys)))
-        for each in applications
+        if each.after_row
+    ]
+
+
+def after_row_text(application: Application, files: PresetFiles) -> str:
+    return (
+        f"{application.preset.name} writes {files.holds} after their rows. The row's commit does not wait for such a "
+        "file, which is stored when it is closed, so a disaster can leave the newest rows without their files"
     )
-    return [without_files(each) for each in only_keys if each.needs_files]

@@ -1,7 +1,8 @@
 """Runs a set's reference query, and compares the files that it names with a folder.
 
 The query runs as a cursor in a read-only transaction, so it changes nothing and its rows need no memory. Links are
-followed only within the set: a file outside it is in no store, even if this machine has it.
+followed only within the set, and where `follow` names them: a file outside it is in no store, even if this
+machine has it.
 """
 
 from __future__ import annotations
@@ -74,10 +75,14 @@ class Fault(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Folder:
-    """Where a set's files are. ``original``: where the application has them, if that is elsewhere."""
+    """Where a set's files are. ``original``: where the application has them, if that is elsewhere.
+
+    ``follow``: the set's setting. These links count as folders or files of the set.
+    """
 
     root: Path
     original: str = ""
+    follow: tuple[str, ...] = ()
 
     def resolve(self, path: bytes) -> bytes | None:
         """The path in the set, without links, `.` and `..`. None: it leads out of the set. Raises OSError."""
@@ -85,10 +90,10 @@ class Folder:
         while rest:
             name = rest.pop(0)
             if name == b"..":
-                if not done:
+                if not done or self.follows(b"/".join(done)):
                     return None
                 done.pop()
-            elif not os.path.islink(here := b"/".join([root, *done, name])):  # noqa: PTH114 - names are bytes
+            elif not os.path.islink(here := b"/".join([root, *done, name])) or self.follows(here[len(root) + 1 :]):  # noqa: PTH114
                 done.append(name)
             else:
                 target, links = os.readlink(here), links + 1  # noqa: PTH115
@@ -96,6 +101,13 @@ class Folder:
                     return None
                 done, rest = [] if target.startswith(b"/") else done, parts + rest
         return None if rest is None else b"/".join(done)
+
+    def follows(self, path: bytes) -> bool:
+        """Whether the path is a link that is stored as its target. One whose target overlaps the set stays a link."""
+        if (name := os.fsdecode(path)) not in self.follow:
+            return False
+        root, target = Path(os.path.realpath(self.root)), Path(os.path.realpath(self.root / name))
+        return not (target.is_relative_to(root) or root.is_relative_to(target))
 
     def _parts(self, path: bytes) -> list[bytes] | None:
         """An absolute path counts only below the set's original path."""

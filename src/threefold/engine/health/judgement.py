@@ -2,8 +2,8 @@
 
 `threefold status`, its ``--check``, the metrics, the alerts, the console and the CRM's indicator all show this result.
 Their collectors only observe: assembly/bootstrap/status.py asks once, and operations/monitoring/system_monitor.py keeps
-what a running process has seen. The rules for one subject are in protection.py, files_condition.py, loss.py and
-forecast.py; this module combines them.
+what a running process has seen. The rules for one subject are in protection.py, files_condition.py, left_out.py,
+loss.py and forecast.py; this module combines them.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import Final, Protocol
 from threefold.engine.health.active_site import GUARD_SESSION
 from threefold.engine.health.commit_wait import GOES_ON, START_OTHER, WAIT, Effect, guard_stands_in
 from threefold.engine.health.files_condition import SetCondition, with_files
+from threefold.engine.health.left_out import LeftOut
 from threefold.engine.health.loss import Loss, loss_reasons
 from threefold.engine.health.protection import (
     GRAVEST,
@@ -93,6 +94,7 @@ class Surroundings:
     losses: Sequence[Loss] | None = ()
     hosts: Sequence[HostState] = ()
     copy: Copy | None = None
+    left_out: Sequence[LeftOut] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +115,8 @@ def judge(core: Core, around: Surroundings) -> Health:
         Reason(Protection.UNPROTECTED, each.message, each.hint) for each in filter(None, [conflict(around.hosts)])
     ]
     added = several + ([_UNKNOWN_LOSSES] if around.losses is None else loss_reasons(around.losses))
-    found = (_with(with_files(database, around.files), added), _with(database, added), _with(commits, several))
+    whole = _lacking(with_files(database, around.files), around.left_out)
+    found = (_with(whole, added), _with(database, added), _with(commits, several))
     return Health(*(_concluded(each, core, around) for each in found))
 
 
@@ -131,6 +134,12 @@ def missing_guard(commits: Commits, setup: Setup) -> Reason | None:
     if commits.guard:
         return Reason(Protection.DEGRADED, f"{text}: the guard is held back", "its log has the reason")
     return Reason(Protection.DEGRADED, f"{text}: no guard is connected to the primary", setup.guard)
+
+
+def _lacking(assessment: Assessment, left_out: Sequence[LeftOut]) -> Assessment:
+    """Add the files that no set protects. A disaster would lose them, although commits wait for the stores."""
+    reasons = [each.reason for each in left_out if not each.accepted]
+    return replace(degraded(assessment, reasons), protected=False) if reasons else assessment
 
 
 def _of_commits(core: Core) -> Assessment:

@@ -30,6 +30,7 @@ from threefold.operations.monitoring import faults, guard_faults, system_metrics
 from threefold.operations.monitoring.condition import Condition, WorkFailure, commits_of, condition_of
 from threefold.operations.monitoring.files_faults import FilesFaults
 from threefold.operations.monitoring.heartbeat import Heartbeat
+from threefold.operations.monitoring.left_out_watch import LeftOutWatch
 from threefold.operations.monitoring.loss_watch import LossWatch
 from threefold.operations.monitoring.notifier import Notifier
 from threefold.operations.monitoring.site_faults import SiteFaults
@@ -62,6 +63,7 @@ class SystemMonitor:
         self.source: SourceFault | None = None
         self.sites: SiteFaults | None = None
         self.files = FilesFaults((), clock, SHORT_INTERVAL_S, 0.0)
+        self.left_out: LeftOutWatch | None = None
         self.setup = Setup()
         self.heartbeat: Heartbeat | None = None
         self.read_forecast: Callable[[str], Awaitable[Forecast]] | None = None  # for a site
@@ -104,6 +106,8 @@ class SystemMonitor:
             refresh["the heartbeat"] = partial(self.heartbeat.run, self._is_protected, self._clock, self._report)
         if self.files.sets:
             refresh["the state of the files"] = partial(self.files.run, self._leads, access)
+        if self.left_out is not None:
+            refresh["the files that are left out"] = partial(self.left_out.run, self._leads, access, conninfo)
         try:
             async with background_tasks(refresh, self._clock, self._report):
                 yield
@@ -176,7 +180,8 @@ class SystemMonitor:
         found += filter(None, (self._forecast.value or {}).values() if status else ())
         files = self.files.conditions(commits_of(status)) if status else ()
         copy = self.source.copy if self.source else None
-        return Surroundings(self.setup, found, files, self._losses.losses, self._servers.hosts, copy)
+        left_out = self.left_out.found if self.left_out and status else ()
+        return Surroundings(self.setup, found, files, self._losses.losses, self._servers.hosts, copy, left_out)
 
     def _is_protected(self) -> bool:
         """Whether this process leads, and a disaster would lose no more than the settings allow."""
@@ -192,6 +197,7 @@ class SystemMonitor:
         # Only the leader: the caches of two processes would contradict each other for minutes.
         if self.feed.status and self.feed.leads(self._clock.monotonic()):
             yield from self.files.findings(commits_of(self.feed.status), self.notifier.log.open_faults())
+            yield from self.left_out.findings(self.notifier.log.open_faults()) if self.left_out else ()
             yield from faults.of_tasks(self._facts.ages_s(), self._max_ages_s())
             yield from faults.of_failed_drill(self._facts.drills.value)
             yield from faults.of_damage(self._facts.damage.value)

@@ -6,6 +6,11 @@ from dataclasses import asdict
 from typing import Any
 
 from threefold.engine.health.files_condition import SetCondition
+from threefold.engine.health.left_out import LeftOut
+
+
+def left_out_json(gap: LeftOut) -> dict[str, Any]:
+    return {"key": gap.key, "text": gap.text, "hint": gap.hint, "accepted": gap.accepted}
 
 
 def set_json(condition: SetCondition) -> dict[str, Any]:

@@ -16,7 +16,7 @@ from threefold.kernel.json_value import json_value
 from threefold.operations.drill.reports.schedule import day_of
 from threefold.operations.status.copy_form import copy_json
 from threefold.operations.status.drills import DrillStatus
-from threefold.operations.status.files_form import set_json
+from threefold.operations.status.files_form import left_out_json, set_json
 from threefold.operations.status.loss_form import loss_json
 from threefold.operations.status.recovery_points import RecoveryPoints, points_json
 from threefold.operations.status.system_status import ProtectionStatus, Sites, SystemStatus
@@ -92,6 +92,8 @@ def _protection_facts(status: ProtectionStatus) -> dict[str, Any]:
             for store in status.stores
         ],
         "files": [set_json(each) for each in status.files],
+        "left_out": [left_out_json(each) for each in status.left_out],
+        "stored_sets": None if status.stored_sets is None else list(status.stored_sets),
         "manager": status.manager and status.manager.record(),
         "losses": None if status.losses is None else [loss_json(each) for each in status.losses],
         "hosts": [

@@ -12,6 +12,7 @@ from threefold.engine.failover.switching.steps import Active, Switches
 from threefold.engine.health.applications import Application
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.files_condition import SetCondition
+from threefold.engine.health.left_out import LeftOut
 from threefold.engine.health.loss import Loss, LossState
 from threefold.engine.health.manager import Manager
 from threefold.engine.health.protection import Assessment, Commits, LeaderSeen, StoreSeen
@@ -51,7 +52,8 @@ class ProtectionStatus:
     """What is measured within about two seconds. None: unknown, or absent. ``site``: that of [system].
 
     ``assessment`` covers the database and the ``files``; ``database``: the former alone. ``applications``: the known
-    ones that need [[files]], if the settings have none, or only keys.
+    ones that need [[files]], if the settings have none, or only keys. ``left_out``: the other files that no set
+    protects, also if that is accepted. ``stored_sets``: the names of the sets in the stores.
     """
 
     system: str
@@ -72,6 +74,13 @@ class ProtectionStatus:
     hosts: tuple[HostState, ...] = ()  # if the dsn has several
     manager: Manager | None = None
     commits: Commits | None = None
+    left_out: tuple[LeftOut, ...] = ()
+    stored_sets: tuple[str, ...] | None = None
+
+    @property
+    def leaves_out_files(self) -> bool:
+        """Whether files that no set protects are a reason in the state."""
+        return any(not each.accepted for each in self.left_out)
 
     @property
     def has_open_loss(self) -> bool:

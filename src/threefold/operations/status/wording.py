@@ -22,6 +22,7 @@ from threefold.operations.status.system_status import ProtectionStatus
 from threefold.operations.status.watcher import Watcher
 
 PROTECTED_TEXT: Final = "each confirmed change is on two of three stores"
+LEFT_OUT_RPO: Final = "files that no set protects would be lost"
 UNKNOWN_RPO: Final = "unknown: see above"
 
 
@@ -92,11 +93,23 @@ def state_text(assessment: Assessment) -> str:
 
 def protected_text(status: ProtectionStatus) -> str:
     """What is true of a system without a fault."""
+    accepted = _except_accepted(status)
     if status.files and not status.applications:
-        accepted = ", except the accepted gaps" * any(each.status.accepted for each in status.files if each.status)
         return f"{PROTECTED_TEXT}, with its files ({', '.join(each.wanted.name for each in status.files)}){accepted}"
     names = " and ".join(dict.fromkeys(each.preset.name for each in status.applications))
-    return f"{PROTECTED_TEXT}, but the files of {names} are not" if names else PROTECTED_TEXT
+    return f"{PROTECTED_TEXT}, but the files of {names} are not" if names else PROTECTED_TEXT + accepted
+
+
+def accepted_lines(status: ProtectionStatus) -> list[str]:
+    """Describe each gap in the protection of the files that the settings accept."""
+    of_sets = (
+        f"{each.wanted.name}, accepted: {gap}" for each in status.files if each.status for gap in each.status.accepted
+    )
+    return [*of_sets, *(f"{each.key}, accepted: {each.text}" for each in status.left_out if each.accepted)]
+
+
+def _except_accepted(status: ProtectionStatus) -> str:
+    return ", except the accepted gaps" if accepted_lines(status) else ""
 
 
 def site_name(status: ProtectionStatus) -> str:
@@ -126,7 +139,7 @@ def systems_summary(states: Iterable[str]) -> str:
 def rpo_text(status: ProtectionStatus) -> str:
     """What a disaster would lose now."""
     if status.assessment.protected and not status.applications:
-        return "0: no confirmed change would be lost"
+        return f"0: no confirmed change would be lost{_except_accepted(status)}"
     if status.assessment.goes_on:
         return "all that was saved since work went on unprotected"
     rpo = database_rpo_text(status)
@@ -134,6 +147,8 @@ def rpo_text(status: ProtectionStatus) -> str:
         return rpo
     if status.applications:
         return f"database: {rpo}; its files would be lost"
+    if status.leaves_out_files:
+        return f"database: {rpo}; {LEFT_OUT_RPO}"
     return f"database: {rpo}; files: see below" if status.files else rpo
 
 
