@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from threefold.assembly.bootstrap.components import Components
@@ -44,6 +45,9 @@ async def _check_set(
         waits = files.wait and settings.source is None
         exclude, secret = all_excluded(settings, files, root), tuple(withheld(settings, files, root))
         local = LocalSet(files.name, root, exclude, waits, _server_folders(settings), secret, files.owners)
+        local = replace(
+            local, follow=files.follow, accept=settings.system.accept, others=_others(settings, site, files)
+        )
         findings, survey = await check_path(local, parts.clock)
     if agent and status:
         findings += [
@@ -51,7 +55,8 @@ async def _check_set(
             for each in status.problems
         ]
     if files.references and files.database and dsn:
-        findings.append(await check_query(files.name, files.references, dsn, files.database, root if survey else None))
+        here = root if survey else None
+        findings.append(await check_query(files.name, files.references, dsn, files.database, here, files.follow))
     return findings, survey
 
 
@@ -59,6 +64,12 @@ def _root(settings: Settings, site: str, files: FileSet) -> Path | None:
     with suppress(BadInput):
         return next((Path(path_at(settings, each, files)) for each in settings.sites() if each.name == site), None)
     return None
+
+
+def _others(settings: Settings, site: str, files: FileSet) -> tuple[Path, ...]:
+    """The paths of the other sets that the same agent stores."""
+    sets = (each for each in settings.files if each is not files and each.standby == files.standby)
+    return tuple(filter(None, (_root(settings, site, each) for each in sets if not each.is_bucket)))
 
 
 def _not_here(files: FileSet, agent: AgentStatus | None) -> str:

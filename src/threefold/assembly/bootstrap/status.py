@@ -83,6 +83,7 @@ _JOURNAL_TIMEOUT_S: Final = 5.0  # for the journal of switches, if two stores an
 _LOG_TIMEOUT_S: Final = 10.0  # for a long log, if all stores answer
 _NO_BEACONS: Final[Mapping[str, BeaconSeen]] = {}
 _NO_FORECAST: Final[Forecast] = {}
+_UNKNOWN_SITES: Final = Sites(None, Switches(), {}, {}, "too few stores answer")
 _AT_ONCE: Final = 20  # systems; more would use up each other's time limits
 
 T = TypeVar("T")
@@ -172,8 +173,8 @@ class _Queries:
 
     async def run(self, note: Callable[[str], None] | None = None, *, recognises: bool = False) -> ProtectionStatus:
         """With ``note``, this also starts to read what `recovery_points` and `watcher` return."""
-        memory, recent = self._memory, self._memory.recent
-        expected_dsn = memory.dsn or self._settings.system.dsn
+        memory, recent, system = self._memory, self._memory.recent, self._settings.system
+        expected_dsn = memory.dsn or system.dsn
         query, source, hosts = self._ask_site(expected_dsn)
         (answers, beacons, leader, voters), query, asked = await self._read_current_leader(query, expected_dsn)
         has_quorum = len(voters) - len(self._silent) >= QUORUM
@@ -192,11 +193,10 @@ class _Queries:
         losses = asyncio.create_task(recent.get("losses", partial(self._read_losses, leader), _are_decided))
         agents = asyncio.create_task(self._read_files_agents())
         sets = asyncio.create_task(read_stored_sets(self._parts, recent)) if has_quorum else None
-        unknown_sites = Sites(None, Switches(), {}, {}, "too few stores answer")
         # The journal is read only from stores that have just answered. A longer deadline helps slow machines.
         if has_quorum:
             self._deadline = max(self._deadline, self._clock.monotonic() + _JOURNAL_TIMEOUT_S)
-        sites = await self._before_deadline(read_sites(self._parts, memory), unknown_sites)
+        sites = await self._before_deadline(read_sites(self._parts, memory), _UNKNOWN_SITES)
         dsn = memory.dsn = self._active_dsn(sites, leader) or self._settings.system.dsn
         if dsn != expected_dsn:
             source.cancel()
@@ -218,20 +218,18 @@ class _Queries:
         faults = damage_reasons(damaged, now) + self._site_reasons(sites, archiver)
         faults += filter(None, (await self._before_deadline(forecast, _NO_FORECAST)).values())
         files = await self._assess_files(await self._before_deadline(agents, _NO_BEACONS), commits, leader, now)
-        stored, lost = (
-            await self._before_deadline(sets, None) if sets else None,
-            await self._before_deadline(losses, None),
-        )
+        lost = await self._before_deadline(losses, None)
+        stored = await self._before_deadline(sets, None) if sets else None
         found, coverage = await applications, coverage_of(self._settings)
-        known = lacking_files(found, coverage.sets) if recognises else ()
         left_out = (*coverage.forgotten_sets(stored or ()), *coverage.missing_keys(found))
         around = Surroundings(setup_of(self._settings), faults, files, lost if leader else (), await hosts, copy)
-        health, system = judge(core, replace(around, left_out=left_out)), self._settings.system
+        health = judge(core, replace(around, left_out=left_out))
         status = ProtectionStatus(
             system.name, system.site, now, health.whole, sites, stores, leader, seen, copy, drilled
         )
-        status = replace(status, damage=damaged, files=files, database=health.database, applications=known)
-        status = replace(status, left_out=left_out, stored_sets=stored)
+        status = replace(status, damage=damaged, files=files, database=health.database)
+        known = lacking_files(found, coverage.sets) if recognises else ()
+        status = replace(status, left_out=left_out, stored_sets=stored, applications=known)
         return replace(status, commits=commits, losses=lost, hosts=await hosts, manager=commits.manager)
 
     async def recovery_points(self, *, extend_deadline: bool) -> RecoveryPoints | ThreefoldError:

@@ -22,7 +22,7 @@ from threefold.assembly.bootstrap.recovery_sheet import (
 )
 from threefold.assembly.local.create import checked_passphrase, refuse_unless_new, store_ports
 from threefold.assembly.local.home import REPLICATION_USER
-from threefold.assembly.local.init_database.files import FileChoice, name_from
+from threefold.assembly.local.init_database.files import FileChoice, Part, name_from
 from threefold.assembly.local.init_database.folder import Choices, create_folder
 from threefold.assembly.local.init_database.login import Login, login_of
 from threefold.assembly.local.init_database.stores import Bucket, Disk, limits_of, stores_of
@@ -31,6 +31,7 @@ from threefold.assembly.settings.sections import load
 from threefold.cli.init.alerts import tried_choices
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.terminal import dialogue_of_process, wrapped
+from threefold.engine.check.applications import after_row_text
 from threefold.engine.check.cluster_rules import one_address
 from threefold.engine.health.applications import Application, presets
 from threefold.engine.health.manager import Tool
@@ -118,6 +119,8 @@ def _summary(choices: Choices, applications: Sequence[Application], folder: Path
         if part.path is not None:
             yield "files", f"{part.name}: {part.path}"
             yield from [("", part.finding)] if part.finding and not part.doubtful else []
+            yield from (("", f"follows the link {each} to {(part.path / each).resolve()}") for each in part.follow)
+            yield from [("", f"{limit}.")] if (limit := _limit(part)) else []
     for store in choices.stores:
         if isinstance(store, Disk):
             yield f"store {store.name}", str(store.folder or folder / "storage" / store.name)
@@ -125,6 +128,12 @@ def _summary(choices: Choices, applications: Sequence[Application], folder: Path
         at = f" at {store.store.endpoint}" if store.store.endpoint else ""
         identity = "" if store.store.secret_access_key else ", with this machine's identity"
         yield f"store {store.store.name}", f"{store.store.url}{at}{identity}"
+
+
+def _limit(part: Part) -> str:
+    """What no setting changes about these files; "" if there is nothing."""
+    application, preset = part.application, part.preset
+    return after_row_text(application, preset) if application and preset and preset.after_row else ""
 
 
 def _warnings(choices: Choices, folder: Path) -> Iterator[str]:
@@ -138,7 +147,9 @@ def _warnings(choices: Choices, folder: Path) -> Iterator[str]:
                 f'"{part.name}" at the end of threefold.toml.'
             )
         elif part.path is not None and part.doubtful:
-            yield f"{part.name}: {part.finding}."
+            example = f" Set `references` in its table, for example: {', '.join(part.example)}" if part.example else ""
+            yield f"{part.name}: {part.finding}.{example}"
+        yield from part.gaps
     if not choices.parts:
         yield (
             "Files outside the database (attachments, keys) are not protected. If the application has any, add "
@@ -174,11 +185,18 @@ def _facts(choices: Choices, applications: Sequence[Application], folder: Path) 
             for each in applications
         ],
         "files": [
-            {"name": each.name, "path": each.path, "references": each.references or None, "finding": each.finding}
+            {
+                "name": each.name,
+                "path": each.path,
+                "references": each.references or None,
+                "finding": each.finding,
+                "follow": each.follow,
+                "limit": _limit(each) or None,
+            }
             for each in choices.parts
             if each.path is not None
         ],
-        "unprotected": [each.name for each in choices.parts if each.is_missing],
+        "unprotected": [each.name for each in choices.parts if each.is_unprotected],
         # As without --database, `stores` has the ports of the storage servers on this machine.
         "stores": [port for each, port in zip(choices.stores, choices.ports, strict=True) if isinstance(each, Disk)],
         "buckets": [each.store.url for each in choices.stores if isinstance(each, Bucket)],

@@ -20,9 +20,10 @@ import psycopg
 from threefold.engine.check.files_survey import Examples, Survey, survey, watch_limit
 from threefold.engine.check.rules import Level, PreflightFinding
 from threefold.engine.files.mounts import remote_file_system
-from threefold.engine.files.references import Connection, Folder, check_references, normalised, read_only
+from threefold.engine.files.references import Connection, Fault, Folder, check_references, normalised, read_only
 from threefold.engine.files.source import excluding
 from threefold.engine.files.volumes import is_volume
+from threefold.engine.health.acceptance import accept_hint, is_accepted, quoted
 from threefold.kernel.clock import Clock
 from threefold.kernel.deadline import deadline
 from threefold.kernel.errors import ThreefoldError
@@ -43,7 +44,8 @@ _WATCH_RESERVE: Final = 1.25  # for new folders, and for the user's other progra
 class LocalSet:
     """A set as this machine would see it. ``servers``: the folders of known servers, with what they are.
 
-    ``withheld``: the excluded paths with Threefold's secrets. ``owners``: the set's setting.
+    ``withheld``: the excluded paths with Threefold's secrets. ``owners``, ``follow``, ``accept``: the settings.
+    ``others``: the paths of the other sets of this host.
     """
 
     name: str
@@ -53,6 +55,9 @@ class LocalSet:
     servers: Mapping[Path, str] = field(default_factory=dict)
     withheld: tuple[str, ...] = ()
     owners: str | None = None
+    follow: tuple[str, ...] = ()
+    accept: tuple[str, ...] = ()
+    others: tuple[Path, ...] = ()
 
 
 async def check_path(files: LocalSet, clock: Clock) -> tuple[list[PreflightFinding], Survey | None]:
@@ -60,10 +65,13 @@ async def check_path(files: LocalSet, clock: Clock) -> tuple[list[PreflightFindi
     name, until = f"files {files.name}", clock.monotonic() + _SURVEY_S
 
     def look() -> tuple[list[PreflightFinding], Survey]:
-        found = survey(files.root, excluding(files.exclude), lambda: clock.monotonic() < until)
+        found = survey(
+            files.root, excluding(files.exclude), lambda: clock.monotonic() < until, files.follow, files.others
+        )
         return [
             *_servers(files, found),
             *_contents(files, found),
+            *_links(files, found),
             *_left_out(files, found),
             *_file_system(files),
             *_owners(files),
@@ -109,9 +117,21 @@ def _contents(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
     else:
         amount = f"{'' if found.complete else 'more than '}{plural(found.files, 'file')} ({size(found.size)})"
         yield PreflightFinding(name, Level.FINE, f"{amount} at {root}, readable for user {_user()}")
-    if found.links_out.count:
-        detail = f"the set does not include the targets of {_some(found.links_out, 'link')}, which are outside it"
-        yield PreflightFinding(name, Level.WARNING, detail, "add [[files]] for each target that the application needs")
+
+
+def _links(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
+    name, key, accepted, others = f"files {files.name}", f"link:{files.name}/", Examples(), Examples()
+    for path in sorted(found.links_out):
+        (accepted if is_accepted(key + shown(path), files.accept) else others).add(path)
+    if others.count:
+        detail = f"the set does not include the targets of {_some(others, 'link')}, which are outside it"
+        links = ", ".join(map(quoted, dict.fromkeys((*files.follow, *map(shown, others.first)))))
+        remedy = f"set follow = [{links}] in [[files]]; or {accept_hint(key + shown(others.first[0]))}"
+        yield PreflightFinding(name, Level.WARNING, detail, remedy)
+    if accepted.count:
+        yield PreflightFinding(
+            name, Level.FINE, f"accepted: the targets of {_some(accepted, 'link')} are not protected"
+        )
 
 
 def _left_out(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
@@ -148,7 +168,9 @@ def check_watches(folders: int, *, complete: bool) -> Iterator[PreflightFinding]
         yield PreflightFinding("inotify", Level.WARNING, f"{detail}: without a watch, commits wait for scans", remedy)
 
 
-async def check_query(name: str, query: str, dsn: str, database: str, root: Path | None) -> PreflightFinding:
+async def check_query(
+    name: str, query: str, dsn: str, database: str, root: Path | None, follow: tuple[str, ...] = ()
+) -> PreflightFinding:
     """Run the reference query on the primary. With ``root``, look for the files of its first rows there."""
     title = f"references of {name}"
     try:
@@ -159,7 +181,9 @@ async def check_query(name: str, query: str, dsn: str, database: str, root: Path
         conninfo = checked_conninfo(dsn, dbname=database, application_name="threefold check")
         async with await psycopg.AsyncConnection.connect(conninfo, autocommit=True, prepare_threshold=None) as link:
             with deadline(link.pgconn.socket, _TIMEOUT_S):
-                return PreflightFinding(title, *await _run_query(link, name, query, root))
+                return PreflightFinding(
+                    title, *await _run_query(link, name, query, root and Folder(root, follow=follow))
+                )
     except psycopg.Error as error:
         detail = f"cannot open database {database}: {server_errors.one_line(str(error))}"
         return PreflightFinding(title, Level.WARNING, detail, "check `database` in [[files]], and pg_hba.conf")
@@ -172,16 +196,18 @@ async def check_query(name: str, query: str, dsn: str, database: str, root: Path
         return PreflightFinding(title, Level.WARNING, f"every drill would fail: {error.message}", error.hint)
 
 
-async def _run_query(link: Connection, name: str, query: str, root: Path | None) -> tuple[Level, str, str]:
-    if root is None:
+async def _run_query(link: Connection, name: str, query: str, folder: Folder | None) -> tuple[Level, str, str]:
+    if folder is None:
         async with read_only(link, name):
             await normalised(link, name, query)
         return Level.FINE, "the query runs; its files were not looked for on this host", ""
-    found = await check_references(link, name, query, Folder(root), checksums=False, limit=_MAX_REFERENCES)
+    found = await check_references(link, name, query, folder, checksums=False, limit=_MAX_REFERENCES)
     detail = ("the first " if found.references == _MAX_REFERENCES else "") + found.summary
     if not found.faults:
         return Level.FINE, detail, ""
     remedy = "correct `path` or `references` in [[files]], or restore these files: a drill fails without them"
+    if Fault.OUTSIDE in found.faults:
+        remedy = f"if these files are behind a link, add it to `follow` in [[files]]; otherwise {remedy}"
     return Level.WARNING, f"{detail}: {', '.join(found.examples)}", remedy
 
 

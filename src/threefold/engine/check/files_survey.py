@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from threefold.engine.files.links import has_content, outward_target
+from threefold.engine.files.references import Folder
+
 _MAX_EXAMPLES: Final = 3
+_MAX_LINKS: Final = 10_000
 _WATCH_LIMIT: Final = Path("/proc/sys/fs/inotify/max_user_watches")
 # Folders that grow with each stored change, by the entries that identify them.
 _SERVER_FOLDERS: Final = {
@@ -40,17 +43,31 @@ class Survey:
     folders: int = 0
     complete: bool = True
     unreadable: Examples = field(default_factory=Examples)
-    links_out: Examples = field(default_factory=Examples)  # links to something that exists outside the set
+    links_out: list[bytes] = field(default_factory=list)  # links to something that exists, and that no set has
     special: Examples = field(default_factory=Examples)  # sockets, pipes and devices
     servers: dict[bytes, str] = field(default_factory=dict)  # what these folders are
 
 
-def survey(root: Path, excluded: Callable[[bytes], bool], has_time: Callable[[], bool]) -> Survey:
-    """Raises OSError if the root is absent or cannot be reached."""
+def survey(
+    root: Path,
+    excluded: Callable[[bytes], bool],
+    has_time: Callable[[], bool],
+    follow: Sequence[str] = (),
+    others: Sequence[Path] = (),
+) -> Survey:
+    """Walk the set. ``follow``: its setting. ``others``: the paths of the other sets of this host.
+
+    Raises OSError if the root is absent or cannot be reached.
+    """
     base, found = os.fsencode(root.resolve()), Survey()
     if not stat.S_ISDIR((info := root.stat()).st_mode):
         _add_file(found, base, b".", info)
         return found
+    followed = set(filter(Folder(root, follow=tuple(follow)).follows, map(os.fsencode, follow)))
+    protected = [
+        base,
+        *(os.path.realpath(each) for each in (*(base + b"/" + link for link in followed), *map(bytes, others))),
+    ]
     todo = [b""]
     while todo and found.complete:
         folder = todo.pop()
@@ -71,15 +88,17 @@ def survey(root: Path, excluded: Callable[[bytes], bool], has_time: Callable[[],
             found.complete = has_time()
             if not found.complete:
                 break
-            if not excluded(path) and _add_entry(found, base, path, entry):
+            if not excluded(path) and _add_entry(found, protected, path, entry, follow=path in followed):
                 todo.append(path)
     return found
 
 
-def _add_entry(found: Survey, base: bytes, path: bytes, entry: os.DirEntry[bytes]) -> bool:
+def _add_entry(
+    found: Survey, protected: Sequence[bytes], path: bytes, entry: os.DirEntry[bytes], *, follow: bool
+) -> bool:
     """Returns whether it is a folder."""
     try:
-        info = entry.stat(follow_symlinks=False)
+        info = entry.stat(follow_symlinks=follow)
     except FileNotFoundError:
         return False
     except OSError:
@@ -88,9 +107,9 @@ def _add_entry(found: Survey, base: bytes, path: bytes, entry: os.DirEntry[bytes
     if stat.S_ISREG(info.st_mode):
         _add_file(found, entry.path, path, info)
     elif stat.S_ISLNK(info.st_mode):
-        with suppress(OSError):
-            if os.path.commonpath([base, os.path.realpath(entry.path, strict=True)]) != base:
-                found.links_out.add(path)
+        target = outward_target(entry.path, protected)
+        if target is not None and has_content(target) and len(found.links_out) < _MAX_LINKS:
+            found.links_out.append(path)
     elif not stat.S_ISDIR(info.st_mode):
         found.special.add(path)
     return stat.S_ISDIR(info.st_mode)

@@ -1,7 +1,8 @@
 """Chooses the [[files]] tables: from ``--files``, from the presets' usual places, and from answers.
 
 Only a path that exists and can be read becomes a table. A usual place is proposed only if the rows do not contradict
-it. Whatever an application needs and no table covers is reported as not protected.
+it. Whatever an application needs and no table covers is reported as not protected. The proof is the drill's
+lookup for a sample of the rows, and a folder without that proof has a warning.
 """
 
 from __future__ import annotations
@@ -10,17 +11,26 @@ import asyncio
 import os
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Final
 
 from threefold.assembly.local.init_database import samples
 from threefold.assembly.local.init_database.dialogue import Dialogue
 from threefold.assembly.local.init_database.login import Login
+from threefold.assembly.local.init_database.lookup import MAX_FOLLOWED, Lookup, compare
 from threefold.assembly.local.init_database.stores import overlap
 from threefold.assembly.settings.files import FileSet
+from threefold.engine.files.references import Reference
+from threefold.engine.health.acceptance import quoted
 from threefold.engine.health.applications import Application, PresetFiles
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.words import plural
+from threefold.storage.files.version import shown
+
+EXAMPLE_QUERY: Final = "SELECT file_name AS path FROM documents"
+_MAX_NAMED: Final = 3
 
 
 @dataclass(slots=True)
@@ -33,9 +43,13 @@ class Part:
     preset: PresetFiles | None = None
     path: Path | None = None
     references: str = ""
-    sample: list[str] | None = None  # paths that rows refer to; None: unknown
+    sample: list[Reference] | None = None  # some rows; None: unknown
     finding: str = ""  # how the rows and the folder compare
     doubtful: bool = False  # the finding needs the user's attention
+    is_refuted: bool = False  # the folder has none of the sample's files
+    follow: tuple[str, ...] = ()
+    links_out: list[str] = field(default_factory=list)  # the other links that lead out of the folder
+    elsewhere: dict[str, int] = field(default_factory=dict)  # the rows whose files are in no folder, by place
 
     @property
     def title(self) -> str:
@@ -48,10 +62,49 @@ class Part:
         return self.path is None and self.preset is not None and (not self.preset.optional or bool(self.sample))
 
     @property
+    def is_unprotected(self) -> bool:
+        """Whether it is known that rows have files which the settings do not protect."""
+        return self.is_missing or self.is_refuted or bool(self.elsewhere)
+
+    @property
+    def has_rows(self) -> bool:
+        """Whether it is a folder to whose files rows can refer."""
+        return self.path is not None and self.path.is_dir() and not (self.preset and self.preset.keys)
+
+    @property
+    def example(self) -> list[str]:
+        """The settings that the user can adapt, if a folder has no query."""
+        lines = [f"database = {quoted(self.database)}", f"references = {quoted(EXAMPLE_QUERY)}"]
+        return lines if self.has_rows and not self.references else []
+
+    @property
+    def gaps(self) -> list[str]:
+        """A warning for each kind of files that are outside the folder."""
+        found = []
+        if self.elsewhere:
+            places = ", ".join(
+                f"{plural(rows, 'row')} at {shown(place.encode())}" for place, rows in self.elsewhere.items()
+            )
+            found.append(
+                f"Not protected: {self.title} that are in a bucket or at another provider ({places}). Add a [[files]] "
+                "table with the bucket as its path: docs/howto/protect-files.md"
+            )
+        if named := self.links_out[:_MAX_NAMED]:
+            more = ", ..." * (len(self.links_out) > len(named))
+            found.append(
+                f"Not protected: the targets of {plural(len(self.links_out), 'link')} out of {self.name} "
+                f"({', '.join(named)}{more}). If the application needs them, set follow = "
+                f"[{', '.join(map(quoted, (*self.follow, *named)))}] in its table."
+            )
+        return found
+
+    @property
     def table(self) -> FileSet:
         query = {"database": self.database, "references": self.references} if self.references else {}
         exclude = {"exclude": self.preset.exclude} if self.preset and self.preset.exclude else {}
-        return FileSet.model_validate({"name": self.name, "path": str(self.path), **exclude, **query})
+        return FileSet.model_validate(
+            {"name": self.name, "path": str(self.path), "follow": self.follow, **exclude, **query}
+        )
 
 
 @dataclass(slots=True)
@@ -70,6 +123,7 @@ class FileChoice:
                 name = self._unique(f"{preset.name}-{application.database}" if number else preset.name)
                 self.parts.append(Part(name, application.database, application, preset, references=preset.references))
                 self._sample(self.parts[-1])
+                self._count_elsewhere(self.parts[-1], preset)
         for text in sorted(given, key=lambda each: not _split(each)[0]):  # those with a name first
             self._add(text)
         for part in self.parts:
@@ -78,7 +132,8 @@ class FileChoice:
         if not applications and not given:
             self._ask_for_others()
         for part in self.parts:
-            self._compare(part)
+            if part.path is not None and part.path.is_dir():
+                self._prove(part, Lookup(part.path, self.own))
         return self.parts
 
     def _unique(self, text: str) -> str:
@@ -100,7 +155,7 @@ class FileChoice:
         free = [(each, each.preset) for each in self.parts if each.path is None and each.preset]
         usual = [part for part, preset in free if str(path) in preset.paths]
         alike = [part for part, preset in free if preset.keys != path.is_dir()]
-        matching = [part for part in alike if samples.count_present(path, part.sample or [])]
+        matching = [part for part in alike if Lookup(path, self.own).count_present(part.sample or [])]
         return next(iter(usual + matching + alike), None)
 
     def _checked(self, text: str) -> Path:
@@ -141,7 +196,7 @@ class FileChoice:
             path = self._checked(text)
         except BadInput:
             return None
-        return None if part.sample and not samples.count_present(path, part.sample) else path
+        return None if part.sample and not Lookup(path, self.own).count_present(part.sample) else path
 
     def _ask_for_others(self) -> None:
         self.dialogue.say("Does the application keep attachments or keys outside the database?")
@@ -155,40 +210,66 @@ class FileChoice:
         if not part.references or self.login.reader is None:
             return
         try:
-            part.sample = asyncio.run(samples.referenced_paths(self.login.reader, part.database, part.references))
+            part.sample = asyncio.run(samples.references(self.login.reader, part.database, part.name, part.references))
         except Refused as error:
             part.references, part.doubtful = "", True
             part.finding = f"the preset's query does not fit this version, so drills cannot check it ({error.message})"
         except ThreefoldError:
             part.sample = None  # the login may not read the table; a drill may
 
-    def _compare(self, part: Part) -> None:
-        if part.path is None or part.finding or not part.path.is_dir() or (part.preset and part.preset.keys):
-            return
-        if not part.references:
-            self._find_columns(part, part.path)
-        elif part.sample is None:
-            part.finding = "the preset's query was not tried: this login cannot run it"
-        elif not part.sample:
-            part.finding = "no row refers to a file yet"
-        else:
-            present = samples.count_present(part.path, part.sample)
-            part.doubtful = present < len(part.sample)
-            part.finding = f"has {present} of the {plural(len(part.sample), 'file')} in a sample of the rows"
-            part.finding += "; a drill fails on a missing one" if part.doubtful else ""
+    def _count_elsewhere(self, part: Part, preset: PresetFiles) -> None:
+        if preset.elsewhere and self.login.reader is not None:
+            with suppress(ThreefoldError):  # then `references`, which reads the same table, has its finding
+                part.elsewhere = asyncio.run(samples.rows_elsewhere(self.login.reader, part.database, preset.elsewhere))
 
-    def _find_columns(self, part: Part, folder: Path) -> None:
+    def _prove(self, part: Part, lookup: Lookup) -> None:
+        """Compare the rows with the folder, and choose the links to follow."""
+        exclude = tuple(part.preset.exclude) if part.preset else ()
+        if part.has_rows and not part.finding:
+            found = "" if part.references else self._find_columns(part, lookup)
+            self._sample_behind(part, lookup.survey(exclude).links_out[:MAX_FOLLOWED])
+            compared = self._compare(part, lookup) if part.references else ""
+            part.finding = "; ".join(filter(None, [found, compared if part.doubtful or not found else ""]))
+        others = [each.path for each in self.parts if each.path is not None and each is not part]
+        survey = lookup.survey(exclude, part.follow, others)
+        part.links_out = sorted(map(shown, survey.links_out))
+        if survey.complete and not survey.files and not survey.unreadable.count:
+            part.doubtful = True
+            part.finding = "; ".join(
+                filter(None, [part.finding, "the folder is empty, so check its path and its volume"])
+            )
+
+    def _sample_behind(self, part: Part, links: Sequence[bytes]) -> None:
+        """Add rows whose files are behind these links, because the sample may have none of them."""
+        if part.sample and links and (dsn := self.login.reader):
+            with suppress(ThreefoldError):  # then these links have a warning
+                more = asyncio.run(samples.references(dsn, part.database, part.name, part.references, links))
+                part.sample = list(dict.fromkeys([*part.sample, *more]))
+
+    def _compare(self, part: Part, lookup: Lookup) -> str:
+        if not part.sample:
+            part.doubtful = True
+            why = "no row refers to a file in it" if part.sample == [] else "the query was not tried with this login"
+            return f"{why}, so nothing proves that {part.path} is the right folder"
+        folder = lookup.folder_for(part.sample)
+        found = compare(folder, part.sample)
+        present = found.references - found.faults.total()
+        part.follow, part.doubtful, part.is_refuted = folder.follow, bool(found.faults), not present
+        text = f"has {present} of the {plural(found.references, 'file')} in a sample of the rows"
+        faults = ", ".join(f"{number:,} {fault}" for fault, number in found.faults.most_common())
+        return f"{text} ({faults}); a drill fails on each of the others" if faults else text
+
+    def _find_columns(self, part: Part, lookup: Lookup) -> str:
         try:
             dsn = self.login.reader
-            columns = asyncio.run(samples.file_columns(dsn, part.database, folder)) if dsn else []
+            columns = asyncio.run(samples.file_columns(dsn, part.database, lookup)) if dsn else []
         except ThreefoldError:
             columns = []
         part.references, part.doubtful = samples.query_of(columns), not columns
-        part.finding = (
-            f"its files are named in {', '.join(f'{table}.{column}' for table, column in columns)}"
-            if columns
-            else "found no column that names its files; set `references`, so that drills check them"
-        )
+        self._sample(part)
+        if not part.references:
+            return "found no column that names its files, so drills cannot check them"
+        return f"its files are named in {', '.join(f'{table}.{column}' for table, column in columns)}"
 
 
 def _split(text: str) -> tuple[str, str]:

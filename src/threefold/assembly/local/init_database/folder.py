@@ -92,7 +92,9 @@ def _settings(choices: Choices) -> str:
         tables.append(_table("[[store]]", values))
     for part in sorted(choices.parts, key=lambda each: each.path is None):
         if part.path is not None:
-            tables.append(_table("[[files]]", part.table.model_dump(exclude_defaults=True)))
+            example = ["So that drills check the files, adapt these lines:", *part.example] if part.example else []
+            comment = "".join(f"# {line}\n" for line in example)
+            tables.append(_table("[[files]]", part.table.model_dump(exclude_defaults=True)) + comment)
         elif part.is_missing and part.preset is not None:
             template = _table("[[files]]", part.table.model_dump(exclude_defaults=True) | {"path": ""})
             lines = [f"NOT PROTECTED: {part.title}. Enter the path, and remove the # from each line below.", template]

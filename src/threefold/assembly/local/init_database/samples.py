@@ -1,16 +1,25 @@
-"""Compares a few rows of the application with a folder. Reads only, and at most `_SAMPLE_ROWS` rows of a table."""
+"""Reads a few rows of the application, for the comparison with a folder (lookup.py). It changes nothing."""
 
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
-from threefold.kernel.errors import BadInput, Refused
+import psycopg
+
+from threefold.assembly.local.init_database.lookup import Lookup
+from threefold.engine.files.references import Reference, batches, normalised, read_only
+from threefold.kernel.deadline import deadline
+from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.postgres import server_errors
+from threefold.postgres.conninfo import checked_conninfo
+from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.sql import read_only_session
 
 _SAMPLE_ROWS: Final = 200
+_TIMEOUT_S: Final = 12
 _MIN_SHARE: Final = 0.9  # of a column's values that name a file; a few files can have been lost long ago
 _TEXT_COLUMNS: Final = """
 SELECT c.oid::regclass::text AS name, array_agg(quote_ident(attname) ORDER BY attnum) AS columns
@@ -21,20 +30,49 @@ WHERE relkind IN ('r', 'p') AND NOT relispartition AND relpersistence = 'p' AND 
 GROUP BY 1 ORDER BY 1"""
 
 
-async def referenced_paths(dsn: str, database: str, query: str) -> list[str]:
-    """The first paths of a reference query. Raises BadInput if it is denied, Refused if it is wrong, Unavailable."""
+async def references(dsn: str, database: str, name: str, query: str, below: Sequence[bytes] = ()) -> list[Reference]:
+    """Read the first and the last rows of a reference query as a drill does; with ``below``, those of each such path.
+
+    Raises Refused if the query is wrong, BadInput if it is denied, Unavailable.
+    """
+    conninfo = checked_conninfo(
+        await primary_dsn(dsn), dbname=database, application_name="threefold init", connect_timeout=str(_TIMEOUT_S)
+    )
+    found: list[Reference] = []
+    try:
+        async with await psycopg.AsyncConnection.connect(conninfo, autocommit=True, prepare_threshold=None) as link:
+            with deadline(link.pgconn.socket, _TIMEOUT_S):
+                async with read_only(link, name):
+                    await link.execute("SET LOCAL search_path = pg_catalog")
+                    rows = await normalised(link, name, query)
+                    for each in _selections(rows, below):
+                        found += [row async for batch in batches(link, f"{each} LIMIT {_SAMPLE_ROWS}") for row in batch]
+    except psycopg.Error as error:
+        raise server_errors.of_connection(error) from None
+    except TimeoutError:
+        raise Unavailable(f"the database did not answer within {_TIMEOUT_S} s") from None
+    except BadInput as error:
+        if isinstance(error.__cause__, psycopg.errors.InsufficientPrivilege):
+            raise
+        raise Refused(error.message) from None
+    return list(dict.fromkeys(found))
+
+
+def _selections(rows: str, below: Sequence[bytes]) -> list[str]:
+    """The last rows are often the newest, and show whether the application still uses the folder."""
+    if not below:
+        return [rows, f"{rows} OFFSET (SELECT greatest(count(*) - {_SAMPLE_ROWS}, 0) FROM ({rows}) r)"]  # noqa: S608
+    starts = (f"decode('{(each + b'/').hex()}', 'hex')" for each in below)
+    return [f"SELECT * FROM ({rows}) r WHERE position({each} IN path || '/'::bytea) = 1" for each in starts]  # noqa: S608
+
+
+async def rows_elsewhere(dsn: str, database: str, query: str) -> dict[str, int]:
+    """Count the rows whose files are in no folder, by their place. Raises ThreefoldError."""
     async with read_only_session(dsn, dbname=database, application_name="threefold init") as sql:
-        rows = await sql.rows(f"SELECT path FROM ({query}) q LIMIT {_SAMPLE_ROWS}".replace("%", "%%"))  # noqa: S608
-    return [row["path"] for row in rows if row["path"]]
+        return {str(row["place"]): row["rows"] for row in await sql.rows(query.replace("%", "%%")) if row["rows"]}
 
 
-def count_present(folder: Path, paths: list[str]) -> int:
-    """How many of the relative paths are files in the folder."""
-    inside = (each for each in paths if not each.startswith("/") and ".." not in each.split("/"))
-    return sum(os.path.isfile(folder / each) for each in inside)  # noqa: PTH113 - it raises no error
-
-
-async def file_columns(dsn: str, database: str, folder: Path) -> list[tuple[str, str]]:
+async def file_columns(dsn: str, database: str, lookup: Lookup) -> list[tuple[str, str]]:
     """The tables and text columns, quoted, whose values name files in the folder. Raises ThreefoldError."""
     found = []
     async with read_only_session(dsn, dbname=database, application_name="threefold init") as sql:
@@ -44,8 +82,9 @@ async def file_columns(dsn: str, database: str, folder: Path) -> list[tuple[str,
             with suppress(BadInput, Refused):  # denied, or just dropped
                 rows = await sql.rows(query.replace("%", "%%"))
                 for number, column in enumerate(table["columns"]):
-                    paths = [text for row in rows if isinstance(text := row["texts"][number], str) and text]
-                    if paths and count_present(folder, paths) >= _MIN_SHARE * len(paths):
+                    texts = (text for row in rows if isinstance(text := row["texts"][number], str) and text)
+                    named = [Reference(os.fsencode(each)) for each in texts]
+                    if named and lookup.count_present(named) >= _MIN_SHARE * len(named):
                         found.append((table["name"], column))
     return found
 
