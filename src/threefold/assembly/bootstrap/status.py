@@ -165,6 +165,7 @@ class _Queries:
         self._parts = parts
         self._all_stores = parts.all_stores
         self._settings = parts.settings
+        self._coverage = coverage_of(parts.settings)
         self._clock = parts.clock
         self._points_task: asyncio.Task[RecoveryPoints | ThreefoldError] | None = None
         self._watcher_task: asyncio.Task[WatchSeen] | None = None
@@ -218,17 +219,16 @@ class _Queries:
         faults = damage_reasons(damaged, now) + self._site_reasons(sites, archiver)
         faults += filter(None, (await self._before_deadline(forecast, _NO_FORECAST)).values())
         files = await self._assess_files(await self._before_deadline(agents, _NO_BEACONS), commits, leader, now)
-        lost = await self._before_deadline(losses, None)
         stored = await self._before_deadline(sets, None) if sets else None
-        found, coverage = await applications, coverage_of(self._settings)
-        left_out = (*coverage.forgotten_sets(stored or ()), *coverage.missing_keys(found))
+        found, lost = await applications, await self._before_deadline(losses, None)
+        left_out = (*self._coverage.forgotten_sets(stored or ()), *self._coverage.missing_keys(found))
         around = Surroundings(setup_of(self._settings), faults, files, lost if leader else (), await hosts, copy)
         health = judge(core, replace(around, left_out=left_out))
         status = ProtectionStatus(
             system.name, system.site, now, health.whole, sites, stores, leader, seen, copy, drilled
         )
         status = replace(status, damage=damaged, files=files, database=health.database)
-        known = lacking_files(found, coverage.sets) if recognises else ()
+        known = lacking_files(found, self._coverage.sets) if recognises else ()
         status = replace(status, left_out=left_out, stored_sets=stored, applications=known)
         return replace(status, commits=commits, losses=lost, hosts=await hosts, manager=commits.manager)
 
@@ -353,7 +353,7 @@ class _Queries:
     ) -> tuple[Application, ...]:
         if isinstance(primary, ThreefoldError):
             return ()
-        coverage, recent = coverage_of(self._settings), self._memory.recent
+        coverage, recent = self._coverage, self._memory.recent
         return await read_applications(coverage, lambda: self._primary(dsn)[0].dsn, recent, for_files=for_files)
 
     async def _read_losses(self, leader: LeaderStatus | None) -> tuple[Loss, ...] | None:

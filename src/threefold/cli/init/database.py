@@ -119,7 +119,7 @@ def _summary(choices: Choices, applications: Sequence[Application], folder: Path
         if part.path is not None:
             yield "files", f"{part.name}: {part.path}"
             yield from [("", part.finding)] if part.finding and not part.doubtful else []
-            yield from (("", f"follows the link {each} to {(part.path / each).resolve()}") for each in part.follow)
+            yield from (("", each) for each in part.followed)
             yield from [("", f"{limit}.")] if (limit := _limit(part)) else []
     for store in choices.stores:
         if isinstance(store, Disk):

@@ -72,6 +72,12 @@ class Part:
         return self.path is not None and self.path.is_dir() and not (self.preset and self.preset.keys)
 
     @property
+    def followed(self) -> list[str]:
+        """Where each link of ``follow`` leads now."""
+        targets = {each: os.path.realpath(self.path / each) for each in self.follow} if self.path else {}
+        return [f"follows the link {link} to {shown(os.fsencode(target))}" for link, target in targets.items()]
+
+    @property
     def example(self) -> list[str]:
         """The settings that the user can adapt, if a folder has no query."""
         lines = [f"database = {quoted(self.database)}", f"references = {quoted(EXAMPLE_QUERY)}"]

@@ -93,7 +93,7 @@ def _settings(choices: Choices) -> str:
     for part in sorted(choices.parts, key=lambda each: each.path is None):
         if part.path is not None:
             example = ["So that drills check the files, adapt these lines:", *part.example] if part.example else []
-            comment = "".join(f"# {line}\n" for line in example)
+            comment = "".join(f"# {line}\n" for line in (*(f"The set {each}." for each in part.followed), *example))
             tables.append(_table("[[files]]", part.table.model_dump(exclude_defaults=True)) + comment)
         elif part.is_missing and part.preset is not None:
             template = _table("[[files]]", part.table.model_dump(exclude_defaults=True) | {"path": ""})
