@@ -123,6 +123,45 @@ def test_a_named_folder_that_lacks_files_has_a_warning(primary: Cluster, run: In
     assert "attachments: has 0 of the 1 file in a sample" in result["warnings"][0]
 
 
+def test_a_link_with_the_rows_files_is_followed_and_another_has_a_warning(
+    primary: Cluster, run: Init, files: Path, tmp_path: Path
+) -> None:
+    (files / "2026").symlink_to((files / "2026").rename(tmp_path / "disk"))
+    (files / "other").symlink_to(tmp_path / "empty")
+    result, settings = run(_as_app(primary))
+    assert settings.files[0].follow == ("2026",)
+    assert f"follows the link 2026 to {tmp_path / 'disk'}" in (settings.folder / "threefold.toml").read_text()
+    assert result["files"][0]["finding"] == "has 1 of the 1 file in a sample of the rows"
+    assert 'set follow = ["2026", "other"]' in result["warnings"][0]
+
+
+def test_a_file_of_another_size_proves_nothing(primary: Cluster, run: Init, files: Path) -> None:
+    (files / "2026/12/a.pdf").write_text("longer")
+    result, _ = run(_as_app(primary), files=[str(files)])
+    assert "1 with another size" in result["warnings"][0]
+    assert "attachments" in result["unprotected"]
+
+
+def test_rows_in_a_bucket_and_a_folder_without_rows_have_warnings(
+    primary: Cluster, run: Init, files: Path, tmp_path: Path
+) -> None:
+    tables = """CREATE TABLE agent_bots (); CREATE TABLE channel_web_widgets ();
+        CREATE TABLE active_storage_attachments (blob_id) AS VALUES (1);
+        CREATE TABLE active_storage_blobs (id, key, byte_size, checksum, service_name)
+        AS VALUES (1, 'abcde', 1, '', 'amazon')"""
+    asyncio.run(primary.sql("CREATE DATABASE chat"))
+    try:
+        asyncio.run(primary.sql(tables, dbname="chat"))
+        result, settings = run(primary.dsn(dbname="chat"), files=[f"storage={tmp_path / 'empty'}", f"more={files}"])
+    finally:
+        asyncio.run(primary.sql("DROP DATABASE chat WITH (FORCE)"))
+    warnings = " ".join(result["warnings"])
+    assert all(each in warnings for each in ("1 row at amazon", "the folder is empty", 'references = "SELECT'))
+    assert "storage" in result["unprotected"]
+    assert "does not wait for such a file" in result["files"][0]["limit"]
+    assert '# references = "SELECT' in (settings.folder / "threefold.toml").read_text()
+
+
 def test_a_query_is_kept_if_the_login_may_not_run_it(primary: Cluster, run: Init, files: Path) -> None:
     result, settings = run(primary.dsn(user="plain"), files=[str(files)])
     assert settings.files[0].references

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from threefold.engine.check.applications import without_keys
+from threefold.engine.check.applications import without_keys, written_after_row
 from threefold.engine.check.rules import Level
 from threefold.engine.health.applications import Application, presets
 
@@ -14,6 +14,13 @@ def test_attachments_alone_leave_the_keys_unprotected() -> None:
     assert finding.level is Level.WARNING
     assert "Redmine in database tickets keeps keys in files" in finding.detail
     assert "configuration.yml" in finding.remedy
+
+
+def test_accepted_keys_and_files_after_their_rows_are_named_without_a_warning() -> None:
+    chatwoot = [Application(presets()["chatwoot"], "chat")]
+    (keys,), (limit,) = without_keys(chatwoot, ["storage"], ["keys:chat"]), written_after_row(chatwoot)
+    assert keys.level is limit.level is Level.FINE
+    assert "The row's commit does not wait for such a file" in limit.detail
 
 
 @pytest.mark.parametrize(

@@ -12,6 +12,7 @@ from tests.support.postgres.cluster import cluster
 from threefold.engine.check import files, files_survey
 from threefold.engine.check.files import LocalSet, check_path, check_query, check_watches
 from threefold.engine.check.queries import query_primary
+from threefold.engine.files.references import Folder
 from threefold.kernel.clock import SystemClock
 
 
@@ -53,6 +54,21 @@ async def test_what_would_be_left_out_is_named_and_escaped(media: LocalSet, monk
     assert "1 link (elsewhere)" in link
     assert "commits cannot wait for files on nfs4" in remote
     assert len(await _found(replace(media, waits=False))) == 2
+
+
+async def test_a_link_out_is_followed_accepted_or_in_another_set(media: LocalSet, tmp_path: Path) -> None:
+    (tmp_path / "disk").mkdir()
+    (tmp_path / "disk/b.pdf").write_text("b")
+    (media.root / "old").symlink_to(tmp_path / "disk")
+    _, link = await _found(media)
+    assert 'set follow = ["old"] in [[files]]; or add "link:media/old" to `accept`' in link
+    (followed,) = await _found(replace(media, follow=("old",)))
+    assert followed.startswith("fine: 2 files")
+    assert len(await _found(replace(media, others=(tmp_path / "disk",)))) == 1
+    assert (await _found(replace(media, accept=("link:media/*",))))[1].startswith("fine: accepted")
+    folder = Folder(media.root, follow=("old",))
+    assert [folder.resolve(each) for each in (b"old/b.pdf", b"old/../2026/a.pdf")] == [b"old/b.pdf", None]
+    assert Folder(media.root).resolve(b"old/b.pdf") is None
 
 
 async def test_a_server_folder_in_a_set_fails_unless_it_is_excluded(media: LocalSet) -> None:

@@ -35,7 +35,9 @@ async def _follow_hint(env: Site, answer: dict[str, Any], said: str) -> None:
 
 
 @pytest.mark.long
-async def test_the_status_follows_the_agent_and_its_hints_work(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_the_status_follows_the_agent_and_its_hints_work(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with protected_site(capsys) as (env, _, status):
         await _run_sql(env, "CREATE TABLE django_migrations AS SELECT 'a.pdf' AS path")
         await until(lambda: _names_django(status), "the warning about Django")
@@ -44,7 +46,10 @@ async def test_the_status_follows_the_agent_and_its_hints_work(capsys: pytest.Ca
         (env.home / "media").mkdir()
         (env.home / "media/a.pdf").write_text("a")
         query = "SELECT path FROM django_migrations"
-        env.configure(more=f'[[files]]\nname = "media"\npath = "media"\ndatabase = "postgres"\nreferences = "{query}"')
+        media = f'[[files]]\nname = "media"\npath = "media"\ndatabase = "postgres"\nreferences = "{query}"'
+        env.configure(more=media)
+        await _until(status, "Django in database postgres keeps keys in files")
+        monkeypatch.setenv("THREEFOLD_SYSTEM__ACCEPT", '["keys:postgres"]')
         await _until(status, "has not run yet")
         held = hold_file(env.home, (await status.facts())["system"], "media")
         write_hold(held, Hold("media", str(env.home / "media"), 0, "data"))
@@ -72,6 +77,10 @@ async def test_the_status_follows_the_agent_and_its_hints_work(capsys: pytest.Ca
         await asyncio.wait_for(commit, HANG_S)
         answer = await _until(status, "new files are not protected")
         assert not any("commits" in each["text"] for each in answer["reasons"])
+
+        env.configure()
+        answer = await _until(status, "the stores have the set of files media, but the settings do not")
+        assert (answer["stored_sets"], [each["key"] for each in answer["left_out"]]) == (["media"], ["set:media"])
 
 
 async def _names_django(status: StatusCommand) -> bool:

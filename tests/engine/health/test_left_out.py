@@ -1,0 +1,86 @@
+"""Sets and keys that the settings leave out, in the state, the texts, the console and the leader's alerts."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from tests.console.test_overview import _overview
+from tests.engine.health.test_files_condition import WITHOUT_FILES, _text
+from tests.support.monitoring.simulation import Node, World, world
+from threefold.cli.status import check, view
+from threefold.engine.health.applications import Application, presets
+from threefold.engine.health.judgement import Core, Surroundings, judge
+from threefold.engine.health.left_out import Coverage
+from threefold.engine.health.protection import Commits, StoreSeen
+from threefold.operations.monitoring.left_out_watch import LeftOutWatch
+from threefold.operations.status.json_form import systems_json
+from threefold.operations.status.system_status import ProtectionStatus
+from threefold.storage.files import object_keys
+
+__all__ = ["world"]  # a fixture
+
+DJANGO, REDMINE = Application(presets()["django"], "shop"), Application(presets()["redmine"], "redmine_default")
+
+
+def _status(coverage: Coverage) -> ProtectionStatus:
+    stores = tuple(StoreSeen(name, "voting", True, 0.1) for name in ("S1", "S2", "S3"))
+    left_out = coverage.forgotten_sets(["uploads"])
+    health = judge(Core(Commits(()), WITHOUT_FILES.leader_seen, stores, 1), Surroundings(left_out=left_out))
+    return replace(WITHOUT_FILES, assessment=health.whole, database=health.database, left_out=left_out)
+
+
+def test_a_forgotten_set_degrades_the_state() -> None:
+    status = _status(Coverage())
+    for text in (_text(view.protection_lines(status, None)), _overview(status)):
+        assert "set:uploads" in text
+        assert "no confirmed change would be lost" not in text
+    assert "database: 0; files that no set protects would be lost" in _text(view.protection_lines(status, None))
+    assert check.of_one(status)[1] == 1
+    facts = systems_json([status])
+    assert (facts["protection"], facts["protected"]) == ("degraded", False)
+
+
+def test_an_accepted_set_stays_visible() -> None:
+    status = _status(Coverage(accept=["set:up*"]))
+    assert check.of_one(status)[1] == 0
+    for text in (_text(view.protection_lines(status, None)), _overview(status)):
+        assert "except the accepted gaps" in text
+        assert "uploads, accepted: the stores have" in text
+
+
+@pytest.mark.parametrize(
+    ("sets", "keys"),
+    [
+        (["media"], ["keys:shop", "keys:redmine_default"]),
+        (["media", "keys", "attachments-redmine-default"], ["keys:redmine_default"]),
+        (["media", "keys", "configuration-redmine-default"], []),
+        (["media", "etc"], []),
+        ([], []),
+    ],
+)
+def test_each_application_needs_its_own_keys(sets: list[str], keys: list[str]) -> None:
+    coverage = Coverage(sets)
+    assert [each.key for each in coverage.missing_keys([DJANGO, REDMINE])] == keys
+    assert coverage.may_lack_keys or not keys
+
+
+async def test_the_leader_reports_a_forgotten_set_until_it_is_known_to_be_accepted(world: World) -> None:
+    def lead(coverage: Coverage) -> Node:
+        node = Node(world, leads=True)
+        node.monitor.left_out = LeftOutWatch(coverage, world.clock, 300)
+        return node
+
+    for store in world.stores.values():
+        await store.write(object_keys.numbered(object_keys.RUNS, "uploads", 1), b"claim")
+    leader = lead(Coverage())
+    assert await world.after(60) == ["left-out/set/uploads began"]
+    assert (leader.state(), leader.value("protected")) == ("degraded", True)
+    leader.links["S1"].requests = 0
+    await world.after(300)
+    assert leader.links["S1"].requests <= 15
+    assert not list(LeftOutWatch(Coverage(), world.clock, 300).findings(["left-out/set/uploads"]))
+    leader.task.cancel()
+    lead(Coverage(accept=["set:uploads"]))
+    assert await world.after(100) == ["left-out/set/uploads ended"]
