@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -12,6 +13,7 @@ from threefold.assembly.bootstrap.components import Components, check_membership
 from threefold.assembly.bootstrap.file_paths import path_at
 from threefold.assembly.bootstrap.files_bucket import open_bucket
 from threefold.assembly.bootstrap.files_primary import primary_finder
+from threefold.assembly.bootstrap.files_rows import row_source
 from threefold.assembly.bootstrap.files_secrets import all_excluded, store_keys, withheld
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings
@@ -53,6 +55,7 @@ def agent_of(parts: Components, standby: str | None, *, site: str | None = None,
     where = primary_finder(parts, sets, here, named=site is not None)
     roots = {each.name: Path(path_at(settings, here, each)) for each in sets}
     protected = [_protected(parts, each, roots, store_all=store_all) for each in sets]
+    protected = [replace(one, rows=row_source(settings.files, each)) for one, each in zip(protected, sets, strict=True)]
     return Agent(sets[0].standby, protected, partial(_unless_held, where, parts, protected))
 
 

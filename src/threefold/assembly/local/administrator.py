@@ -30,6 +30,7 @@ from threefold.assembly.local.primary_steps import (
     setting_statements,
     wait_settings,
 )
+from threefold.assembly.local.row_grants import lacking_grants
 from threefold.engine.health.manager import SIGNS_QUERY, Manager, Tool, recognise
 from threefold.engine.health.manager_advice import RELOAD, admit, change, drop_slot
 from threefold.kernel.clock import Clock
@@ -52,6 +53,10 @@ SELECT rolsuper AS is_superuser,
        EXISTS (SELECT FROM pg_shdepend WHERE refobjid = r.oid AND deptype = 'o') AS owns,
        EXISTS (SELECT FROM pg_stat_activity WHERE usesysid = r.oid) AS connected
 FROM pg_roles r WHERE rolname = %s
+"""
+_OTHER_DATABASES: Final = """
+SELECT DISTINCT datname FROM pg_shdepend JOIN pg_database d ON d.oid = dbid JOIN pg_roles r ON r.oid = refobjid
+WHERE rolname = %s AND deptype = 'a' AND datname <> current_database() ORDER BY 1
 """
 _STREAMS: Final = "SELECT FROM pg_stat_replication WHERE usename = %s"
 # PostgreSQL 15 has no column file_name, because it cannot include files.
@@ -104,6 +109,14 @@ class Administrator:
                 rights = Rights(True, **(await _rows(connection, RIGHTS, primary.role))[0])
                 await self._apply(connection, role_statements(primary.role, primary.database, rights))  # CONNECT
             await _rows(connection, "COMMIT")
+
+    async def allow_lookup(self, primary: ExistingPrimary, database: str, references: Sequence[str]) -> None:
+        """Grant what the role lacks to run the files agent's queries in a database. Raises Refused, Unavailable."""
+        async with self._session(primary, database) as connection:
+            if statements := await asyncio.to_thread(lacking_grants, connection, primary.role, references):
+                self._note(f"in database {database}, so that the files agent can look up the files of its rows:")
+                await _rows(connection, "SET lock_timeout = '2s'")
+                await self._apply(connection, statements)
 
     async def renew_password(self, primary: ExistingPrimary) -> bool:
         """Give an existing role the password of the settings, after its own was lost with the site.
@@ -218,11 +231,19 @@ class Administrator:
                 if reasons := [text for text, column in signs.items() if use[column]]:
                     hint = "stop Threefold on other hosts; if another program uses the role, omit --drop-role"
                     raise Refused(f"the role {role} is kept, because it {' and '.join(reasons)}", hint=hint)
-                await _rows(connection, "BEGIN")  # a role that cannot be dropped keeps its rights
+                for row in await _rows(connection, _OTHER_DATABASES, role):
+                    await self._revoke_all(primary, row["datname"])
+                await _rows(connection, "BEGIN")  # a role that cannot be dropped keeps its rights here
                 await self._apply(connection, [f"DROP {what} {identifier(role)};" for what in ("OWNED BY", "ROLE")])
                 await _rows(connection, "COMMIT")
             await self._remove_rules(connection, role)
             return use is not None
+
+    async def _revoke_all(self, primary: ExistingPrimary, database: str) -> None:
+        """Take back the role's rights in another database, such as those of `allow_lookup`. It owns nothing there."""
+        async with self._session(primary, database) as connection:
+            self._note(f"in database {database}:")
+            await self._apply(connection, [f"DROP OWNED BY {identifier(primary.role)};"])
 
     async def _remove_rules(self, connection: _Connection, role: str) -> None:
         if not (rules := await _rows(connection, _OWN_RULES, role)):
@@ -265,10 +286,10 @@ class Administrator:
             await _rows(connection, statement)
 
     @asynccontextmanager
-    async def _session(self, primary: ExistingPrimary) -> AsyncIterator[_Connection]:
+    async def _session(self, primary: ExistingPrimary, database: str = "") -> AsyncIterator[_Connection]:
         try:
-            peer = self._peer(primary)
-            connection: _Connection = await asyncio.to_thread(self._by_password, primary) if peer is None else peer
+            peer = self._peer(primary, database)
+            connection: _Connection = peer or await asyncio.to_thread(self._by_password, primary, database)
         except psycopg.Error as error:
             raise Unavailable(
                 f"cannot log in to the primary as {self.name}: {one_line(str(error))}",
@@ -291,23 +312,23 @@ class Administrator:
     def _connect(self, primary: ExistingPrimary) -> _Connection:
         return self._peer(primary) or self._by_password(primary)
 
-    def _parameters(self, primary: ExistingPrimary) -> dict[str, str]:
+    def _parameters(self, primary: ExistingPrimary, database: str) -> dict[str, str]:
         shared = {name: value for name, value in primary.parameters.items() if name not in _OWN_LOGIN}
-        given = {name: str(value) for name, value in self._given.items()}
+        given = {name: str(value) for name, value in self._given.items()} | ({"dbname": database} if database else {})
         merged = shared | given | {"user": self.name, "application_name": "threefold administrator"}
         if "host" in given and "," not in given["host"] and "," in merged.get("port", ""):
             merged["port"] = _port_of(given["host"], shared)
         return merged
 
-    def _by_password(self, primary: ExistingPrimary) -> _Connection:
-        return _open(self._parameters(primary) | ({"password": self.password} if self.password else {}))
+    def _by_password(self, primary: ExistingPrimary, database: str = "") -> _Connection:
+        return _open(self._parameters(primary, database) | ({"password": self.password} if self.password else {}))
 
-    def _peer(self, primary: ExistingPrimary) -> _Connection | None:
+    def _peer(self, primary: ExistingPrimary, database: str = "") -> _Connection | None:
         """Log in as the system user of the role's name, as `sudo -u postgres psql` does. None if that is impossible.
 
         Call it from the event loop's thread: no child process may start while this process has the other user's id.
         """
-        parameters = self._parameters(primary)
+        parameters = self._parameters(primary, database)
         host = parameters.pop("hostaddr", "") or parameters.get("host", "")
         folder, port = host, parameters.get("port", "5432")
         if host in _THIS_HOST:

@@ -19,6 +19,7 @@ from urllib.parse import urlsplit
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import primary_of
+from threefold.assembly.bootstrap.files_rows import references_by_database
 from threefold.assembly.bootstrap.lone_store import lone_store_refusal
 from threefold.assembly.bootstrap.setup_list import SetupItem, setup_list
 from threefold.assembly.bootstrap.status import open_for_status, read_status
@@ -227,6 +228,16 @@ class _Protection:
         if not access.sufficient:
             raise text.not_prepared(self._home, self.primary, access, applied=self._administrator is not None)
         successor.remove_mark(self._home.settings)
+        if self._administrator is not None:
+            await self._allow_lookups(self._administrator)
+
+    async def _allow_lookups(self, administrator: Administrator) -> None:
+        """Let the files agent read which files the rows refer to. The protection does not depend on that."""
+        for name, references in references_by_database(self._home.settings.files).items():
+            try:
+                await administrator.allow_lookup(self.primary, name, references)
+            except ThreefoldError as error:
+                self._output.warn(f"the files agent may be unable to read the rows of database {name}: {error.message}")
 
     async def _apply(self, administrator: Administrator) -> Access:
         await administrator.prepare_role(self.primary)

@@ -7,6 +7,7 @@ import os
 import socket
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from threefold.engine.files.condition import Condition
@@ -14,6 +15,7 @@ from threefold.engine.files.folder import Folder
 from threefold.engine.files.keeper import Keeper
 from threefold.engine.files.observer import Primary, ProtectedSet
 from threefold.engine.files.primary_link import NameTakenError, PrimaryLink, connect
+from threefold.engine.files.row_lookup import Ready, RowLookup
 from threefold.engine.health.files_beacon import AgentStatus, FilesProblem, FilesProblemKind, SetStatus, write_agent
 from threefold.kernel.errors import BadInput, Fenced, Refused, ThreefoldError, UnknownMasterKey
 from threefold.kernel.lsn import Lsn
@@ -59,10 +61,13 @@ class Agent:
         self._followed: tuple[int | None, int] = (None, 0)  # the system and timeline of the last known primary
         self._connected = asyncio.Event()
         self._reason = "starting"
+        self._dsn = ""  # that of the link
+        self._lookups = {s.name: RowLookup(s, s.rows, partial(self._ready_for_lookup, s.name)) for s in sets if s.rows}
 
     async def run(self) -> None:
         """Runs until it is cancelled. Raises StoreReplacedError, UnknownMasterKey, BadInput: it needs new settings."""
         beacons = asyncio.create_task(self._publish())
+        lookups = [asyncio.create_task(each.run()) for each in self._lookups.values()]
         pause, started = _RECONNECT_S[0], self._clock.monotonic()
         try:
             while True:
@@ -84,7 +89,7 @@ class Agent:
                 pause = min(2 * pause, _RECONNECT_S[1])
         finally:
             last = self.status() if self._keepers else None
-            await cancel_and_wait(beacons)
+            await cancel_and_wait(beacons, *lookups)
             try:
                 if last is not None and last.state == "running":
                     ends = [keeper.record_stop() for keeper in self._keepers.values()]
@@ -108,9 +113,14 @@ class Agent:
 
     def _set_status(self, each: ProtectedSet) -> SetStatus:
         if keeper := self._keepers.get(each.name):
-            return keeper.status()
+            lookup = self._lookups.get(each.name)
+            return lookup.added_to(keeper.status()) if lookup else keeper.status()
         failure = self._conditions[each.name].failure
         return SetStatus(each.name, each.location, each.waits, starting=True, problems=(failure,) if failure else ())
+
+    def _ready_for_lookup(self, name: str) -> Ready | None:
+        keeper = self._keepers.get(name) if self._link else None
+        return Ready(self._dsn, keeper.stored, keeper.status().scan_seconds) if keeper and keeper.stored else None
 
     def _wait_for(self, reason: str, hint: str = "", *, serious: bool = False) -> None:
         if reason != self._reason:
@@ -133,7 +143,7 @@ class Agent:
             await self._follow(link)
             streaming = asyncio.create_task(link.stream(self._received))
             try:
-                self._link, self._reason = link, ""
+                self._link, self._dsn, self._reason = link, dsn, ""
                 self._connected.set()
                 self._report("connected", standby=self._standby, position=str(Lsn(link.primary.position)))
                 self._received()

@@ -27,6 +27,7 @@ from threefold.engine.files.holes import FileNamer
 from threefold.engine.files.intake import Intake
 from threefold.engine.files.observer import Observer, Primary, ProtectedSet
 from threefold.engine.files.recorder import Lane, Progress, Recorder, begin_recording
+from threefold.engine.files.stored import StoredFiles
 from threefold.engine.files.unstored import MAX_NAMED, unstored_paths
 from threefold.engine.health.files_beacon import FilesProblem, FilesProblemKind, SetStatus
 from threefold.kernel import words
@@ -96,6 +97,11 @@ class Keeper:
         """Whether everything that was noticed is stored."""
         busy = self._round or self._observer.noticed or self._backlog.files or self._waits or self._is_storing_deferred
         return self._scanned and not busy and self._recorder is not None and self._recorder.settled
+
+    @property
+    def stored(self) -> StoredFiles | None:
+        """What the stores have; None until the first scan and the backlog are stored."""
+        return self._recorder.stored if self._recorder and self.confirmed and not self._backlog.files else None
 
     def received(self) -> None:
         """WAL has arrived, up to the primary's ``position``. This is the path of every commit."""

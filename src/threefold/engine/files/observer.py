@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from threefold.engine.files.changes import Noticed, Stamp, is_within
 from threefold.engine.files.condition import Condition
 from threefold.engine.files.folder import Folder
+from threefold.engine.files.row_findings import RowSource
 from threefold.engine.files.source import Source
 from threefold.engine.files.watch import Happened, Watch
 from threefold.kernel.clock import Clock
@@ -43,6 +44,7 @@ class ProtectedSet:
     store_all: bool = False
     gate: FeatureGate = allow_all
     accept: Sequence[str] = ()
+    rows: RowSource | None = None
 
     @property
     def name(self) -> str:

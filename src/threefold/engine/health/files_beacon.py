@@ -29,6 +29,8 @@ class FilesProblemKind(StrEnum):
     LINK_OUT = "link-out"  # the files behind a link are not protected
     OPEN_FILE = "open-file"  # commits do not wait for a file that stays open
     BUSY_FILE = "busy-file"  # commits do not wait for a large file that changes all the time
+    ROWS_WITHOUT_FILES = "rows-without-files"  # rows refer to files that the stores do not have
+    ROWS_ELSEWHERE = "rows-elsewhere"  # rows refer to files in a bucket or at another provider, which no set has
     FAILING = "failing"  # nothing is stored now: the stores do not answer, or the agent's disk is full
 
 

@@ -29,6 +29,8 @@ _ENDED: Final[dict[str, str]] = {
     FilesProblemKind.LINK_OUT: "no link leads out of the set any more",
     FilesProblemKind.OPEN_FILE: "no file stays open any more",
     FilesProblemKind.BUSY_FILE: "no large file changes all the time any more",
+    FilesProblemKind.ROWS_WITHOUT_FILES: "the agent no longer reports rows without their files",
+    FilesProblemKind.ROWS_ELSEWHERE: "the agent no longer reports rows with files at another provider",
     FilesProblemKind.FAILING: "the agent stores them again",
 }
 

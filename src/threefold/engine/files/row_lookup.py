@@ -1,0 +1,217 @@
+"""Regularly looks up the files that rows refer to in the stored state, so that a folder that was left is noticed.
+
+A query has no order, so all its rows are looked up. A file counts as missing only if two runs of the query, with a
+pause between them, name it and do not find it: a file may be written after its row, or deleted before it. Only a file's
+presence is checked; a drill also compares its size and checksum.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable, Coroutine, Iterable, Sequence
+from contextlib import closing
+from functools import partial
+from typing import Any, Final, NamedTuple, TypeVar
+
+from threefold.engine.files import row_findings
+from threefold.engine.files.folder import Folder
+from threefold.engine.files.observer import ProtectedSet
+from threefold.engine.files.references import Connection
+from threefold.engine.files.row_findings import RowFindings, RowSource
+from threefold.engine.files.row_queries import count_elsewhere, find_application, on_primary, read_paths
+from threefold.engine.files.stored import StoredFiles
+from threefold.engine.health.files_beacon import SetStatus
+from threefold.kernel.errors import ThreefoldError
+from threefold.storage.files.version import Kind, Version
+from threefold.storage.files.version_table import Scratch
+
+T = TypeVar("T")
+
+_PAGE: Final = 200
+_MAX_LINKS: Final = 40
+_REST: Final = 50  # times as long as the queries took
+_LONGEST_S: Final = 6 * 3600.0
+_WITHOUT_FILES: Final = "the files that rows refer to are not looked up in the stores"
+_ELSEWHERE: Final = "rows with files at another provider are not looked for"
+
+
+class Pace(NamedTuple):
+    """The seconds before the first lookup, before a second look, after a problem or a failure, and otherwise."""
+
+    first_s: float = 60.0
+    second_look_s: float = 120.0
+    again_s: float = 300.0
+    regular_s: float = 3600.0
+    poll_s: float = 1.0
+
+
+class Ready(NamedTuple):
+    """An agent that is connected to ``dsn``, and has stored its first scan and its backlog."""
+
+    dsn: str
+    stored: StoredFiles
+    scan_seconds: float
+
+
+class RowLookup:
+    """The lookup of one set. It outlasts the set's keepers. ``ready`` returns None while it has to wait."""
+
+    def __init__(
+        self, protected: ProtectedSet, rows: RowSource, ready: Callable[[], Ready | None], pace: Pace | None = None
+    ) -> None:
+        self._set = protected
+        self._rows = rows
+        self._ready = ready
+        self._pace = pace or Pace()
+        self._clock = protected.stores.clock
+        self._homes = [os.fsencode(each) for each in (protected.location, rows.path) if each.startswith("/")]
+        self._last: dict[str, RowFindings] = {}  # by check
+        self._shown: dict[str, RowFindings] = {}  # with a later failure
+        self._query_s = 0.0
+
+    def added_to(self, status: SetStatus) -> SetStatus:
+        for each in self._shown.values():
+            status = each.added_to(status)
+        return status
+
+    async def run(self) -> None:
+        """Runs until it is cancelled, and raises no error."""
+        await self._clock.sleep(self._pace.first_s)
+        while True:
+            await self._clock.sleep(await self.look())
+
+    async def look(self) -> float:
+        """Make each check once, and return the seconds until the next time."""
+        checks = {_ELSEWHERE: self._check_application} if self._rows.for_application else {}
+        checks |= {_WITHOUT_FILES: self._check_references} if self._rows.references else {}
+        self._query_s, is_settled = 0.0, True
+        for what, check in checks.items():
+            try:
+                self._shown[what] = self._last[what] = await check()
+            except Exception as error:  # noqa: BLE001 - such as a keeper's closed table; the agent must go on
+                known = error if isinstance(error, ThreefoldError) else ThreefoldError(type(error).__name__)
+                self._shown[what] = row_findings.after_failure(self._last.get(what, RowFindings()), what, known)
+                is_settled = False
+            is_settled = is_settled and not self._shown[what].problems
+        return max(self._pace.regular_s if is_settled else self._pace.again_s, min(_REST * self._query_s, _LONGEST_S))
+
+    async def _check_application(self) -> RowFindings:
+        rows, name = self._rows, self._set.name
+
+        async def ask(connection: Connection) -> RowFindings:
+            if (application := await find_application(connection, name, rows.database)) is None:
+                return RowFindings()
+            elsewhere = {} if rows.has_bucket else await count_elsewhere(connection, name, application)
+            return row_findings.of_application(application, elsewhere, self._set.accept)
+
+        return await self._ask(ask)
+
+    async def _check_references(self) -> RowFindings:
+        with closing(_Paths()) as paths:
+            if missing := await self._count_missing(paths, paths.add):
+                scan_s = 0.0 if isinstance(self._set.source, Folder) else (await self._until_ready()).scan_seconds
+                await self._clock.sleep(self._pace.second_look_s + scan_s)
+                missing = await self._count_missing(paths, paths.confirm)
+        return row_findings.without_files(self._set.name, missing, self._set.accept)
+
+    async def _count_missing(self, paths: _Paths, keep: Callable[[list[bytes]], None]) -> int:
+        """Run the query, and leave only the missing files in ``paths``."""
+        name, query = self._set.name, self._rows.references
+        await self._ask(partial(read_paths, name=name, query=query, keep=keep))
+        missing, last = 0, b""
+        while page := await asyncio.to_thread(paths.named_after, last):
+            stored, began = (await self._until_ready()).stored, self._clock.monotonic()
+            absent = await asyncio.to_thread(self._absent, stored, page)
+            await asyncio.to_thread(paths.suspect, page, absent)
+            missing, last = missing + len(absent), page[-1]
+            await self._clock.sleep(2 * (self._clock.monotonic() - began))  # commits need the same processor
+        return missing
+
+    def _absent(self, stored: StoredFiles, page: Iterable[bytes]) -> list[bytes]:
+        """The paths whose files are neither stored nor pending. Blocks."""
+        absent, source = [], self._set.source
+        for path in page:
+            inside, version = find_stored(stored.current, path, self._homes)
+            if version is not None:
+                is_there = version.kind is Kind.FILE
+            else:  # what the folder has is pending, or has a problem of its own
+                is_there = bool(inside) and isinstance(source, Folder) and _will_store(source, inside)
+            if not is_there:
+                absent.append(path)
+        return absent
+
+    async def _ask(self, work: Callable[[Connection], Coroutine[Any, Any, T]]) -> T:
+        dsn, began = (await self._until_ready()).dsn, self._clock.monotonic()
+        try:
+            return await on_primary(dsn, self._rows.database, work)
+        finally:
+            self._query_s += self._clock.monotonic() - began
+
+    async def _until_ready(self) -> Ready:
+        while (ready := self._ready()) is None:
+            await self._clock.sleep(self._pace.poll_s)
+        return ready
+
+
+class _Paths(Scratch):
+    """The paths that may be missing. ``named``: the last run of the query has returned it."""
+
+    def __init__(self) -> None:
+        super().__init__("CREATE TABLE paths (path BLOB PRIMARY KEY, named) WITHOUT ROWID;")
+
+    def add(self, paths: list[bytes]) -> None:
+        self.write("INSERT OR IGNORE INTO paths VALUES (?, 1)", zip(paths))
+
+    def confirm(self, paths: list[bytes]) -> None:
+        self.write("UPDATE paths SET named = 1 WHERE path = ?", zip(paths))
+
+    def named_after(self, last: bytes) -> list[bytes]:
+        rows = self.query("SELECT path FROM paths WHERE path > ? AND named ORDER BY path LIMIT ?", last, _PAGE)
+        return [path for (path,) in rows]
+
+    def suspect(self, page: Sequence[bytes], absent: Iterable[bytes]) -> None:
+        """Forget the files of a page that were found."""
+        self.query("DELETE FROM paths WHERE path BETWEEN ? AND ?", page[0], page[-1])
+        self.write("INSERT INTO paths VALUES (?, 0)", zip(absent))
+
+
+def find_stored(
+    current: Callable[[bytes], Version | None], path: bytes, homes: Sequence[bytes]
+) -> tuple[bytes, Version | None]:
+    """Follow the stored links as a drill does. Returns the path in the set and its version; b"" if it leads out.
+
+    An absolute path counts only below one of ``homes``.
+    """
+    if b"\0" in path or (rest := _names(path, homes)) is None:
+        return b"", None
+    if (found := current(whole := b"/".join(rest))) and found.kind is Kind.FILE:
+        return whole, found
+    done, links = list[bytes](), 0
+    while rest:
+        if (name := rest.pop(0)) == b"..":
+            if not done:
+                return b"", None
+            done.pop()
+        elif (found := current(b"/".join([*done, name]))) is None or found.kind is not Kind.LINK:
+            done.append(name)
+        elif (names := _names(found.target, homes)) is None or (links := links + 1) > _MAX_LINKS:
+            return b"", None
+        else:
+            done, rest = [] if found.target.startswith(b"/") else done, names + rest
+    return b"/".join(done), current(b"/".join(done))
+
+
+def _names(path: bytes, homes: Sequence[bytes]) -> list[bytes] | None:
+    names = _split(path)
+    if not path.startswith(b"/"):
+        return names
+    return next((names[len(home) :] for home in map(_split, homes) if names[: len(home)] == home), None)
+
+
+def _split(path: bytes) -> list[bytes]:
+    return [name for name in path.split(b"/") if name not in {b"", b"."}]
+
+
+def _will_store(folder: Folder, path: bytes) -> bool:
+    return not folder.excluded(path) and folder.has(path)

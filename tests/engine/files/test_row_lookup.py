@@ -1,0 +1,181 @@
+"""The regular lookup of the files that rows refer to, with a real PostgreSQL and a real folder."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from functools import partial
+
+import pytest
+
+from tests.support.postgres.cluster import PASSWORD, SUPERUSER, cluster
+from tests.support.storage.files import keeping, memory_set, write_files
+from threefold.assembly.bootstrap.files_rows import references_by_database, row_source
+from threefold.assembly.local.administrator import Administrator
+from threefold.assembly.local.existing_primary import ExistingPrimary
+from threefold.assembly.settings.files import FileSet
+from threefold.engine.files import row_queries
+from threefold.engine.files.folder import Folder
+from threefold.engine.files.observer import ProtectedSet
+from threefold.engine.files.row_findings import RowSource, without_files
+from threefold.engine.files.row_lookup import Pace, Ready, RowLookup
+from threefold.engine.health.applications import Application, presets
+from threefold.engine.health.files_beacon import SetStatus
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import Refused, Unavailable
+from threefold.kernel.tasks import cancel_and_wait
+
+PACE = Pace(first_s=0, second_look_s=0.123, poll_s=0.01)
+ROWS = RowSource("postgres", "SELECT name AS path FROM uploads")
+APPLICATIONS = {
+    "chatwoot": """
+        CREATE TABLE active_storage_blobs (id int, key text, byte_size int, checksum text, service_name varchar, x int);
+        CREATE TABLE active_storage_attachments AS SELECT generate_series(1, 3) AS blob_id;
+        INSERT INTO active_storage_blobs (id, service_name) VALUES (1, 'test'), (2, 'amazon'), (4, 'google')""",
+    "odoo": """
+        CREATE TABLE ir_attachment (store_fname varchar, file_size int, checksum text);
+        INSERT INTO ir_attachment VALUES (NULL), ('s3://bucket/Smith.pdf'), ('r2/media/Smith.pdf')""",
+    "zammad": """
+        CREATE TABLE store_files (sha text, provider varchar);
+        INSERT INTO store_files VALUES ('a', 'DB'), ('b', 'S3')""",
+}
+
+
+class Pausing(SystemClock):
+    """Runs ``meanwhile`` instead of the pause before the second look."""
+
+    meanwhile = None
+
+    async def sleep(self, seconds):
+        if seconds != PACE.second_look_s:
+            await super().sleep(seconds)
+        elif self.meanwhile:
+            await self.meanwhile()
+
+
+@asynccontextmanager
+async def looking(dsn, root, rows=ROWS, exclude=(), accept=()):
+    stores = memory_set()
+    async with keeping(stores, root, exclude=exclude) as running:
+        stores.clock = Pausing()
+        protected = ProtectedSet(stores, Folder(root, exclude), str(root), accept=accept)
+        lookup = RowLookup(protected, rows, lambda: (s := running.keeper.stored) and Ready(dsn, s, 0), PACE)
+        yield lookup, running, stores.clock
+
+
+async def status_after(lookup):
+    await lookup.look()
+    return lookup.added_to(SetStatus("attachments", "", True))
+
+
+async def test_only_files_that_stay_missing_are_a_problem(tmp_path):
+    root = tmp_path / "set"
+    write_files(tmp_path, {"set/a/1": b"1", "set/tmp/excluded": b"", "outside/2": b"2"})
+    for link, target in {"relative": "a", "absolute": root / "a", "out": "../outside", "loop": "loop"}.items():
+        (root / link).symlink_to(target)
+    present = ["a/1", "./a//1", "relative/1", "absolute/../a/1", f"{root}/a/1", "open"]
+    async with cluster(18) as server, looking(server.dsn(), root, exclude=["tmp"]) as (lookup, running, clock):
+        insert = partial(server.sql, "INSERT INTO uploads SELECT unnest(%s::text[])")
+        await server.sql("CREATE TABLE uploads (name text)")
+        await insert([[*present, "late", "deleted"]])
+
+        async def go_on():
+            write_files(root, {"late": b""})
+            await server.sql("UPDATE uploads SET name = 'newest' WHERE name = 'deleted'")
+
+        clock.meanwhile = go_on
+        with (root / "open").open("wb"):
+            assert await status_after(lookup) == SetStatus("attachments", "", True)
+        await insert([["a", "out/2", "loop", "../outside/2", "tmp/excluded", *(f"new/{n}" for n in range(1200))]])
+        (problem,) = (await status_after(lookup)).problems
+        assert (problem.kind, '"rows:attachments@1206"' in problem.hint) == ("rows-without-files", True)
+
+        await server.sql("ALTER TABLE uploads RENAME TO other")
+        assert await lookup.look() < PACE.regular_s
+        failed = await status_after(lookup)
+        assert (failed.problems, "does not exist" in failed.notes[0]) == ((problem,), True)
+
+        await server.sql("CREATE TABLE uploads AS SELECT 'newest' AS name")
+        write_files(root, {"newest": b""})
+        await running.idle()
+        assert await status_after(lookup) == SetStatus("attachments", "", True)
+        assert await lookup.look() == PACE.regular_s
+
+
+@pytest.mark.parametrize(
+    ("missing", "key", "is_problem"),
+    [
+        (3, "rows:a@3", False),
+        (2, "rows:a@3", False),
+        (4, "rows:a@3", True),
+        (1, "rows:b@3", True),
+        (9, "rows:*", False),
+    ],
+)
+def test_accepted_losses_do_not_hide_a_new_one(missing, key, is_problem):
+    found = without_files("a", missing, [key])
+    assert (bool(found.problems), bool(found.accepted)) == (is_problem, not is_problem)
+
+
+def test_one_set_reports_on_the_application_of_a_database():
+    sets = [FileSet(name=name, path="/x", database="crm", references=name) for name in "ab"]
+    sets.append(FileSet(name="c", path="s3://bucket"))
+    expected = [RowSource("crm", "a", "/x", True, True), RowSource("crm", "b", "/x", False, True), None]
+    assert ([row_source(sets, each) for each in sets], references_by_database(sets)) == (expected, {"crm": ["a", "b"]})
+
+
+@pytest.mark.long
+async def test_the_role_gets_the_columns_of_the_queries_and_can_still_be_dropped(tmp_path):
+    places = {"chatwoot": "(amazon)", "odoo": "(s3://, the storage of a module)", "zammad": "(S3)"}
+    async with cluster(18, all_databases=True) as server:
+        primary, said = ExistingPrimary(server.dsn(user="ours")), []
+        administrator = Administrator(f"user={SUPERUSER} dbname=postgres", SystemClock(), said.append)
+        administrator.password = PASSWORD
+        await administrator.prepare_role(primary)
+        await server.sql("CREATE DATABASE crm")
+        sql = partial(server.sql, dbname="crm")
+        for name, tables in APPLICATIONS.items():
+            others = "".join(f"; CREATE TABLE IF NOT EXISTS {each} ()" for each in presets()[name].tables)
+            await sql(f"CREATE SCHEMA {name}; SET search_path = {name}; {tables}{others}")
+            rows = RowSource("crm", Application(presets()[name], "crm", name).files[0].references)
+            async with looking(primary.dsn, tmp_path, rows) as (lookup, _, _):
+                denied = await status_after(lookup)
+                assert (denied.problems, f'GRANT SELECT ON "{name}".' in denied.notes[1]) == ((), True)
+                await administrator.allow_lookup(primary, "crm", [rows.references])
+                status = await status_after(lookup)
+            assert [(each.kind, places[name] in each.message) for each in status.problems] == [("rows-elsewhere", True)]
+            assert ["after the commit" in each for each in status.notes] == [True] * (name == "chatwoot")
+            if name != "zammad":
+                await sql(f"DROP SCHEMA {name} CASCADE")
+        assert 'GRANT SELECT ("blob_id") ON "chatwoot"."active_storage_attachments" TO "ours";' in said
+        assert '"x"' not in "".join(said)
+        for source, accept in ((rows, ["elsewhere:crm"]), (replace(rows, has_bucket=True), [])):
+            async with looking(primary.dsn, tmp_path, source, accept=accept) as (lookup, _, _):
+                status = await status_after(lookup)
+            assert (status.problems, len(status.accepted)) == ((), len(accept))
+
+        said.clear()
+        await administrator.allow_lookup(primary, "crm", [rows.references])
+        assert said == []
+        with pytest.raises(Refused, match="does not exist"):
+            await administrator.allow_lookup(primary, "crm", ["SELECT path FROM absent"])
+        await sql("ALTER TABLE zammad.store_files ALTER sha TYPE varchar(128), DROP provider")
+        assert await administrator.drop_role(primary)
+
+
+async def test_the_query_gives_way_to_a_migration_and_to_the_agents_end():
+    async with cluster(18) as server:
+        await server.sql("CREATE TABLE uploads AS SELECT 1")
+
+        async def start():
+            query = "SELECT pg_sleep(600)::text AS path FROM uploads"
+            read = partial(row_queries.read_paths, name="a", query=query, keep=len)
+            task = asyncio.create_task(row_queries.on_primary(server.dsn(), "postgres", read))
+            await server.until_waiting("PgSleep")
+            return task
+
+        reading = await start()
+        await server.sql("ALTER TABLE uploads ADD name text")
+        with pytest.raises(Unavailable):
+            await reading
+        await cancel_and_wait(reading := await start())
+        assert reading.cancelled()
