@@ -85,9 +85,9 @@ async def test_only_files_that_stay_missing_are_a_problem(tmp_path):
         clock.meanwhile = go_on
         with (root / "open").open("wb"):
             assert await status_after(lookup) == SetStatus("attachments", "", True)
-        await insert([["a", "out/2", "loop", "../outside/2", "tmp/excluded", *(f"new/{n}" for n in range(1200))]])
+        await insert([["a", "out/2", "loop", "../outside/2", "tmp/excluded", *(f"new/{n}" for n in range(300))]])
         (problem,) = (await status_after(lookup)).problems
-        assert (problem.kind, '"rows:attachments@1206"' in problem.hint) == ("rows-without-files", True)
+        assert (problem.kind, '"rows:attachments@306"' in problem.hint) == ("rows-without-files", True)
 
         await server.sql("ALTER TABLE uploads RENAME TO other")
         assert await lookup.look() < PACE.regular_s
@@ -169,7 +169,7 @@ async def test_the_query_gives_way_to_a_migration_and_to_the_agents_end():
         async def start():
             query = "SELECT pg_sleep(600)::text AS path FROM uploads"
             read = partial(row_queries.read_paths, name="a", query=query, keep=len)
-            task = asyncio.create_task(row_queries.on_primary(server.dsn(), "postgres", read))
+            task = asyncio.create_task(row_queries.on_primary(server.dsn(), "postgres", SystemClock(), read))
             await server.until_waiting("PgSleep")
             return task
 

@@ -144,7 +144,7 @@ class RowLookup:
     async def _ask(self, work: Callable[[Connection], Coroutine[Any, Any, T]]) -> T:
         dsn, began = (await self._until_ready()).dsn, self._clock.monotonic()
         try:
-            return await on_primary(dsn, self._rows.database, work)
+            return await on_primary(dsn, self._rows.database, self._clock, work)
         finally:
             self._query_s += self._clock.monotonic() - began
 

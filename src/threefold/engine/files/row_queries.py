@@ -20,6 +20,7 @@ from psycopg.rows import dict_row
 from threefold.engine.files.references import Connection, batches, normalised, read_only
 from threefold.engine.health.applications import Application
 from threefold.engine.health.recognition import application_in
+from threefold.kernel.clock import Clock
 from threefold.kernel.deadline import shut_down
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.sql_text import identifier
@@ -54,11 +55,11 @@ ORDER BY 1, 2
 """
 
 
-async def on_primary(dsn: str, database: str, work: Callable[[Connection], Coroutine[Any, Any, T]]) -> T:
+async def on_primary(dsn: str, database: str, clock: Clock, work: Callable[[Connection], Coroutine[Any, Any, T]]) -> T:
     """Give ``work`` a connection for a limited time, or until it holds up another session. Raises ThreefoldError."""
     async with await _connect(dsn, database) as connection, await _connect(dsn, database) as watching:
         task = asyncio.create_task(work(with_text(connection)))
-        watch = asyncio.create_task(_give_way(watching, connection.info.backend_pid))
+        watch = asyncio.create_task(_give_way(watching, connection.info.backend_pid, clock))
         try:
             await asyncio.wait([task, watch], timeout=_SESSION_S, return_when=asyncio.FIRST_COMPLETED)
             if task.done():
@@ -68,11 +69,11 @@ async def on_primary(dsn: str, database: str, work: Callable[[Connection], Corou
             await asyncio.gather(_end(task, connection), _end(watch, watching))
 
 
-async def _give_way(watching: Connection, pid: int) -> str:
+async def _give_way(watching: Connection, pid: int, clock: Clock) -> str:
     """Cancel the query of a server process as soon as another one waits for it. Returns why the query has to end."""
     try:
         while not (await watching.execute(_GIVE_WAY, {"pid": pid})).rowcount:
-            await asyncio.sleep(_GIVE_WAY_S)
+            await clock.sleep(_GIVE_WAY_S)
     except psycopg.Error as error:
         return f"the query was ended: {first_line(error)}"
     return "the query was ended, because another session needed its table"
