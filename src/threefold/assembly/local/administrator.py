@@ -289,7 +289,9 @@ class Administrator:
     async def _session(self, primary: ExistingPrimary, database: str = "") -> AsyncIterator[_Connection]:
         try:
             peer = self._peer(primary, database)
-            connection: _Connection = peer or await asyncio.to_thread(self._by_password, primary, database)
+            connection: _Connection = (
+                await asyncio.to_thread(self._by_password, primary, database) if peer is None else peer
+            )
         except psycopg.Error as error:
             raise Unavailable(
                 f"cannot log in to the primary as {self.name}: {one_line(str(error))}",
