@@ -156,6 +156,11 @@ def test_the_files_agent_is_installed_where_the_files_are_and_can_only_read(syst
     assert systems.values("files@crm", "AmbientCapabilities") == ["CAP_DAC_READ_SEARCH"]
     assert systems.values("files@crm", "ReadWritePaths") == [f"-{systems.state}/tmp"]
     assert systems.values("files@crm", "RequiresMountsFor") == []
+    limit, script = systems.state.parent / "limit", systems.values("files@crm", "ExecStartPre")[-1].replace("$$", "$")
+    for before, after in (("8192\n", "1048576\n"), ("2000000\n", "2000000\n")):
+        limit.write_text(before)
+        subprocess.run(["sh", "-c", script.replace("/proc/sys/fs/inotify/max_user_watches", str(limit))], check=True)
+        assert limit.read_text() == after
 
 
 @pytest.mark.parametrize("user", ["threefold", "postgres"])

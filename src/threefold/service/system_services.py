@@ -17,7 +17,7 @@ from threefold.assembly.bootstrap.failover import data_dir_of
 from threefold.assembly.bootstrap.file_paths import files_folder, folders_written_at
 from threefold.assembly.bootstrap.guard import guard_folder
 from threefold.assembly.bootstrap.web import STATE_DIR, console_folder_of
-from threefold.assembly.local.file_agents import agent_names, local_agents
+from threefold.assembly.local.file_agents import agent_names, local_agents, local_paths
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.records_commands import watches
 from threefold.assembly.local.schedule import JOBS, Job
@@ -30,6 +30,7 @@ from threefold.postgres.conninfo import database_name
 from threefold.service.roles import SHARED_ROLES, Role, service_name
 from threefold.service.system_settings import VARIABLES_FILE, SystemSettings, check_shared_environment
 from threefold.service.units import STORE_PORT, Schedule, Service
+from threefold.service.watches import wanted_watches
 
 AGENT_SERVICES: Final = "THREEFOLD_AGENT_SERVICES"  # `protect` starts no agent for these systems
 CONSOLE_FOLDER: Final = "THREEFOLD_CONSOLE__FOLDER"
@@ -195,6 +196,7 @@ def _files(service: Service, system: SystemSettings, settings: Settings, agent: 
         service,
         arguments=(*service.arguments, "--standby", here[0]),
         reads_all=True,
+        watches=wanted_watches(local_paths(settings, here[0])),
         bridged=True,
         turns=_turns(system),
     )
@@ -246,6 +248,7 @@ def _up(service: Service, system: SystemSettings, settings: Settings) -> Service
         environment={AS_SERVICE: "1", OWN_GUARD: "0"},
         folders=(home.folder, *console.folders),
         disks=tuple(map(home.disk, home.local_stores)),
+        watches=wanted_watches(path for agent in local_agents(settings) for path in local_paths(settings, agent)),
         starts_postgres=False,
         recovers=False,  # only into its own folder: the end of this service stops all its processes
     )

@@ -52,6 +52,7 @@ _READ_ALL: Final = (
 STORE_PORT: Final = "THREEFOLD_STORE_PORT"  # in a local store's unit: its metrics target is named after the port
 _TARGETS: Final = "THREEFOLD_METRICS_TARGETS"
 _IS_RESTART: Final = "systemctl list-jobs --no-legend %n | grep -qw restart"
+_WATCH_LIMIT: Final = "/proc/sys/fs/inotify/max_user_watches"
 _SETTLE_S: Final = 2  # from READY until a process can take over, or a store is used again
 _TURN_POLLS: Final = 250  # of 0.2 s; a service that fails to start does not give its turn back
 _PLAIN_WORD: Final = re.compile(r"[\w@+=:,./-]+", re.ASCII)
@@ -123,6 +124,7 @@ class Service:
     module: str = "threefold"  # the Python module that gets the arguments
     bridged: bool = False  # a second process may run beside it, and takes over when it ends
     turns: str = ""  # services with the same value restart one after the other
+    watches: int = 0  # its start raises the host's limit on inotify watches to this number
     is_urgent: bool = False  # it does not wait for the network, and gets the processor before other services
 
     @property
@@ -222,8 +224,17 @@ def _server(service: Service, runtime: Runtime) -> Iterator[str]:
         yield "ExecReload=/bin/sh -c 'kill -HUP ${MAINPID}'"
     if service.is_urgent:
         yield "CPUWeight=1000"
+    yield from _raise_watches(service.watches)
     yield from _restart_steps(service)
     yield from _kill_mode(service)
+
+
+def _raise_watches(watches: int) -> Iterator[str]:
+    """Write the command that raises the limit, and never lowers it. It runs as root, and its failure is ignored."""
+    if watches:
+        script = f"test $$(cat {_WATCH_LIMIT}) -ge {watches} || echo {watches} >{_WATCH_LIMIT}"
+        yield f"# Raises fs.inotify.max_user_watches to {watches}."
+        yield f"ExecStartPre=-+/bin/sh -c '{script}'"
 
 
 def _restart_steps(service: Service) -> Iterator[str]:

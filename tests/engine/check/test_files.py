@@ -11,8 +11,11 @@ import pytest
 from tests.support.postgres.cluster import cluster
 from threefold.engine.check import files, files_survey
 from threefold.engine.check.files import LocalSet, check_path, check_query, check_watches
+from threefold.engine.check.files_survey import Survey
 from threefold.engine.check.queries import query_primary
 from threefold.engine.files.references import Folder
+from threefold.engine.files.watch_limit import WatchLimit
+from threefold.engine.health.files_beacon import SetStatus
 from threefold.kernel.clock import SystemClock
 
 
@@ -81,9 +84,14 @@ async def test_a_server_folder_in_a_set_fails_unless_it_is_excluded(media: Local
 
 
 def test_too_few_watches_give_the_command(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(files, "watch_limit", lambda: 8192)
-    assert [each.remedy for each in check_watches(100, complete=True)] == [""]
-    assert "max_user_watches=16000" in next(check_watches(8000, complete=True)).remedy
+    monkeypatch.setattr(files, "watch_limit", lambda: WatchLimit(8192))
+    assert [each.remedy for each in check_watches([(Survey(folders=100), None)])] == [""]
+    assert "max_user_watches=16384" in next(check_watches([(Survey(folders=8000), None)])).remedy
+    unfinished, agent = Survey(folders=100, complete=False), SetStatus("media", "/media", waits=True, watches=200)
+    assert "not finished" in next(check_watches([(unfinished, None)])).detail
+    assert not next(check_watches([(unfinished, agent)])).remedy
+    assert "=131072" in next(check_watches([(unfinished, replace(agent, watches=59_000))])).remedy
+    assert "fanotify" in next(check_watches([(unfinished, replace(agent, has_fanotify=True))])).detail
 
 
 def test_a_survey_without_time_says_that_it_is_incomplete(media: LocalSet) -> None:

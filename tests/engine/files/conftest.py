@@ -1,6 +1,11 @@
+import os
 import subprocess
+from contextlib import closing
 
 import pytest
+
+from threefold.engine.files import watch
+from threefold.engine.files.fanotify import Group, handle_of
 
 
 class Mounts:
@@ -23,6 +28,18 @@ class Mounts:
         if subprocess.run(["mount", *arguments], capture_output=True, check=False).returncode:
             pytest.skip("a small file system needs the right to mount")
         self.places.append(arguments[-1])
+
+
+@pytest.fixture
+def fanotify(monkeypatch, tmp_path):
+    """Makes fanotify watch every set. `pytest -o usefixtures=fanotify tests/engine/files` does so in all tests."""
+    try:
+        with closing(Group(2)) as group:
+            group.mark(os.fsencode(tmp_path))
+        handle_of(os.fsencode(tmp_path))
+    except OSError:
+        pytest.skip("needs root, and a file system that fanotify can mark")
+    monkeypatch.setattr(watch, "_FANOTIFY_FROM", 0)
 
 
 @pytest.fixture

@@ -240,6 +240,10 @@ async def test_every_confirmed_commit_has_its_files(seed, tmp_path):
     await History(seed, tmp_path / "root").run(25)
 
 
+async def test_every_confirmed_commit_has_its_files_with_fanotify(tmp_path, fanotify):
+    await History(1, tmp_path / "root").run(25)
+
+
 @pytest.mark.parametrize("keeper", [ConfirmsBeforeStored, ConfirmsBeforeReadingTheQueue])
 async def test_an_agent_that_confirms_too_early_is_found(keeper, tmp_path):
     with pytest.raises(AssertionError, match="a confirmed file is lost"):

@@ -250,7 +250,7 @@ async def test_without_watches_each_commit_waits_for_a_scan(stores, root, monkey
     async with keeping(stores, root) as running:
         write_files(root, {"a/b": b"2"})
         assert (await stored_contents(stores, await running.commit()))["a/b"] == b"2"
-        await running.until(lambda: "too-few-watches" in running.problems, "the problem")
+        assert not running.problems
 
 
 async def test_commits_do_not_wait_for_a_large_file_which_is_named_as_pending(stores, root, monkeypatch):

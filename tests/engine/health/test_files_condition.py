@@ -70,7 +70,7 @@ def _text(lines: list[Any]) -> str:
     [
         ({}, "protected", 0, "with its files (attachments)"),
         (_problem("mass-change"), "degraded", 0, "but files attachments: it has mass-change"),
-        (_problem("too-few-watches"), "degraded", 0, "too-few-watches"),
+        (_problem("too-few-watches"), "degraded", None, "too-few-watches"),
         ({"commits": _linked(cut_off=True)}, "unprotected", None, "threefold_files cannot write to two stores"),
         (PENDING, "degraded", 40, "2 files (1.0 GB) not stored yet: [big].mp4, ..."),
         (PENDING | {"pending_since": ""}, "degraded", None, "not stored yet"),

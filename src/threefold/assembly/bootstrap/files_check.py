@@ -16,7 +16,7 @@ from threefold.assembly.settings.sections import Settings
 from threefold.engine.check.files import LocalSet, check_path, check_query, check_watches
 from threefold.engine.check.files_survey import Survey
 from threefold.engine.check.rules import Level, PreflightFinding
-from threefold.engine.health.files_beacon import AgentStatus, find_agent
+from threefold.engine.health.files_beacon import AgentStatus, SetStatus, find_agent
 from threefold.kernel.errors import BadInput
 
 
@@ -24,14 +24,13 @@ async def check_files(parts: Components, dsn: str | None, site: str) -> list[Pre
     """``dsn``: the primary's, if it answers. ``site``: the active one."""
     sets = parts.settings.files
     checked = await asyncio.gather(*(_check_set(parts, each, dsn, site) for each in sets))
-    watched = [survey for each, (_, survey) in zip(sets, checked, strict=True) if survey and each.wait]
-    watches = check_watches(sum(each.folders for each in watched), complete=all(each.complete for each in watched))
+    watches = check_watches([seen for each, (_, seen) in zip(sets, checked, strict=True) if seen and each.wait])
     return [*(finding for findings, _ in checked for finding in findings), *watches]
 
 
 async def _check_set(
     parts: Components, files: FileSet, dsn: str | None, site: str
-) -> tuple[list[PreflightFinding], Survey | None]:
+) -> tuple[list[PreflightFinding], tuple[Survey, SetStatus | None] | None]:
     settings, name = parts.settings, f"files {files.name}"
     agent, _ = await find_agent(parts.stores, parts.keyring, files.standby)
     agent = agent if agent and agent.state == "running" else None
@@ -57,7 +56,7 @@ async def _check_set(
     if files.references and files.database and dsn:
         here = root if survey else None
         findings.append(await check_query(files.name, files.references, dsn, files.database, here, files.follow))
-    return findings, survey
+    return findings, (survey, status) if survey else None
 
 
 def _root(settings: Settings, site: str, files: FileSet) -> Path | None:

@@ -105,6 +105,8 @@ def _summary(plan: Installation, create: str, remove: str) -> Iterator[str]:
             f"After a switch, the PostgreSQL of {service.name} can write only to the unit's ReadWritePaths=. Add the "
             f"folders of archive_command and of new tablespaces:  systemctl edit {service.name}"
         )
+    for service in (each for each in plan.services if each.watches):
+        yield f"Each start of {service.name} raises fs.inotify.max_user_watches to {service.watches}, if it is lower."
     if any(service.schedule is None for service in plan.services):
         yield f"For Prometheus, list in file_sd_configs:  {plan.runtime.targets_dir}/*.json"
 

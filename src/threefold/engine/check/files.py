@@ -10,20 +10,22 @@ from __future__ import annotations
 import asyncio
 import os
 import pwd
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
 import psycopg
 
-from threefold.engine.check.files_survey import Examples, Survey, survey, watch_limit
+from threefold.engine.check.files_survey import Examples, Survey, survey
 from threefold.engine.check.rules import Level, PreflightFinding
 from threefold.engine.files.mounts import remote_file_system
 from threefold.engine.files.references import Connection, Fault, Folder, check_references, normalised, read_only
 from threefold.engine.files.source import excluding
 from threefold.engine.files.volumes import is_volume
+from threefold.engine.files.watch_limit import watch_limit
 from threefold.engine.health.acceptance import accept_hint, is_accepted, quoted
+from threefold.engine.health.files_beacon import FilesProblemKind, SetStatus
 from threefold.kernel.clock import Clock
 from threefold.kernel.deadline import deadline
 from threefold.kernel.errors import ThreefoldError
@@ -37,7 +39,6 @@ from threefold.storage.files.version import shown
 _SURVEY_S: Final = 5.0
 _TIMEOUT_S: Final = 15.0
 _MAX_REFERENCES: Final = 1000
-_WATCH_RESERVE: Final = 1.25  # for new folders, and for the user's other programs
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,17 +156,36 @@ def _file_system(files: LocalSet) -> Iterator[PreflightFinding]:
         yield PreflightFinding(f"files {files.name}", Level.WARNING, detail, "set wait = false in [[files]]")
 
 
-def check_watches(folders: int, *, complete: bool) -> Iterator[PreflightFinding]:
-    """``folders``: those of all sets on this machine that commits wait for."""
-    limit = watch_limit()
-    if limit is None or not folders:
+def check_watches(sets: Sequence[tuple[Survey, SetStatus | None]]) -> Iterator[PreflightFinding]:
+    """Compare the limit on watches with the folders of this machine's sets that commits wait for.
+
+    Each set comes with its agent's report, whose count replaces an unfinished one.
+    """
+    counts = [_count_watches(*each) for each in sets]
+    folders, complete = sum(count for count, _ in counts), all(is_whole for _, is_whole in counts)
+    if (limit := watch_limit()) is None or (complete and not folders):
         return
-    detail = f"{'' if complete else 'more than '}{plural(folders, 'folder')} to watch, and {limit:,} watches allowed"
-    if folders * _WATCH_RESERVE <= limit:
-        yield PreflightFinding("inotify", Level.FINE, detail)
+    counted = f"{'' if complete else 'more than '}{plural(folders, 'folder')}"
+    detail = f"{counted} to watch, and {limit.watches:,} watches allowed"
+    if any(status and status.has_fanotify for _, status in sets):
+        detail += "; the agent watches the other folders with fanotify, which has no such limit"
+    remedy = f"-- shell, and in /etc/sysctl.d: {limit.command(folders)}"
+    if any(each.kind == FilesProblemKind.TOO_FEW_WATCHES for _, status in sets if status for each in status.problems):
+        yield PreflightFinding("inotify", Level.WARNING, f"{detail}, but the agent has got too few", remedy)
+    elif not limit.suffices(folders):
+        yield PreflightFinding("inotify", Level.WARNING, f"{detail}: commits do not wait for further folders", remedy)
+    elif not complete:
+        remedy = "run this check again while the files agent runs, which counts all folders"
+        yield PreflightFinding("inotify", Level.WARNING, f"{detail}: the count was not finished in time", remedy)
     else:
-        remedy = f"-- shell, and in /etc/sysctl.d: sysctl fs.inotify.max_user_watches={2 * folders}"
-        yield PreflightFinding("inotify", Level.WARNING, f"{detail}: without a watch, commits wait for scans", remedy)
+        yield PreflightFinding("inotify", Level.FINE, detail)
+
+
+def _count_watches(found: Survey, status: SetStatus | None) -> tuple[int, bool]:
+    """The watches that a set needs, and whether that count is finished."""
+    if status is None or status.starting or not (status.watches or status.has_fanotify):
+        return found.folders, found.complete
+    return status.watches if status.has_fanotify else max(status.watches, found.folders), True
 
 
 async def check_query(

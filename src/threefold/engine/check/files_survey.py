@@ -9,12 +9,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from threefold.engine.files.links import has_content, outward_target
+from threefold.engine.files import folder as folders
 from threefold.engine.files.references import Folder
 
 _MAX_EXAMPLES: Final = 3
-_MAX_LINKS: Final = 10_000
-_WATCH_LIMIT: Final = Path("/proc/sys/fs/inotify/max_user_watches")
 # Folders that grow with each stored change, by the entries that identify them.
 _SERVER_FOLDERS: Final = {
     "a data folder of PostgreSQL": {b"PG_VERSION", b"global", b"pg_wal"},
@@ -64,10 +62,7 @@ def survey(
         _add_file(found, base, b".", info)
         return found
     followed = set(filter(Folder(root, follow=tuple(follow)).follows, map(os.fsencode, follow)))
-    protected = [
-        base,
-        *(os.path.realpath(each) for each in (*(base + b"/" + link for link in followed), *map(bytes, others))),
-    ]
+    stored = folders.Folder(root, follow=follow, others=others)  # it judges each link as the agent does
     todo = [b""]
     while todo and found.complete:
         folder = todo.pop()
@@ -88,14 +83,12 @@ def survey(
             found.complete = has_time()
             if not found.complete:
                 break
-            if not excluded(path) and _add_entry(found, protected, path, entry, follow=path in followed):
+            if not excluded(path) and _add_entry(found, stored, path, entry, follow=path in followed):
                 todo.append(path)
     return found
 
 
-def _add_entry(
-    found: Survey, protected: Sequence[bytes], path: bytes, entry: os.DirEntry[bytes], *, follow: bool
-) -> bool:
+def _add_entry(found: Survey, stored: folders.Folder, path: bytes, entry: os.DirEntry[bytes], *, follow: bool) -> bool:
     """Returns whether it is a folder."""
     try:
         info = entry.stat(follow_symlinks=follow)
@@ -107,8 +100,8 @@ def _add_entry(
     if stat.S_ISREG(info.st_mode):
         _add_file(found, entry.path, path, info)
     elif stat.S_ISLNK(info.st_mode):
-        target = outward_target(entry.path, protected)
-        if target is not None and has_content(target) and len(found.links_out) < _MAX_LINKS:
+        stored.examine_link(path)
+        if path in stored.links.found:
             found.links_out.append(path)
     elif not stat.S_ISDIR(info.st_mode):
         found.special.add(path)
@@ -120,11 +113,3 @@ def _add_file(found: Survey, whole: bytes, path: bytes, info: os.stat_result) ->
     found.size += info.st_size
     if not os.access(whole, os.R_OK):
         found.unreadable.add(path)
-
-
-def watch_limit() -> int | None:
-    """How many folders one user may watch. None: unknown."""
-    try:
-        return int(_WATCH_LIMIT.read_text())
-    except (OSError, ValueError):
-        return None

@@ -25,7 +25,6 @@ class Condition:
         self.busy = BusyFiles()
         self.mass_change: MassChange | None = None
         self.is_empty_bucket = False
-        self.blind_folders = 0
         self.failure: FilesProblem | None = None
         self.unreadable: dict[bytes, tuple[Change, str]] = {}
         self._location = location
@@ -106,11 +105,4 @@ class Condition:
                 FilesProblemKind.UNREADABLE,
                 f"not protected, because {cause}: {shown(path) or self._location} ({reason}){more}",
                 f"{remedy}, or add the path to `exclude`",
-            )
-        if self.blind_folders:
-            yield FilesProblem(
-                FilesProblemKind.TOO_FEW_WATCHES,
-                f"the kernel has no watch left for {words.plural(self.blind_folders, 'folder')}, so each commit waits "
-                "for a scan of them",
-                "raise the sysctl fs.inotify.max_user_watches",
             )

@@ -63,6 +63,7 @@ class Folder:
         self.root = root
         self.links = OutwardLinks()
         self.has_hard_links = False
+        self.folders = 0  # as the last finished scan of the whole set has counted them
         self.before_reading: Callable[[bytes, bytes, bool], None] = lambda *_: None
         self._follow = sorted(map(os.fsencode, follow))
         self._others = others
@@ -106,10 +107,15 @@ class Folder:
         """The real path of a path of the set."""
         return _full(self.roots, path)
 
+    def examine_link(self, path: bytes) -> None:
+        """Note in ``links`` whether a link at this path leads out of the set. Blocks."""
+        full = self.full(path)
+        self.links.examine(path, full, next((each for each in self.roots.values() if is_below(full, each)), full))
+
     def look_for_link_targets(self) -> None:
         """Find the links out of the set whose target has appeared. Blocks."""
         for path in self.links.appeared():
-            self._examine_link(path)
+            self.examine_link(path)
 
     def has(self, path: bytes) -> bool:
         return os.path.lexists(self.full(path))
@@ -138,10 +144,10 @@ class Folder:
             self.before_listing(path, self.roots[b""])
         self._forget_gone(path, deep=deep)
         for each in self.links.known(path, deep=deep):
-            self._examine_link(each)
+            self.examine_link(each)
         if not self._is_inside(path):
             return
-        levels = [iter([path])]
+        levels, folders = [iter([path])], 0
         while levels:
             for each in levels[-1]:
                 try:
@@ -150,6 +156,7 @@ class Folder:
                         yield each, found
                         if found.kind is _FOLDER and deep:
                             levels.append(self._children(each))
+                            folders += 1
                             break
                 except OSError as error:
                     # Only root can read the lost+found of a mounted file system.
@@ -157,6 +164,7 @@ class Folder:
                         yield each, error
             else:
                 levels.pop()
+        self.folders = folders if deep and not path else self.folders
 
     @contextmanager
     def open(self, path: bytes) -> Iterator[Opened | None]:
@@ -194,7 +202,7 @@ class Folder:
         if found.kind is _FOLDER:
             found = found._replace(inode=_hash(items)) if (items := xattrs.read(full)) else found
         elif found.kind is Kind.LINK:
-            self._examine_link(path)
+            self.examine_link(path)
         elif info.st_nlink > 1 or path in self.places:  # it can be written through a path in another folder
             self.has_hard_links |= info.st_nlink > 1
             self.before_reading(path, full, True)
@@ -249,10 +257,6 @@ class Folder:
             if key in data:
                 raise PermissionError(errno.EACCES, f"{HAS_KEY} {store}")
         return data
-
-    def _examine_link(self, path: bytes) -> None:
-        full = self.full(path)
-        self.links.examine(path, full, next((each for each in self.roots.values() if is_below(full, each)), full))
 
     def _find_roots(self) -> dict[bytes, bytes]:
         """A link stays a link if its target overlaps the set, which would store files twice, or without end."""

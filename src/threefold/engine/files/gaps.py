@@ -29,6 +29,7 @@ _PROBLEMS: Final = {
     NoticeKind.LINK: FilesProblemKind.LINK_OUT,
     NoticeKind.OPEN: FilesProblemKind.OPEN_FILE,
     NoticeKind.BUSY: FilesProblemKind.BUSY_FILE,
+    NoticeKind.UNWATCHED: FilesProblemKind.TOO_FEW_WATCHES,
 }
 
 
@@ -62,6 +63,7 @@ class Observed:
     deferred: frozenset[bytes] = frozenset()
     small_busy: frozenset[bytes] = frozenset()
     is_scanned: bool = False
+    more_watches: str = ""  # how to get them, if commits do not wait for the folders that have none
 
 
 class Gap(NamedTuple):
@@ -163,6 +165,12 @@ class GapBook:
         yield from (self._link(*each) for each in sorted(observed.links.items()))
         yield from (self._open(*each) for each in sorted(observed.still_open.items()))
         yield from map(self._busy, sorted(observed.deferred))
+        if observed.more_watches:
+            text = (
+                "the kernel has too few inotify watches, so some folders are only scanned: commits do not wait for "
+                "them, and their changes since a scan may be missing"
+            )
+            yield Gap(NoticeKind.UNWATCHED, "", text, observed.more_watches)
         if observed.is_scanned:
             yield Gap(NoticeKind.SCANNED, "", "the set is scanned, so the changes since a scan may be missing")
 

@@ -180,7 +180,9 @@ class Keeper:
             first_copy=self._first_copy and (bool(backlog.files) or not self.confirmed),
             problems=(*self._stalled(), *condition.problems(), *(gaps.problems if gaps else ())),
             accepted=gaps.accepted if gaps else (),
-            notes=gaps.notes if gaps else (),
+            notes=(*(gaps.notes if gaps else ()), *filter(None, [self._observer.usage.advice])),
+            watches=self._observer.usage.folders,
+            has_fanotify=self._observer.usage.has_fanotify,
         )
 
     def _absence_of(self, folder: Folder, recorder: Recorder) -> Absence:
@@ -381,11 +383,16 @@ class Keeper:
             await self._clock.sleep(1.0)
             self._condition.busy.expire(self._primary.now_us())
             if self._scanned and not self._round:
+                self._observer.review_watches()
                 await recorder.record_gaps(self._progress)
             if self._scanned and await asyncio.to_thread(self._needs_scan):
                 self._observer.scan_soon()
             if noticed := self._observer.take_unannounced(scan=self._scanned and not self._backlog.files):
+                began = self._clock.monotonic()
                 await self._in_background(noticed, recorder, self._backlog.add)
+                if b"" in noticed.trees:
+                    await asyncio.to_thread(self._observer.forget_gone_folders)
+                    self._observer.scanned(self._clock.monotonic() - began)
                 self._wake_backlog.set()
 
     def _needs_scan(self) -> bool:
@@ -436,6 +443,7 @@ class Keeper:
             deferred=frozenset(busy.deferred),
             small_busy=frozenset(busy.small),
             is_scanned=not self._set.waits,
+            more_watches=self._observer.usage.remedy if self._observer.is_partly_scanned else "",
         )
 
     def _unstored(self, from_backlog: bool) -> tuple[Unstored, ...]:

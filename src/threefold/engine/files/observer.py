@@ -12,10 +12,11 @@ from threefold.engine.files.condition import Condition
 from threefold.engine.files.folder import Folder
 from threefold.engine.files.row_findings import RowSource
 from threefold.engine.files.source import Source
-from threefold.engine.files.watch import Happened, Watch
+from threefold.engine.files.watch import Happened, Usage, Watch
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.features import FeatureGate, allow_all
+from threefold.kernel.report import log_event
 from threefold.storage.files.choice import Forks
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import microseconds
@@ -25,6 +26,7 @@ _STAYS_OPEN_S: Final = 600.0  # after its last write, in case its close was miss
 _NAMED_OPEN_S: Final = 2.0  # after this, it is a gap; most files are closed sooner
 _RETRY_S: Final = 60.0  # for unreadable paths
 _FULL_SCAN_S: Final = 3600.0  # finds the writes without an event, as through a mapping
+_BLIND_PAUSE: Final = 9  # times as long as a scan took, so that the scans for blind folders take a tenth of a core
 _PAUSE_AFTER_S: Final = 1.0
 _DOUBT_NS: Final = 2_000_000_000  # the coarsest clock of a file system
 
@@ -82,12 +84,17 @@ class _Writes(NamedTuple):
 
 
 class Observer:
-    """``position``: what had arrived when the queue was last empty."""
+    """``position``: what had arrived when the queue was last empty.
+
+    ``is_partly_scanned``: too many folders have no watch, so commits do not wait for their scan.
+    """
 
     def __init__(self, protected: ProtectedSet, primary: Primary, condition: Condition) -> None:
         self.noticed = Noticed()
         self.position = primary.position
         self.scan_seconds = 0.0
+        self.is_partly_scanned = False
+        self.usage = Usage()
         self._set = protected
         self._primary = primary
         self._clock = primary.clock
@@ -108,7 +115,8 @@ class Observer:
         """The earliest stamp that a change can have which has not been noticed."""
         if not self._set.waits:
             return Stamp(*self._scanned_to)
-        return min(self._held.stamps(), default=Stamp(self.position, self._collected_us))
+        watched = Stamp(*self._scanned_to) if self.is_partly_scanned else Stamp(self.position, self._collected_us)
+        return min([watched, *self._held.stamps()])
 
     def begin(self, complete_to: Stamp, last_change_ns: int, on_event: Callable[[], None]) -> int:
         """Begin with a scan, and return its time. ``on_event`` has to call `collect`. Raises ThreefoldError."""
@@ -128,7 +136,7 @@ class Observer:
 
     def pause(self) -> None:
         self._paused_at = self._clock.monotonic() + _PAUSE_AFTER_S
-        if not self._set.waits:
+        if not self._set.waits or self.is_partly_scanned:
             self._request_scan(self.noticed)
         while self._deferred:  # a planned switch waits until everything is stored
             path, (stamp, _) = self._deferred.popitem()
@@ -148,8 +156,8 @@ class Observer:
         if watch is not None:
             self._collected_us = self._primary.now_us()
             events = watch.read()
-            if watch.blind and position > self.position:
-                events += [(path, Happened.TREE) for path in watch.take_blind()]
+            if watch.has_blind and position > self.position:
+                events += [(path, Happened.TREE) for path in self._awaited_blind(watch)]
             if events:
                 paused = self._is_paused()
                 stamp = Stamp(self.position, self._primary.now_us())
@@ -166,8 +174,6 @@ class Observer:
             self._measure(took)
         for path in self._deferred.keys() - self._open.keys() - self._condition.busy.deferred:  # no gap names it now
             (self._held if self._is_paused() else self.noticed).add(path, self._deferred.pop(path)[0].unwatched())
-        if self._watch is not None and not scanning and not self.noticed:
-            self._condition.blind_folders = len(self._watch.blind)
         if not self._set.waits and self._clock.monotonic() >= self._next_scan and not (scanning or self._is_paused()):
             self._request_scan(self.noticed)
 
@@ -182,8 +188,43 @@ class Observer:
     def scanned(self, seconds: float) -> None:
         """A scan of the whole set has ended."""
         self._scanned_to = self._scan_start
-        self._next_scan = self._clock.monotonic() + (_FULL_SCAN_S if self._set.waits else self._set.scan_s)
+        pause = _FULL_SCAN_S if self._set.waits else self._set.scan_s
+        if self._watch is not None:
+            self.is_partly_scanned = self._watch.few_blind() is None
+            self._review_usage(self._watch)
+            if self.is_partly_scanned:
+                self._watch.spare_watches()
+                pause = min(max(self._set.scan_s, _BLIND_PAUSE * seconds), pause)
+        self._next_scan = self._clock.monotonic() + pause
         self._measure(seconds)
+
+    def review_watches(self) -> None:
+        """Compare the watches with their limit, which the administrator may have changed."""
+        if self._watch is not None:
+            self._review_usage(self._watch)
+
+    def forget_gone_folders(self) -> None:
+        """Stop counting the deleted folders as blind. Blocks."""
+        if watch := self._watch:
+            watch.forget_gone()
+
+    def _review_usage(self, watch: Watch) -> None:
+        usage = watch.usage()
+        usage = usage._replace(advice="") if self.is_partly_scanned else usage
+        if usage.advice and not self.usage.advice:
+            log_event(usage.advice, level="warning", set=self._set.name)
+        if usage.has_fanotify and not self.usage.has_fanotify:
+            log_event("the set has many folders, so fanotify watches their file system", set=self._set.name)
+        self.usage = usage
+
+    def _awaited_blind(self, watch: Watch) -> list[bytes]:
+        """The folders without a watch that a commit waits for: all if they are few, otherwise none."""
+        if not self.is_partly_scanned and (blind := watch.few_blind()) is not None:
+            return blind
+        if not self.is_partly_scanned:
+            self.is_partly_scanned = True
+            self.scan_soon()
+        return []
 
     def _measure(self, seconds: float) -> None:
         """A change can just miss one scan, and be found at the end of the next."""
@@ -203,7 +244,6 @@ class Observer:
                 found.add_tree(path, change.stamp)
         if scan and now >= self._next_scan:
             self._request_scan(found)
-            self.scanned(0)
         return found
 
     def take_deferred(self) -> Noticed:

@@ -1,25 +1,33 @@
-"""Turns the kernel's queue of events (inotify(7)) into the paths that have to be read again.
+"""Turns the kernel's queues of events into the paths that have to be read again.
 
 The kernel queues an event within the system call. A folder is watched before it is listed, so no file falls between the
 two. The kernel reports a new link only as "created", so a created file counts as complete until it is written to.
 
 A write reaches only the watch of the folder through which the file was opened. So these files get a watch of their own:
 a hard link, a mounted file, and for a while each new file, which may be open through O_TMPFILE or an earlier name.
+
+Each folder takes one inotify watch. Beyond half of the user's limit, fanotify takes over where the kernel allows it
+(marks.py). Otherwise the watches may run out, and the remaining folders are *blind*: only a scan finds their changes.
 """
 
 from __future__ import annotations
 
-import errno
 import os
+import select
 import threading
 from enum import Enum, auto
-from typing import Final
+from itertools import islice
+from typing import Final, NamedTuple
+from weakref import WeakSet
 
 from inotify_simple import INotify, flags
 
 from threefold.engine.files.file_watches import FileWatches
 from threefold.engine.files.folder import Folder
+from threefold.engine.files.folder_watches import FolderWatches
+from threefold.engine.files.marks import Marks
 from threefold.engine.files.mounts import MountWatch
+from threefold.engine.files.watch_limit import WatchLimit, watch_limit
 from threefold.kernel.errors import ThreefoldError
 
 _CLOSED: Final = int(flags.CLOSE_WRITE | flags.MOVED_TO | flags.MOVED_FROM | flags.DELETE)
@@ -27,6 +35,10 @@ _ITSELF: Final = int(flags.DELETE_SELF | flags.MOVE_SELF)
 _MASK: Final = _CLOSED | _ITSELF | flags.CREATE | flags.MODIFY | flags.ATTRIB | flags.DONT_FOLLOW | flags.EXCL_UNLINK
 _IS_FOLDER: Final = int(flags.ISDIR)
 _RENAMED: Final = int(flags.MOVED_TO | flags.MOVED_FROM | flags.DELETE)
+_FANOTIFY_FROM: Final = 0.5  # of the limit
+_SHORT_SCAN: Final = 200  # files and folders: a few milliseconds
+_MAX_SPARED: Final = 1000  # watches, and a tenth of the set's
+_DRAIN_EVERY: Final = 1000  # each watch that is ended queues an event
 
 
 class Happened(Enum):
@@ -45,6 +57,18 @@ _OF_FILES: Final = (
 )
 
 
+class Usage(NamedTuple):
+    """``folders``: those that need an inotify watch. ``has_fanotify``: it watches the others.
+
+    ``advice``: a sentence if the limit is near. ``remedy``: how to raise it.
+    """
+
+    folders: int = 0
+    has_fanotify: bool = False
+    advice: str = ""
+    remedy: str = ""
+
+
 class Watch:
     """Watches each folder that is listed from now on. Raises ThreefoldError."""
 
@@ -55,82 +79,177 @@ class Watch:
             raise ThreefoldError(
                 f"cannot watch {folder.root}: {error.strerror}", hint="raise the sysctl fs.inotify.max_user_instances"
             ) from None
-        self.blind: set[bytes] = set()  # folders for which the kernel had no watch left
         self.remote = ""  # the type of a file system that was mounted since, and that cannot be watched
         self._folder = folder
         self._mounts = MountWatch(folder.real_roots)
-        self._paths: dict[int, bytes] = {}
         self._lock = threading.Lock()  # a scan adds watches in another thread
         self._root = folder.identity()
+        self._poller = select.epoll()
+        self._poller.register(self._inotify.fileno(), select.EPOLLIN)
         self._files = FileWatches(self._inotify)
-        folder.before_listing, folder.before_reading = self._add, self._add_file
+        self._folders = FolderWatches(self._inotify, _MASK, folder, self._files)
+        self._marks: Marks | None = None  # None while inotify suffices
+        self._limit = watch_limit()
+        self._found: list[tuple[bytes, Happened]] = []  # taken from the queue, and not yet returned
+        self._additions = 0
+        folder.before_listing, folder.before_reading, folder.folders = self._add, self._add_file, 0
+        _OF_THIS_PROCESS.add(self)
+
+    @property
+    def has_blind(self) -> bool:
+        return bool(self._folders.blind)
 
     def fileno(self) -> int:
-        return int(self._inotify.fileno())
+        return self._poller.fileno()
 
     def close(self) -> None:
         with self._lock:
             self._inotify.close()
+            self._poller.close()
+            if self._marks is not None:
+                self._marks.close()
         self._mounts.close()
         self._folder.before_listing, self._folder.before_reading = lambda *_: None, lambda *_: None
+        _OF_THIS_PROCESS.discard(self)
 
     def read(self) -> list[tuple[bytes, Happened]]:
-        """Empty the queue."""
+        """Empty the queues."""
         with self._lock:
-            found = [each for event in self._inotify.read(timeout=0) for each in self._meanings(*event)]
+            self._drain()
+            found, self._found = self._found, []
+            for path, mask in self._marks.read() if self._marks else ():
+                if mask != flags.MODIFY or self._folder.has(path):  # fanotify also reports the writes to a deleted file
+                    found += self._meaning(path, mask)
         root = self._folder.identity()
         if self._mounts.changed() or root != self._root:
             self._root, self.remote = root, self._folder.remote_file_system()
             found.append((b"", Happened.TREE))
         return found
 
-    def take_blind(self) -> set[bytes]:
-        """The folders that have to be scanned before a confirmation. That scan tries to watch them again."""
+    def few_blind(self) -> list[bytes] | None:
+        """The blind folders, or None if their scan is too long for each commit. A scan tries to watch them again."""
         with self._lock:
-            taken = set(self.blind)
-            self.blind -= {each for each in taken if not self._folder.has(each)}
-            return taken
+            if len(self._folders.blind) > _SHORT_SCAN:
+                return None
+            blind = list(self._folders.blind)
+            self._folders.blind -= {each for each in blind if not self._folder.has(each)}
+        todo, left = blind.copy(), _SHORT_SCAN - len(blind)
+        while todo and left >= 0:
+            entries = list(islice(self._folders.entries(todo.pop()), left + 1))
+            todo += [path for path, is_folder in entries if is_folder]
+            left -= len(entries)
+        return blind if left >= 0 else None
+
+    def forget_gone(self) -> None:
+        """Remove the folders that no longer exist from the blind ones. Blocks."""
+        with self._lock:
+            blind = list(self._folders.blind)
+        for path in [each for each in blind if not self._folder.has(each)]:
+            with self._lock:
+                if not self._folder.has(path):
+                    self._folders.blind.discard(path)
+
+    def spare_watches(self) -> None:
+        """Leave some watches to the user's other programs. It is for a set that has many blind folders anyway."""
+        with self._lock:
+            for _ in range(min(len(self._folders.paths) // 10, _MAX_SPARED)):
+                self._folders.end_deepest()
+
+    def usage(self) -> Usage:
+        """Compare the folders of all sets of this process with the present limit."""
+        self._limit = watch_limit()
+        limit, needed = self._limit or WatchLimit(0), sum(each._needed() for each in _OF_THIS_PROCESS)  # noqa: SLF001
+        remedy = f"as root: {limit.command(needed)}, and the same value in /etc/sysctl.d"
+        advice = ""
+        if self.has_blind:
+            advice = f"some folders have no inotify watch, so each commit waits for a short scan of them; {remedy}"
+        elif self._limit and not limit.suffices(needed):
+            advice = f"the folders take most of the {limit.watches:,} inotify watches that are allowed; {remedy}"
+        return Usage(self._needed(), bool(self._marks), advice, remedy)
+
+    def _needed(self) -> int:
+        known = len(self._folders.paths) + len(self._folders.blind)
+        return max(known, self._folder.folders) if self.has_blind else known
 
     def _add(self, path: bytes, real: bytes) -> None:
+        if self._marks is None and self._limit and len(self._folders.paths) >= _FANOTIFY_FROM * self._limit.watches:
+            self._begin_fanotify()
+        if not self._try_to_add(path, real):
+            self._begin_fanotify()
+            self._try_to_add(path, real, displace=True)
+
+    def _try_to_add(self, path: bytes, real: bytes, *, displace: bool = False) -> bool:
+        """The root and the mount points prefer inotify, which reports an unmount. Returns False if no watch is left."""
         with self._lock:
-            while not self._inotify.closed:
-                try:
-                    self._paths[watch := self._inotify.add_watch(real, _MASK)] = path
-                    self._files.forget(watch)
-                    self.blind.discard(path)
-                except OSError as error:  # the listing reports the other errors
-                    if error.errno in {errno.ENOSPC, errno.ENOMEM}:
-                        if self._files.make_room():
-                            continue
-                        self.blind.add(path)
+            if self._inotify.closed:
+                return True
+            self._drain_regularly()
+            is_place = path in self._folder.places
+            if is_place and self._marks is not None:
+                self._marks.renew()
+            if (not is_place and self._mark(path, real)) or self._folders.add(path, real):
+                return True
+            if displace and not (is_place and self._mark(path, real)):
+                self._folders.add_instead_of_another(path, real)
+            return displace
+
+    def _mark(self, path: bytes, real: bytes) -> bool:
+        if is_marked := self._marks is not None and self._marks.add(path, real):
+            self._folders.watched(path)
+        return is_marked
+
+    def _begin_fanotify(self) -> None:
+        """Move the folders from inotify to fanotify. Each has its mark before its watch ends."""
+        with self._lock:
+            if self._marks is not None or self._inotify.closed:
                 return
+            self._marks, watched = Marks(self._poller), list(self._folders.paths.items())
+        for watch, path in watched:
+            with self._lock:
+                if self._inotify.closed:
+                    return
+                self._drain_regularly()
+                is_movable = path not in self._folder.places and self._folders.paths.get(watch) == path
+                if is_movable and self._mark(path, self._folder.full(path)):
+                    self._folders.end(watch)
 
     def _add_file(self, path: bytes, real: bytes, lasting: bool) -> None:
         with self._lock:
             if path and not self._inotify.closed:
-                self._files.add(path, real, lasting=lasting, taken=self._paths)
+                self._files.add(path, real, lasting=lasting, taken=self._folders.paths)
 
-    def _meanings(self, watch: int, mask: int, cookie: int, name: str) -> list[tuple[bytes, Happened]]:
+    def _drain_regularly(self) -> None:
+        self._additions += 1
+        if not self._additions % _DRAIN_EVERY:
+            self._drain()
+
+    def _drain(self) -> None:
+        for watch, mask, _, name in self._inotify.read(timeout=0):
+            self._found += self._meanings(watch, mask, os.fsencode(name))
+
+    def _meanings(self, watch: int, mask: int, name: bytes) -> list[tuple[bytes, Happened]]:
+        if mask & flags.Q_OVERFLOW:
+            return [(b"", Happened.TREE)]
         if mask & flags.IGNORED:
             self._files.forget(watch)
+            self._folders.forget(watch)
         if names := self._files.names(watch):
             return [(path, happened) for bits, happened in _OF_FILES if mask & bits for path in names]
-        found = self._meaning(watch, mask, cookie, name)
-        if found and mask & _RENAMED:
-            self._files.remove(found[0], deep=bool(mask & _IS_FOLDER))
-        return [found] if found else []
+        if (folder := self._folders.paths.get(watch)) is None:
+            return []
+        return self._meaning(b"/".join(filter(None, (folder, name))), mask)
 
-    def _meaning(self, watch: int, mask: int, _: int, name: str) -> tuple[bytes, Happened] | None:
-        if mask & flags.Q_OVERFLOW:
-            return b"", Happened.TREE
-        folder = self._paths.pop(watch, None) if mask & flags.IGNORED else self._paths.get(watch)
-        if folder is None:
-            return None
-        path = b"/".join(filter(None, (folder, os.fsencode(name))))
+    def _meaning(self, path: bytes, mask: int) -> list[tuple[bytes, Happened]]:
+        """Interpret the events of a path. Of several, a close counts: the file is read after all of them."""
         if self._folder.excluded(path):
-            return None
-        if mask & flags.UNMOUNT or (mask & _ITSELF and not path):
-            return path, Happened.TREE
+            return []
+        if mask & _RENAMED:
+            self._files.remove(path, deep=bool(mask & _IS_FOLDER))
+        if mask & (flags.UNMOUNT | flags.Q_OVERFLOW) or (mask & _ITSELF and not path):
+            return [(path, Happened.TREE)]
         if mask & _IS_FOLDER and mask & (_CLOSED | flags.CREATE):
-            return path, Happened.TREE
-        return next(((path, happened) for bits, happened in _OF_FILES if mask & bits), None)
+            return [(path, Happened.TREE)]
+        return [(path, happened) for bits, happened in _OF_FILES if mask & bits][:1]
+
+
+_OF_THIS_PROCESS: Final[WeakSet[Watch]] = WeakSet()  # they share the user's limit

@@ -24,7 +24,7 @@ _FORMAT: Final = DocumentFormat("files beacon")
 class FilesProblemKind(StrEnum):
     ROOT_MISSING = "root-missing"  # a path or a volume is absent, or is another one; the stored files are kept
     UNREADABLE = "unreadable"  # these files are not protected
-    TOO_FEW_WATCHES = "too-few-watches"  # commits wait for a scan of the folders without a watch
+    TOO_FEW_WATCHES = "too-few-watches"  # commits do not wait for the folders without a watch
     MASS_CHANGE = "mass-change"  # many files were deleted or rewritten within a short time
     LINK_OUT = "link-out"  # the files behind a link are not protected
     OPEN_FILE = "open-file"  # commits do not wait for a file that stays open
@@ -70,6 +70,8 @@ class SetStatus:
     problems: tuple[FilesProblem, ...] = ()
     accepted: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
+    watches: int = 0  # the folders that need an inotify watch; 0 if they are not counted
+    has_fanotify: bool = False  # it watches the other folders
 
 
 @dataclass(frozen=True, slots=True)

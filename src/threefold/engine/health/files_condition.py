@@ -21,7 +21,7 @@ from threefold.engine.health.protection import GRAVEST, Assessment, Commits, Pro
 from threefold.kernel.words import plural, size
 
 # The problems despite which every file of a set is stored.
-_HARMLESS: Final = frozenset({FilesProblemKind.MASS_CHANGE, FilesProblemKind.TOO_FEW_WATCHES})
+_HARMLESS: Final = frozenset({FilesProblemKind.MASS_CHANGE})
 
 BeaconSeen = tuple[AgentStatus | None, bool]  # as `find_agent` returns it
 

@@ -18,6 +18,7 @@ class NoticeKind(StrEnum):
 
     UNSEEN = "unseen"  # no agent is known to have watched the set; the first scan of a run has ended this period
     SCANNED = "scanned"  # the set was scanned instead of watched
+    UNWATCHED = "unwatched"  # the kernel had too few watches, so some folders were only scanned
     MISSING = "missing"  # a volume was absent or another one, and its stored files were kept
     MASS_CHANGE = "mass-change"
     LINK = "link"  # a link led out of the set

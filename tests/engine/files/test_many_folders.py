@@ -1,0 +1,102 @@
+"""Sets with more folders than the kernel has inotify watches."""
+
+import errno
+import os
+
+import pytest
+from inotify_simple import INotify
+
+from tests.support.storage.files import doubts, keeping, memory_set, stored_contents, write_files
+from threefold.engine.files import marks, observer, watch
+from threefold.engine.files.watch_limit import WatchLimit
+from threefold.storage.files.catalogue import open_catalogue
+
+FILES = {f"{number}/a/b/file": b"1" for number in range(8)}
+
+
+@pytest.fixture
+def stores():
+    return memory_set()
+
+
+@pytest.fixture
+def root(tmp_path):
+    write_files(tmp_path / "root", FILES)
+    return tmp_path / "root"
+
+
+@pytest.fixture
+def allowed(monkeypatch):
+    """The limit on inotify watches, in a list. fanotify is refused."""
+    limit, used, add, remove = [16], set(), INotify.add_watch, INotify.rm_watch
+
+    def add_watch(self, path, mask):
+        if (found := add(self, path, mask)) not in used and len(used) >= limit[0]:
+            remove(self, found)
+            raise OSError(errno.ENOSPC, "No space left on device")
+        used.add(found)
+        return found
+
+    monkeypatch.setattr(INotify, "add_watch", add_watch)
+    monkeypatch.setattr(INotify, "rm_watch", lambda self, found: (used.discard(found), remove(self, found)))
+    monkeypatch.setattr(marks.Marks, "add", lambda *_: False)
+    monkeypatch.setattr(watch, "watch_limit", lambda: WatchLimit(limit[0]))
+    return limit
+
+
+async def test_fanotify_sees_old_new_and_moved_folders(stores, root, tmp_path, fanotify):
+    write_files(tmp_path, {"outside/inner/file": b"1"})
+    async with keeping(stores, root) as running:
+        assert (running.keeper.status().has_fanotify, running.keeper.status().watches) == (True, 1)
+        write_files(tmp_path, {"outside/inner/file": b"2"})
+        await running.commit()
+        (tmp_path / "outside").rename(root / "in")
+        (root / "1").rename(root / "moved")
+        await running.commit()
+        written = dict.fromkeys(("0/a/b/file", "in/inner/file", "moved/a/b/file", "2/a/new/file"), b"3")
+        write_files(root, written)
+        assert (await stored_contents(stores, await running.commit())).items() >= written.items()
+
+
+async def test_fanotify_sees_a_disk_that_is_mounted_later(stores, root, mounts, fanotify):
+    (root / "disk").mkdir()
+    async with keeping(stores, root) as running:
+        mounts.new_disk(root / "disk")
+        for content in (b"1", b"2"):
+            write_files(root, {"disk/a/file": content})
+            assert (await stored_contents(stores, await running.commit()))["disk/a/file"] == content
+
+
+async def test_commits_wait_for_a_short_scan(stores, root, allowed):
+    async with keeping(stores, root) as running:
+        write_files(root, written := dict.fromkeys(FILES, b"2"))
+        assert await stored_contents(stores, await running.commit()) == written
+        assert not running.problems
+        assert "sysctl -w fs.inotify.max_user_watches=16384" in running.keeper.status().notes[0]
+
+
+async def test_a_long_scan_is_a_gap_until_the_limit_is_raised(stores, root, allowed, monkeypatch):
+    monkeypatch.setattr(watch, "_SHORT_SCAN", 2)
+    monkeypatch.setattr(observer, "_BLIND_PAUSE", 0)
+    async with keeping(stores, root, scan_s=3600) as running:
+        assert "too-few-watches" in running.problems
+        before = running.send_wal()
+        write_files(root, {"7/a/b/file": b"deep", "7/new/folder/file": b"new"})
+        found = await stored_contents(stores, moment := await running.commit())
+        assert (found["7/a/b/file"], found["7/new/folder/file"]) == (b"1", b"new")
+        assert "too few inotify watches" in (await doubts(stores, moment)).notes[0]
+        async with open_catalogue(stores.another()) as catalogue:
+            assert all(each.up_to < before for each in catalogue.summary.completeness.values())
+        allowed[0] = 1000
+        running.keeper._observer.scan_soon()
+        await running.until(lambda: not running.problems, "the end of the gap")
+        await running.idle()
+        assert (await stored_contents(stores))["7/a/b/file"] == b"deep"
+        write_files(root, written := dict.fromkeys(FILES, os.urandom(4)))
+        assert (await stored_contents(stores, await running.commit())).items() >= written.items()
+
+
+async def test_the_agent_says_that_the_limit_is_near(stores, root, allowed):
+    allowed[0] = 30
+    async with keeping(stores, root) as running:
+        assert "most of the 30 inotify watches" in running.keeper.status().notes[0]
