@@ -243,8 +243,8 @@ class Watch:
         """Interpret the events of a path. Of several, a close counts: the file is read after all of them."""
         if self._folder.excluded(path):
             return []
-        if mask & _RENAMED:
-            self._files.remove(path, deep=bool(mask & _IS_FOLDER))
+        if mask & _RENAMED:  # a deleted folder was empty
+            self._files.remove(path, deep=bool(mask & _IS_FOLDER and mask & _RENAMED & ~flags.DELETE))
         if mask & (flags.UNMOUNT | flags.Q_OVERFLOW) or (mask & _ITSELF and not path):
             return [(path, Happened.TREE)]
         if mask & _IS_FOLDER and mask & (_CLOSED | flags.CREATE):

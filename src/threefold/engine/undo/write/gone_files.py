@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
+from threefold.engine.files.folder import followed_folders
 from threefold.engine.files.in_place import live_root, version_at, with_folders
 from threefold.engine.files.referenced_set import ReferencedSet
 from threefold.engine.files.references import Fault, Folder, Reference
@@ -79,7 +80,7 @@ class GoneFiles:
         if not references:
             return
         self.progress.step("check-files", f"looking for the rows' files in {files.name}")
-        folder = Folder(live_root(files))
+        folder = Folder(live_root(files), follow=files.follow)
         states |= await asyncio.to_thread(_faulty, folder, references)
         if not (gone := [each for each, state in states.items() if state is FileState.LOST]):
             return
@@ -96,7 +97,8 @@ class GoneFiles:
             if not (restore and versions):
                 return
             chosen = as_tree(with_folders(catalogue, moment, versions))
-            done = await restore_files(files.stores, catalogue, chosen, folder.root, self.progress)
+            links = followed_folders(folder.root, files.follow)
+            done = await restore_files(files.stores, catalogue, chosen, folder.root, self.progress, links=links)
         for note in done.notes():
             self.progress.note(note)
         if done.failed.count:
