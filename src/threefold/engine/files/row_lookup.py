@@ -77,14 +77,16 @@ class RowLookup:
 
     async def run(self) -> None:
         """Runs until it is cancelled, and raises no error."""
+        await self._clock.sleep(self._pace.poll_s)
+        await self.look(references=False)  # the other check is short, and its result belongs to the first status
         await self._clock.sleep(self._pace.first_s)
         while True:
             await self._clock.sleep(await self.look())
 
-    async def look(self) -> float:
+    async def look(self, *, references: bool = True) -> float:
         """Make each check once, and return the seconds until the next time."""
         checks = {_ELSEWHERE: self._check_application} if self._rows.for_application else {}
-        checks |= {_WITHOUT_FILES: self._check_references} if self._rows.references else {}
+        checks |= {_WITHOUT_FILES: self._check_references} if references and self._rows.references else {}
         self._query_s, is_settled = 0.0, True
         for what, check in checks.items():
             try:
