@@ -192,7 +192,7 @@ async def check_query(
     name: str, query: str, dsn: str, database: str, root: Path | None, follow: tuple[str, ...] = ()
 ) -> PreflightFinding:
     """Run the reference query on the primary. With ``root``, look for the files of its first rows there."""
-    title = f"references of {name}"
+    title, folder = f"references of {name}", None if root is None else Folder(root, follow=follow)
     try:
         dsn = await primary_dsn(dsn)
     except ThreefoldError as error:
@@ -201,9 +201,7 @@ async def check_query(
         conninfo = checked_conninfo(dsn, dbname=database, application_name="threefold check")
         async with await psycopg.AsyncConnection.connect(conninfo, autocommit=True, prepare_threshold=None) as link:
             with deadline(link.pgconn.socket, _TIMEOUT_S):
-                return PreflightFinding(
-                    title, *await _run_query(link, name, query, root and Folder(root, follow=follow))
-                )
+                return PreflightFinding(title, *await _run_query(link, name, query, folder))
     except psycopg.Error as error:
         detail = f"cannot open database {database}: {server_errors.one_line(str(error))}"
         return PreflightFinding(title, Level.WARNING, detail, "check `database` in [[files]], and pg_hba.conf")
