@@ -1,6 +1,6 @@
 """`python -m bench.files`: measures the protection of an application's files, and compares each ratio with its target.
 
-The methods are in files_commits.py and files_copy.py.
+The methods are in files_commits.py, files_burden.py and files_copy.py.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from bench import files_commits, files_copy
+from bench import files_burden, files_commits, files_copy
 from bench.machine import machine
 from threefold.kernel.errors import NotFound
 
@@ -20,6 +20,8 @@ _PARTS: dict[str, Callable[[argparse.Namespace], dict[Any, Any]]] = {
     "throughput": lambda given: files_commits.throughput(given.dir, given.clients, given.rounds, given.seconds),
     "latency": lambda given: files_commits.latency(given.dir, given.rounds * given.seconds),
     "idle": lambda given: files_commits.idle(given.dir, given.idle),
+    "log": lambda given: files_burden.busy_log(given.dir, given.log, given.rounds * given.seconds),
+    "folders": lambda given: files_burden.many_folders(given.dir, given.files, given.rounds * given.seconds),
     "copy": lambda given: files_copy.compare(given.dir, given.files, given.megabytes, given.rounds),
     "restart": lambda given: files_copy.restarts(given.dir, given.many),
 }
@@ -27,6 +29,8 @@ _HEADS = {
     "throughput": "clients | TPS without the agent | with it",
     "latency": "| p50 ms of a plain commit | with a file of 100 kB",
     "idle": "| seconds | requests | % of a core | peak MB",
+    "log": "| p50 ms of a commit without the log | with it | peak MB",
+    "folders": "| p50 ms of a commit without the attachments | with them | peak MB",
     "copy": "| first copy: seconds | CPU s | peak MB | restore: seconds | CPU s | peak MB",
     "restart": "| seconds until it confirms | until all is stored | CPU s | peak MB",
 }
@@ -39,7 +43,8 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=5, help="length of a measurement of commits; default: 5")
     parser.add_argument("--clients", type=int, nargs="+", default=[1, 8, 32], help="for throughput; default: 1 8 32")
     parser.add_argument("--idle", type=float, default=120, help="seconds for idle; default: 120")
-    parser.add_argument("--files", type=int, default=100_000, help="number of files for copy; default: 100000")
+    parser.add_argument("--files", type=int, default=100_000, help="for copy and folders; default: 100000")
+    parser.add_argument("--log", type=float, default=50, help="megabytes of the file for log; default: 50")
     parser.add_argument("--megabytes", type=float, default=5000, help="their total size; default: 5000")
     parser.add_argument("--many", type=int, default=1_000_000, help="number of files for restart; default: 1000000")
     parser.add_argument("--dir", type=Path, help="a folder on the disk to measure; copy needs 5 times the files' size")
@@ -64,6 +69,9 @@ def _results(found: dict[str, Any]) -> Iterator[tuple[str, float, str]]:
         yield f"tps_with_agent_{clients}_clients", tps["with"] / tps["without"], "at least 0.9"
     if times := found.get("latency"):
         yield "time_of_commit_with_file", times["file"] / times["plain"], "at most 2"
+    for part in ("log", "folders"):
+        if times := found.get(part):
+            yield f"time_of_commit_with_{part}", times["with"] / times["without"], "at most 1.5"
     if idle := found.get("idle"):
         yield "idle_requests", idle["requests"], "0"
     if copy := found.get("copy"):
@@ -77,7 +85,7 @@ def _results(found: dict[str, Any]) -> Iterator[tuple[str, float, str]]:
 def _show(found: dict[str, Any]) -> None:
     print("; ".join(f"{name}: {value}" for name, value in found["machine"].items()))
     for part in (part for part in _HEADS if part in found):
-        rows = {part: found[part]} if part in {"latency", "idle"} else found[part]
+        rows = {part: found[part]} if part in {"latency", "idle", "log", "folders"} else found[part]
         print(f"\n| {_HEADS[part]} |\n|---|{'--:|' * _HEADS[part].count('|')}")
         for name, figures in rows.items():
             print(f"| {name} | {' | '.join(f'{value:.1f}' for value in figures.values())} |")
