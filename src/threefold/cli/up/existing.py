@@ -389,8 +389,9 @@ class _Protection:
         while True:
             async with open_for_status(self._home.settings, None) as parts:
                 status = await read_status(parts, used_s=0)
-            assessment = status.protection.assessment
-            protected += assessment.protected  # also if degraded, as by a store that is a moment late
+            assessment, of_database = status.protection.assessment, status.protection.database
+            if of_database and of_database.protected and all(each.is_settled for each in status.protection.files):
+                protected += 1  # also if degraded, as by a store that is a moment late, or by a gap in the files
             is_settled = protected >= _DEGRADED_MEASUREMENTS or (assessment.protected and not assessment.reasons)
             if not settle or is_settled or self._clock.monotonic() > deadline:
                 return status

@@ -37,6 +37,9 @@ class Cause(StrEnum):
     FOLLOWS = "follows"  # commits cannot wait for the set
 
 
+_AFTER_A_START: Final = frozenset({*Cause, FilesProblemKind.FAILING}) - {Cause.FOLLOWS}
+
+
 @dataclass(frozen=True, slots=True)
 class WantedSet:
     """A set in the settings. ``waits``: commits are meant to wait for it."""
@@ -70,6 +73,11 @@ class SetCondition:
     def lossless(self) -> bool:
         """Whether each file that was closed before a confirmed commit is on two stores."""
         return self.rpo_s == 0
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the set has no fault of the kinds that are usual for a moment after a start."""
+        return _AFTER_A_START.isdisjoint(self.faults)
 
 
 def assess_files(
