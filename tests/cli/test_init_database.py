@@ -22,6 +22,7 @@ from psycopg.conninfo import conninfo_to_dict
 from tests.support.docs.terminal import TIMEOUT_S
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, Cluster, cluster
+from threefold.assembly.local.init_database import samples
 from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
@@ -139,7 +140,7 @@ def test_a_file_of_another_size_proves_nothing(primary: Cluster, run: Init, file
     (files / "2026/12/a.pdf").write_text("longer")
     result, _ = run(_as_app(primary), files=[str(files)])
     assert "1 with another size" in result["warnings"][0]
-    assert "attachments" in result["unprotected"]
+    assert "attachments" not in result["unprotected"]
 
 
 def test_rows_in_a_bucket_and_a_folder_without_rows_have_warnings(
@@ -160,6 +161,12 @@ def test_rows_in_a_bucket_and_a_folder_without_rows_have_warnings(
     assert "storage" in result["unprotected"]
     assert "does not wait for such a file" in result["files"][0]["limit"]
     assert '# references = "SELECT' in (settings.folder / "threefold.toml").read_text()
+
+
+def test_a_slow_query_still_gives_its_first_rows(primary: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(samples, "_STATEMENT_MS", 1000)
+    query = "SELECT n::text AS path FROM generate_series(1, 999) n WHERE n < 300 OR pg_sleep(n) IS NULL"
+    assert len(asyncio.run(samples.references(primary.dsn(), "shop", "scans", query))) == 200
 
 
 def test_a_query_is_kept_if_the_login_may_not_run_it(primary: Cluster, run: Init, files: Path) -> None:

@@ -233,7 +233,7 @@ class Administrator:
                     raise Refused(f"the role {role} is kept, because it {' and '.join(reasons)}", hint=hint)
                 for row in await _rows(connection, _OTHER_DATABASES, role):
                     await self._revoke_all(primary, row["datname"])
-                await _rows(connection, "BEGIN")  # a role that cannot be dropped keeps its rights here
+                await _rows(connection, "BEGIN")  # a role that cannot be dropped keeps its rights on functions
                 await self._apply(connection, [f"DROP {what} {identifier(role)};" for what in ("OWNED BY", "ROLE")])
                 await _rows(connection, "COMMIT")
             await self._remove_rules(connection, role)

@@ -255,12 +255,20 @@ class FileChoice:
     def _compare(self, part: Part, lookup: Lookup) -> str:
         if not part.sample:
             part.doubtful = True
-            why = "no row refers to a file in it" if part.sample == [] else "the query was not tried with this login"
+            why = (
+                "no row refers to a file in it"
+                if part.sample == []
+                else "the query was not tried with this login, or took too long"
+            )
             return f"{why}, so nothing proves that {part.path} is the right folder"
         folder = lookup.folder_for(part.sample)
         found = compare(folder, part.sample)
         present = found.references - found.faults.total()
-        part.follow, part.doubtful, part.is_refuted = folder.follow, bool(found.faults), not present
+        part.follow, part.doubtful, part.is_refuted = (
+            folder.follow,
+            bool(found.faults),
+            not lookup.count_present(part.sample),
+        )
         text = f"has {present} of the {plural(found.references, 'file')} in a sample of the rows"
         faults = ", ".join(f"{number:,} {fault}" for fault, number in found.faults.most_common())
         return f"{text} ({faults}); a drill fails on each of the others" if faults else text

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 import psycopg
 
@@ -20,6 +20,7 @@ from threefold.postgres.sql import read_only_session
 
 _SAMPLE_ROWS: Final = 200
 _TIMEOUT_S: Final = 12
+_STATEMENT_MS: Final = 5000  # otherwise the server goes on with a query after its connection has ended
 _MIN_SHARE: Final = 0.9  # of a column's values that name a file; a few files can have been lost long ago
 _TEXT_COLUMNS: Final = """
 SELECT c.oid::regclass::text AS name, array_agg(quote_ident(attname) ORDER BY attnum) AS columns
@@ -33,7 +34,7 @@ GROUP BY 1 ORDER BY 1"""
 async def references(dsn: str, database: str, name: str, query: str, below: Sequence[bytes] = ()) -> list[Reference]:
     """Read the first and the last rows of a reference query as a drill does; with ``below``, those of each such path.
 
-    Raises Refused if the query is wrong, BadInput if it is denied, Unavailable.
+    Raises Refused if the query is wrong, BadInput if it is denied or too slow, Unavailable.
     """
     conninfo = checked_conninfo(
         await primary_dsn(dsn), dbname=database, application_name="threefold init", connect_timeout=str(_TIMEOUT_S)
@@ -44,18 +45,27 @@ async def references(dsn: str, database: str, name: str, query: str, below: Sequ
             with deadline(link.pgconn.socket, _TIMEOUT_S):
                 async with read_only(link, name):
                     await link.execute("SET LOCAL search_path = pg_catalog")
+                    await link.execute(f"SET LOCAL statement_timeout = {_STATEMENT_MS}")
                     rows = await normalised(link, name, query)
                     for each in _selections(rows, below):
-                        found += [row async for batch in batches(link, f"{each} LIMIT {_SAMPLE_ROWS}") for row in batch]
+                        found += await _rows_of(link, each, is_needed=not found)
     except psycopg.Error as error:
         raise server_errors.of_connection(error) from None
     except TimeoutError:
         raise Unavailable(f"the database did not answer within {_TIMEOUT_S} s") from None
     except BadInput as error:
-        if isinstance(error.__cause__, psycopg.errors.InsufficientPrivilege):
+        if isinstance(error.__cause__, psycopg.errors.InsufficientPrivilege | psycopg.errors.QueryCanceled):
             raise
         raise Refused(error.message) from None
     return list(dict.fromkeys(found))
+
+
+async def _rows_of(link: psycopg.AsyncConnection[Any], selection: str, *, is_needed: bool) -> list[Reference]:
+    """Read one sample. On a large table, one that is not needed is left out when it takes too long."""
+    with suppress(*() if is_needed else [psycopg.errors.QueryCanceled]):
+        async with link.transaction():
+            return [row async for batch in batches(link, f"{selection} LIMIT {_SAMPLE_ROWS}") for row in batch]
+    return []
 
 
 def _selections(rows: str, below: Sequence[bytes]) -> list[str]:
