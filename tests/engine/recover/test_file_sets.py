@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from tests.support.storage.files import write_files
-from tests.support.storage.written_versions import BEGAN, FOLDER, MTIME_NS, Content, WrittenSet, found_in
+from tests.support.storage.written_versions import BEGAN, FOLDER, MTIME_NS, Content, Link, WrittenSet, found_in
 from threefold.cli.recover.files import FilesOutcome
 from threefold.engine.eject.file_sets import export_sets
 from threefold.engine.eject.readme import _files_section
@@ -95,6 +95,16 @@ async def test_reuse_keeps_equal_files_and_sets_the_others_aside(written: Writte
     assert found_in(aside / "docs") == {b"": FOLDER, b"b": b"SECOND", b"new": FOLDER, b"new/c": b"later"}
     assert (aside / "a-key/key").read_bytes() == b"newer"
     assert sets["docs"].notes == [f"moved 2 later or different files to {aside}/docs"]
+
+
+async def test_reuse_leaves_the_target_of_a_link_that_was_not_followed_then(
+    written: WrittenSet, tmp_path: Path
+) -> None:
+    write_files(tmp_path, {"disk/contract": b"never stored", "live/a": b"first"})
+    (tmp_path / "live/2026").symlink_to(tmp_path / "disk")
+    await written.store({b"2026": Link(bytes(tmp_path / "disk"))})
+    await _recover(written, tmp_path, production=True, reuse=Reuse({"docs": []}, tmp_path), follow={"docs": ["2026"]})
+    assert (tmp_path / "live/2026/contract").read_bytes() == b"never stored"
 
 
 @pytest.mark.parametrize("why", ["that the stores lack", "no [[files]] table", "or the settings"])

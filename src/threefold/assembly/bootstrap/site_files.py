@@ -53,7 +53,8 @@ def _copy_of(parts: Components, site: Site, files: FileSet, progress: Progress, 
 
     path = Path(path_at(parts.settings, site, files))
     excluded = excluding(all_excluded(parts.settings, files, path))
-    place = CopyPlace(path, files_folder(site), excluded, _conflict(parts.settings, site, files), files.follow)
+    refusal, neighbour = _conflict(parts.settings, site, files), _neighbour(parts.settings, site, files)
+    place = CopyPlace(path, files_folder(site), excluded, refusal, files.follow, neighbour)
     return FilesCopy(set_stores(parts, files.name, progress.note), place, newest, progress, report)
 
 
@@ -66,14 +67,19 @@ def _conflict(settings: Settings, site: Site, files: FileSet) -> BadInput | None
         return BadInput(
             f"{path} contains {inner}, which a copy must not change", hint=f"add it to `exclude` of {files.name}"
         )
-    one, other = settings.sites()
-    same_host = one.listen.rpartition(":")[0] == other.listen.rpartition(":")[0]
-    if same_host and files.recovery_path and path_at(settings, one, files) == path_at(settings, other, files):
+    if files.recovery_path and _neighbour(settings, site, files) == Path(path):
         return BadInput(
             f"both sites are on one host and have the path {path}",
             hint='name another recovery_path in [[files]], or set on_failover = "shared"',
         )
     return None
+
+
+def _neighbour(settings: Settings, site: Site, files: FileSet) -> Path | None:
+    """The set's path at the other site, if both sites are on one host."""
+    other = next(each for each in settings.sites() if each.name != site.name)
+    is_same_host = site.listen.rpartition(":")[0] == other.listen.rpartition(":")[0]
+    return Path(path_at(settings, other, files)) if is_same_host else None
 
 
 def _in_use_below(settings: Settings, site: Site, files: FileSet) -> Path | None:

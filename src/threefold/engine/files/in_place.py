@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from datetime import datetime
 from pathlib import Path
 
@@ -31,6 +31,12 @@ def version_at(catalogue: Catalogue, moment: Moment, path: bytes) -> Version | N
     """The path's version at the moment, or its last one before."""
     first = next(catalogue.select(moment, under=path, deleted=True), None)
     return first.version if first and first.version.path == path else None
+
+
+def stored_as_folders(catalogue: Catalogue, moment: Moment, links: Collection[bytes]) -> frozenset[bytes]:
+    """Those of the followed links whose targets the moment has. A restore must leave the other targets alone."""
+    found = (next(catalogue.select(moment, under=link), None) for link in links)
+    return frozenset(links) & {each.version.path for each in found if each and each.version.kind is Kind.FOLDER}
 
 
 def with_folders(catalogue: Catalogue, moment: Moment, versions: Mapping[bytes, Version]) -> Iterator[Chosen]:

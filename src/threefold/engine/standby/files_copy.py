@@ -11,7 +11,7 @@ import asyncio
 import json
 import os
 import pwd
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from enum import StrEnum
@@ -23,6 +23,7 @@ from typing import Any, Final
 
 from threefold.engine.files.doubts import gap_notes
 from threefold.engine.files.folder import followed_folders
+from threefold.engine.files.in_place import stored_as_folders
 from threefold.engine.files.restore import Existing, Restored, lack_of_room, restore_files, sync_files
 from threefold.engine.files.restore_result import unstored_lines
 from threefold.engine.files.restore_room import free_bytes
@@ -68,13 +69,17 @@ class CopyState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class CopyPlace:
-    """``folder``: has the marker, and the files that were set aside. ``refusal``: why ``path`` cannot be a copy."""
+    """``folder``: has the marker, and the files that were set aside. ``refusal``: why ``path`` cannot be a copy.
+
+    ``follow``: the set's setting. ``neighbour``: the set's path at the other site, if that is on this host.
+    """
 
     path: Path
     folder: Path
     excluded: Excluded
     refusal: ThreefoldError | None = None
-    follow: Sequence[str] = ()  # the set's setting: a former primary keeps its links
+    follow: Sequence[str] = ()
+    neighbour: Path | None = None
 
 
 def marker_of(folder: Path, name: str) -> Path:
@@ -110,6 +115,7 @@ class FilesCopy:
         self._updated_at: float | None = None
         self._compared_at = self._synced_at = -inf
         self._unsynced = False
+        self._links = frozenset[bytes]()  # through which the last update has written
         self._failed: list[str] = []
         self._error: ThreefoldError | None = None
         self._full: tuple[Unavailable, int] | None = None  # files did not fit; with the free space after that
@@ -130,10 +136,6 @@ class FilesCopy:
     def _root(self) -> Path:
         """A link at the set's path is followed."""
         return Path(os.path.realpath(self._place.path))
-
-    @property
-    def _links(self) -> frozenset[bytes]:
-        return followed_folders(self._root, self._place.follow)
 
     @property
     def _is_in_own_folder(self) -> bool:
@@ -234,7 +236,7 @@ class FilesCopy:
     async def _write(self, catalogue: Catalogue, moment: Moment, paths: Collection[bytes]) -> None:
         self._synced_ns()
         self._unsynced, root, wanted = True, self._root, await _versions_at(catalogue, moment, paths)
-        chosen = [each for each in wanted if each.kind]
+        chosen, self._links = [each for each in wanted if each.kind], self._links_at(catalogue, moment)
         await self._sweep(catalogue, moment, entries_at(root, wanted, self._place.excluded, self._links), chosen)
         restored = await restore_files(
             self._stores,
@@ -257,7 +259,7 @@ class FilesCopy:
         root, trusted = self._root, self._synced_ns()
         if self.state is not CopyState.CURRENT and self._error is None:
             self.state = CopyState.COPYING
-        self._unsynced = True
+        self._unsynced, self._links = True, self._links_at(catalogue, moment)
         entries = entries_below(os.fsencode(root), b"", self._place.excluded, self._links)
         chosen = (each.version for each in catalogue.select(moment))
         await self._sweep(catalogue, moment, entries, chosen, first=not trusted)
@@ -281,6 +283,29 @@ class FilesCopy:
         if self._is_in_own_folder:
             self._check_access(root, first=not trusted)
         return restored
+
+    def _links_at(self, catalogue: Catalogue, moment: Moment) -> frozenset[bytes]:
+        """The links to write through: those that a former primary had. A restored link can lead to live files.
+
+        Raises Refused if such a link leads nowhere, because its files would otherwise fill the disk of the set's root.
+        """
+        recorded, root = (self._read_marker() or {}).get("links", {}), self._root
+        own = [name for name, target in _link_targets(root, self._place.follow).items() if recorded.get(name) == target]
+        links = stored_as_folders(catalogue, moment, [os.fsencode(each) for each in own])
+        if unusable := links - followed_folders(root, own):
+            raise Refused(
+                f"the link {root / os.fsdecode(min(unusable))} leads to no folder of its owner",
+                hint="mount its volume; or delete the link, and the copy gets a folder in its place",
+            )
+        return links
+
+    def _own_links(self) -> dict[str, str]:
+        """The followed links in the folder, without those whose target the other site uses too."""
+        other, found = self._place.neighbour, _link_targets(self._root, self._place.follow)
+        shared = {
+            each for each in found if other and os.path.realpath(other / each) == os.path.realpath(self._root / each)
+        }
+        return {name: target for name, target in found.items() if name not in shared}
 
     def _check_access(self, root: Path, *, first: bool) -> None:
         if not _admit_application(root):
@@ -327,13 +352,13 @@ class FilesCopy:
     def claim(self) -> None:
         """Make the folder a copy, whatever it contains. All of it is read once. Raises BadInput, Unavailable."""
         if self._place.refusal is None and self._read_marker() is None:
-            self._write_marker(0)
+            self._write_marker(0, self._own_links())
 
     def _synced_ns(self) -> int:
         """Claims an empty folder. Raises Refused for any other that is not a copy."""
-        synced_ns, path = self._read_marker(), self._place.path
-        if synced_ns is not None:
-            return synced_ns
+        marker, path = self._read_marker(), self._place.path
+        if marker is not None:
+            return int(marker["synced_ns"])
         with disk_errors(path):
             used = any(each.name != "lost+found" for each in path.iterdir()) if path.is_dir() else path.exists()
         if used:
@@ -342,25 +367,27 @@ class FilesCopy:
                 hint="if the application no longer uses it: `threefold standby --rebuild` makes it one, and sets aside "
                 'what the stores lack; if both sites share it: on_failover = "shared" in [[files]]',
             )
-        self._write_marker(0)
+        self._write_marker(0, {})
         return 0
 
-    def _read_marker(self) -> int | None:
+    def _read_marker(self) -> dict[str, Any] | None:
         with disk_errors(self._marker), suppress(FileNotFoundError, ValueError, KeyError):
             marker = json.loads(self._marker.read_text())
-            return int(marker["synced_ns"]) if marker["path"] == str(self._place.path) else None
+            return marker | {"synced_ns": int(marker["synced_ns"])} if marker["path"] == str(self._place.path) else None
         return None
 
-    def _write_marker(self, synced_ns: int) -> None:
+    def _write_marker(self, synced_ns: int, links: Mapping[str, str]) -> None:
+        """``links``: the targets of the links that the folder had when it became a copy."""
+        content = json.dumps({"path": str(self._place.path), "synced_ns": synced_ns, "links": links})
         with disk_errors(self._marker):
             mode = 0o700 if self._is_in_own_folder else 0o777  # a private parent folder may protect the original
             self._marker.parent.mkdir(mode=mode, parents=True, exist_ok=True)
-            write_durably(self._marker, json.dumps({"path": str(self._place.path), "synced_ns": synced_ns}))
+            write_durably(self._marker, content)
 
     async def _sync(self) -> None:
         until_ns = microseconds(self._clock.now()) * 1000 - _CTIME_LAG_NS
         await sync_files(self._root, self._links)
-        self._write_marker(until_ns)
+        self._write_marker(until_ns, (self._read_marker() or {}).get("links", {}))
         self._unsynced, self._synced_at = False, self._clock.monotonic()
 
     # --- a switch to this site ---
@@ -392,6 +419,15 @@ class FilesCopy:
     async def close(self) -> None:
         self._catalogue = self._moment = None
         await self._opened.aclose()
+
+
+def _link_targets(root: Path, names: Iterable[str]) -> dict[str, str]:
+    """The text of each of these paths that is a link."""
+    found = {}
+    for name in names:
+        with suppress(OSError):
+            found[name] = str((root / name).readlink())
+    return found
 
 
 def _admit_application(path: Path) -> bool:

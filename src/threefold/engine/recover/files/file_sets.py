@@ -22,6 +22,7 @@ from typing import Any, Final
 
 from threefold.engine.files.doubts import Doubts, doubts_of
 from threefold.engine.files.folder import followed_folders
+from threefold.engine.files.in_place import stored_as_folders
 from threefold.engine.files.mounts import mounted_within
 from threefold.engine.files.restore import Existing, Restored, restore_files
 from threefold.engine.files.retired import began_us, retired_sets
@@ -295,7 +296,7 @@ class _FilesRecovery:
                 aside=aside,
                 recovered=datetime.fromisoformat(self._marker["finished_at"]),
                 progress=self._progress,
-                links=self._links(found, root),
+                links=self._links(found, root, catalogue),
             )
         if moved:
             kind = "different file" if merged else "later or different file"
@@ -328,7 +329,7 @@ class _FilesRecovery:
             trusted_before_ns=microseconds(self._now) * 1000 if found.name in self._compared else 0,
             owners=self._request.owners or self._request.configured_owners.get(found.name),
             all_must_fit=False,
-            links=self._links(found, found.into),
+            links=self._links(found, found.into, catalogue),
         )
         found.doubts = await asyncio.to_thread(doubts_of, catalogue, self._moment, restored=found.restored.files)
         found.notes += [*found.restored.notes(has_option=True), *(_exposure(found.into) if new_parent else ())]
@@ -336,12 +337,13 @@ class _FilesRecovery:
             self._record["done"].append(str(found.into))
             self._save(self._record)
 
-    def _links(self, found: RecoveredSet, root: Path) -> frozenset[bytes]:
+    def _links(self, found: RecoveredSet, root: Path, catalogue: Catalogue) -> frozenset[bytes]:
         """The followed links that the application's own folder still has. A restored link is not among them."""
         is_own = str(found.into) == found.original and (
             self._request.reuse or str(found.into) in self._record["merged"]
         )
-        return followed_folders(root, self._request.follow.get(found.name, ())) if is_own else frozenset()
+        links = followed_folders(root, self._request.follow.get(found.name, ()) if is_own else ())
+        return stored_as_folders(catalogue, self._moment, links)
 
     def finish(self, sets: Sequence[RecoveredSet]) -> None:
         """As root, give a private folder that has only the sets to their owner, so that the application can use it."""
