@@ -2,12 +2,16 @@
 
 import errno
 import os
+import select
+from contextlib import closing
 
 import pytest
 from inotify_simple import INotify
 
 from tests.support.storage.files import doubts, keeping, memory_set, stored_contents, write_files
+from tests.support.waiting import until
 from threefold.engine.files import marks, observer, watch
+from threefold.engine.files.folder import Folder
 from threefold.engine.files.watch_limit import WatchLimit
 from threefold.storage.files.catalogue import open_catalogue
 
@@ -100,3 +104,40 @@ async def test_the_agent_says_that_the_limit_is_near(stores, root, allowed):
     allowed[0] = 30
     async with keeping(stores, root) as running:
         assert "most of the 30 inotify watches" in running.keeper.status().notes[0]
+
+
+async def test_a_folder_without_a_watch_is_scanned_without_a_commit(stores, root, allowed, monkeypatch):
+    monkeypatch.setattr(observer, "_BLIND_S", 0.1)
+    async with keeping(stores, root) as running:
+        write_files(root, written := dict.fromkeys(FILES, b"after the row"))
+
+        async def is_stored():
+            return await stored_contents(stores) == written
+
+        await until(is_stored, "the files in the stores")
+        monkeypatch.setattr(observer, "_BLIND_S", 3600)
+        await running.commit()
+        write_files(root, written := dict.fromkeys(FILES, b"before the stop"))
+        await running.keeper.record_stop()
+    assert await stored_contents(stores) == written
+
+
+@pytest.mark.parametrize("name", ["0/linked", "7/linked"])
+async def test_commits_wait_for_a_hard_link_without_a_watch(stores, root, tmp_path, allowed, name):
+    write_files(root, {name: b"old"})
+    os.link(root / name, tmp_path / "outside")
+    async with keeping(stores, root) as running:
+        (tmp_path / "outside").write_bytes(b"newer")
+        assert (await stored_contents(stores, await running.commit()))[name] == b"newer"
+
+
+async def test_changes_outside_the_set_wake_the_agent_once_between_two_ticks(root, tmp_path, fanotify):
+    with closing(watching := watch.Watch(folder := Folder(root))):
+        list(folder.walk(b""))
+        write_files(tmp_path, {"outside": b"1"})
+        assert not watching.read()
+        write_files(root, {"7/a/b/file": b"2"})
+        assert not select.select([watching], [], [], 0)[0]
+        assert watching.read() == [(b"7/a/b/file", watch.Happened.CLOSED)]
+        write_files(root, {"7/a/b/file": b"3"})
+        assert select.select([watching], [], [], 0)[0]

@@ -51,6 +51,13 @@ async def test_a_problem_lasts_until_a_running_agent_no_longer_reports_it(world:
     assert sorted(await world.after(90)) == [f"files-agent/{NAME} ended", f"files/media/{kind} ended"]
 
 
+async def test_a_slow_upload_gives_no_alert(world: World) -> None:
+    await _leader(world)
+    await _report(world, problems=(FilesProblem("open-file", "text"),))
+    assert await world.after(55) == []
+    assert await world.after(120) == ["files/media/open-file began"]
+
+
 @pytest.mark.parametrize("of_set", [{"pending_files": 1}, {"pending_files": 1, "first_copy": True}, {"starting": True}])
 async def test_a_backlog_is_a_fault_only_after_the_limit(world: World, of_set: dict[str, Any]) -> None:
     await _leader(world)

@@ -173,7 +173,8 @@ def check_watches(sets: Sequence[tuple[Survey, SetStatus | None]]) -> Iterator[P
     if any(each.kind == FilesProblemKind.TOO_FEW_WATCHES for _, status in sets if status for each in status.problems):
         yield PreflightFinding("inotify", Level.WARNING, f"{detail}, but the agent has got too few", remedy)
     elif not limit.suffices(folders):
-        yield PreflightFinding("inotify", Level.WARNING, f"{detail}: commits do not wait for further folders", remedy)
+        detail += ": commits will not wait for the folders beyond that"
+        yield PreflightFinding("inotify", Level.WARNING, detail, remedy)
     elif not complete:
         remedy = "run this check again while the files agent runs, which counts all folders"
         yield PreflightFinding("inotify", Level.WARNING, f"{detail}: the count was not finished in time", remedy)

@@ -54,14 +54,13 @@ def doubts_of(catalogue: Catalogue, moment: Moment, under: bytes = b"", *, resto
             f"{plural(files - restored, 'file')} were deleted shortly before this moment: at {at} the set had "
             f"{files:,}. To get them:  threefold files restore {catalogue.stores.name} --at '{at}' --into DIR"
         )
-    named, prefix = {each.path for each in catalogue.unstored(moment)}, f"{shown(under)}/"
+    named = {each.path for each in catalogue.unstored(moment)}
     for each in notices:
-        applies = not (each.path and under) or f"{each.path}/".startswith(prefix) or prefix.startswith(f"{each.path}/")
-        if each.kind != NoticeKind.UNSEEN and applies and each.path not in named:
+        if each.kind != NoticeKind.UNSEEN and _applies(each, under) and each.path not in named:
             found.notes.append(f"at this moment: {each.text}{_before_the_link(catalogue, each)}")
     if unseen := [each for each in notices if each.kind == NoticeKind.UNSEEN]:
         found.notes.append(_unseen(catalogue, moment, under, unseen, found.files))
-        holds = _holds_after(catalogue, unseen)
+        holds = (each for each in _holds_after(catalogue, unseen) if _applies(each, under))
         found.notes += [f"at this moment, or soon after: {each.text}" for each in holds if each not in notices]
     summary = catalogue.summary
     if summary.stopped and summary.known_us and (moment.at is None or microseconds(moment.at) > summary.known_us):
@@ -73,6 +72,12 @@ def gap_notes(catalogue: Catalogue, moment: Moment) -> list[str]:
     """Only the gaps of a moment, for the work that follows a planned stop of the agent, or repeats regularly."""
     gaps = (each for each in _notices_at(catalogue, moment) if each.kind not in {NoticeKind.UNSEEN, NoticeKind.SCANNED})
     return [each.text for each in gaps]
+
+
+def _applies(notice: Notice, under: bytes) -> bool:
+    """Whether a notice concerns a path, something below it, or a folder above it."""
+    own, other = f"{notice.path}/", f"{shown(under)}/"
+    return not (notice.path and under) or own.startswith(other) or other.startswith(own)
 
 
 def _before_the_link(catalogue: Catalogue, notice: Notice) -> str:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Collection, Container
 from contextlib import suppress
 from typing import Final
 
 from inotify_simple import INotify, flags
 
+from threefold.engine.files.changes import is_within
 from threefold.engine.files.links import is_below
 
 # With MASK_ADD, a path that has just become a watched folder keeps the events of a folder.
@@ -17,9 +19,13 @@ _MAX_LASTING: Final = 10_000  # the hourly scan finds the changes of further one
 
 
 class FileWatches:
-    """The watch of each path. Of the files that are only new, the latest ones keep theirs. Not thread-safe."""
+    """The watch of each path. Of the files that are only new, the latest ones keep theirs. Not thread-safe.
+
+    ``blind``: the paths that only a scan covers. A file that needs a watch permanently is in it while it has none.
+    """
 
     def __init__(self, inotify: INotify) -> None:
+        self.blind: set[bytes] = set()
         self._inotify = inotify
         self._names: dict[int, set[bytes]] = {}
         self._recent: dict[bytes, int] = {}  # the oldest first
@@ -36,10 +42,13 @@ class FileWatches:
         lasting = lasting or path in self._lasting
         try:
             watch = self._inotify.add_watch(real, _MASK)
-        except OSError:
+        except OSError as error:
+            if lasting and error.errno in {errno.ENOSPC, errno.ENOMEM} and not is_within(path, self.blind):
+                self.blind.add(path)
             return
         if watch in taken:
             return
+        self.blind.discard(path)
         if self._lasting.get(path, self._recent.get(path, watch)) != watch:
             self.remove(path)
         self._recent.pop(path, None)
@@ -69,5 +78,6 @@ class FileWatches:
         """End the least important watch. Returns False if there is none."""
         path = next(iter(self._recent or self._lasting), None)
         if path is not None:
+            self.blind.update([path] if path in self._lasting else [])
             self.remove(path)
         return path is not None

@@ -26,12 +26,12 @@ class FolderWatches:
     """Not thread-safe.
 
     ``paths``: by watch, until the kernel has announced its end. ``blind``: each folder without a watch is one of these,
-    or is below one.
+    or is below one. The set is shared with the watches of files.
     """
 
     def __init__(self, inotify: INotify, mask: int, folder: Folder, files: FileWatches) -> None:
         self.paths: dict[int, bytes] = {}
-        self.blind: set[bytes] = set()
+        self.blind = files.blind
         self._inotify = inotify
         self._mask = mask
         self._folder = folder

@@ -153,6 +153,7 @@ class Keeper:
         """Record when the agent ends, so that no earlier moment is in doubt. It gives up after a short time."""
         with suppress(ThreefoldError, TimeoutError):
             async with asyncio.timeout(_STOP_S):
+                self._observer.collect_all()
                 self.received()
                 while self._scanned and (self._round or self._observer.noticed):
                     await self._clock.sleep(_TICK_S / 10)

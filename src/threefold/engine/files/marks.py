@@ -51,6 +51,7 @@ class Marks:
         self._table = Scratch(_SCHEMA)
         self._closing.callback(self._table.close)
         self._queues: dict[int, _Queues] = {}  # by device
+        self._muted: set[int] = set()
         self._is_marked: dict[int, bool] = {}
         self._cached: dict[tuple[int, bytes], bytes | None] = {}  # None: the folder is not in the set
 
@@ -82,10 +83,19 @@ class Marks:
         """Empty the queues. Returns each path with the bits of all its events, whose order is unknown."""
         masks: dict[tuple[bytes, int], int] = {}
         for device, queues in self._queues.items():
-            for path, mask in self._in_the_set(device, chain(queues.changes.read(), queues.writes.read())):
+            changes = list(queues.changes.read())
+            own = list(self._in_the_set(device, chain(changes, queues.writes.read())))
+            self._mute(device, is_foreign=bool(changes) and not own)
+            for path, mask in own:
                 key = path, mask & _IS_FOLDER
                 masks[key] = masks.get(key, 0) | mask
         return [(path, mask) for (path, _), mask in masks.items()]
+
+    def _mute(self, device: int, *, is_foreign: bool) -> None:
+        """After changes of other folders only, let the queue wake nobody until the next commit or tick reads it."""
+        if is_foreign or device in self._muted:
+            self._muted ^= {device}
+            self._poller.modify(self._queues[device].changes, 0 if device in self._muted else select.EPOLLIN)
 
     def _mark(self, device: int, real: bytes) -> bool:
         if device not in self._is_marked:

@@ -27,6 +27,7 @@ _NAMED_OPEN_S: Final = 2.0  # after this, it is a gap; most files are closed soo
 _RETRY_S: Final = 60.0  # for unreadable paths
 _FULL_SCAN_S: Final = 3600.0  # finds the writes without an event, as through a mapping
 _BLIND_PAUSE: Final = 9  # times as long as a scan took, so that the scans for blind folders take a tenth of a core
+_BLIND_S: Final = 1.0  # between two short scans while no WAL arrives
 _PAUSE_AFTER_S: Final = 1.0
 _DOUBT_NS: Final = 2_000_000_000  # the coarsest clock of a file system
 
@@ -106,7 +107,7 @@ class Observer:
         self._open: dict[bytes, _Writes] = {}
         self._collected_us = 0
         self._doubt_ns = 0
-        self._scan_began = 0.0
+        self._scan_began = self._next_blind = 0.0
         self._scan_start = self._scanned_to = _Point(0, 0)  # of the last scan, and of the last finished one
         self._next_scan = self._next_retry = float("inf")
 
@@ -135,6 +136,7 @@ class Observer:
             watch.close()
 
     def pause(self) -> None:
+        self.collect_all()
         self._paused_at = self._clock.monotonic() + _PAUSE_AFTER_S
         if not self._set.waits or self.is_partly_scanned:
             self._request_scan(self.noticed)
@@ -154,9 +156,11 @@ class Observer:
         """Empty the kernel's queue, and only then take over the primary's position."""
         watch, position = self._watch, self._primary.position
         if watch is not None:
-            self._collected_us = self._primary.now_us()
-            events = watch.read()
-            if watch.has_blind and position > self.position:
+            began_us, events = self._primary.now_us(), watch.read()
+            if not watch.has_blind:
+                self._collected_us = began_us
+            elif position > self.position or self._clock.monotonic() >= self._next_blind:
+                self._collected_us, self._next_blind = began_us, self._clock.monotonic() + _BLIND_S
                 events += [(path, Happened.TREE) for path in self._awaited_blind(watch)]
             if events:
                 paused = self._is_paused()
@@ -165,6 +169,11 @@ class Observer:
                 for path, happened in events:
                     self._note(self._held if paused else self.noticed, path, happened, stamp)
         self.position = position
+
+    def collect_all(self) -> None:
+        """Collect, and also look at the folders without a watch, although no WAL has arrived."""
+        self._next_blind = 0.0
+        self.collect()
 
     def tick(self, *, scanning: bool) -> None:
         """Raises ThreefoldError if the set can no longer be watched."""

@@ -95,7 +95,7 @@ class DrilledFiles:
             detail += "; not checked against rows"
         for gap in gaps:
             self.log.show(f"{each.name}: {gap}")
-        detail += f"; its protection had {plural(len(gaps), 'gap')}, which `threefold status` names" * bool(gaps)
+        detail += f"; its protection had {plural(len(gaps), 'gap')} at the recovered moment" * bool(gaps)
         return Check(name, None, f"{detail}; {doubt}") if doubt else Check(name, passed=True, detail=detail)
 
     async def compare(self, each: ReferencedSet, copy: Copy) -> Check | None:

@@ -18,6 +18,7 @@ from threefold.operations.monitoring.slow_facts import Cached
 from threefold.operations.monitoring.stored_facts import StoreAccess
 
 _MAX_INTERVAL_S: Final = 20.0
+_OPEN_S: Final = 60.0  # a slow upload also stays open for a while
 _LAG: Final = "lag"
 _ENDED: Final[dict[str, str]] = {
     _LAG: "their lag is within max_files_lag again",
@@ -51,6 +52,7 @@ class FilesFaults:
         self._max_lag_s = max_lag_s
         self._beacons = {each.standby: Cached[BeaconSeen](clock) for each in sets}
         self._starting_since: dict[str, float] = {}
+        self._open_since: dict[str, float] = {}
 
     async def run(self, leads: Callable[[], bool], access: StoreAccess) -> None:
         async def read(standby: str) -> BeaconSeen | None:
@@ -101,11 +103,15 @@ class FilesFaults:
         conditions, now = assess_files(self.sets, beacons, commits, self._clock.now()), self._clock.monotonic()
         starting = (each.wanted.name for each in conditions if Cause.STARTING in each.faults)
         self._starting_since = {name: self._starting_since.get(name, now) for name in starting}
+        with_open = (each.wanted.name for each in conditions if FilesProblemKind.OPEN_FILE in each.faults)
+        self._open_since = {name: self._open_since.get(name, now) for name in with_open}
         return conditions
 
     def _faults(self, condition: SetCondition) -> dict[str, Reason | None]:
         """By kind. None: the set does not have it. Without the agent's report, only what is present is known."""
         found = {kind: condition.faults.get(kind) for kind in _ENDED} | {_LAG: self._lag(condition)}
+        if self._clock.monotonic() - self._open_since.get(condition.wanted.name, -inf) < _OPEN_S:
+            del found[FilesProblemKind.OPEN_FILE]
         complete = condition.status is not None and Cause.STARTING not in condition.faults
         return {kind: reason for kind, reason in found.items() if reason or complete}
 
