@@ -32,6 +32,7 @@ Connection = psycopg.AsyncConnection[Any]
 _DIGEST_BYTES: Final = {"sha256": 32, "sha1": 20, "md5": 16}  # the first one that a row has is used
 _ALGORITHMS: Final = tuple(_DIGEST_BYTES)
 _COLUMNS_HINT: Final = "return `path`, and optionally `size` and one of `md5`, `sha1`, `sha256`; name columns with AS"
+_ROW_SECURITY_HINT: Final = "row security would hide rows from this role; to let it read all: ALTER ROLE ... BYPASSRLS"
 _BYTEA: Final = 17
 _BATCH_ROWS: Final = 1000
 _MAX_LINKS: Final = 40
@@ -60,6 +61,18 @@ class Reference(NamedTuple):
             if len(digest := base64.b64decode(padded, b"-_", validate=True)) == length:
                 return digest
         return None
+
+
+class QueryName(NamedTuple):
+    """How an error names a query, and its hint if the query is wrong."""
+
+    what: str
+    hint: str
+
+    @classmethod
+    def of_set(cls, name: str) -> QueryName:
+        hint = "correct `references` or `database` in [[files]]: it is one SELECT, which you can try with psql"
+        return cls(f"the query `references` of {name}", hint)
 
 
 class Fault(StrEnum):
@@ -215,9 +228,12 @@ async def check_references(
 
 
 @asynccontextmanager
-async def read_only(connection: Connection, name: str) -> AsyncIterator[None]:
-    """A transaction or a savepoint for the query of a set. Row security raises an error instead of hiding rows."""
-    with _query_errors(name):
+async def read_only(connection: Connection, name: str | QueryName) -> AsyncIterator[None]:
+    """Open a transaction or a savepoint for a query, in which row security raises an error instead of hiding rows.
+
+    ``name`` is that of a set, for its `references`, or describes another query.
+    """
+    with _query_errors(QueryName.of_set(name) if isinstance(name, str) else name):
         async with connection.transaction():
             await connection.execute("SET LOCAL transaction_read_only = on; SET LOCAL row_security = off")
             yield
@@ -270,18 +286,23 @@ async def batches(connection: Connection, rows: str) -> AsyncIterator[list[Refer
     await cursor.execute("CLOSE threefold_references", prepare=False)
 
 
+def is_row_security(error: psycopg.Error) -> bool:
+    """Tell row security from a missing right. Both have the SQLSTATE 42501, and the message may be translated."""
+    return error.diag.source_function == "check_enable_rls"
+
+
 @contextmanager
-def _query_errors(name: str) -> Iterator[None]:
+def _query_errors(name: QueryName) -> Iterator[None]:
     """Only errors about the statement are quoted: the others can contain a value of a row."""
     try:
         yield
     except psycopg.Error as error:
-        what, text = f"the query `references` of {name}", error.diag.message_primary or first_line(error)
+        what, text = name.what, error.diag.message_primary or first_line(error)
         if isinstance(error, psycopg.OperationalError):
             raise Unavailable(f"{what} did not finish: {text}", hint="try again") from error
         if isinstance(error, psycopg.errors.InsufficientPrivilege):
-            raise BadInput(f"{what} is denied: {text}", hint="GRANT SELECT on its tables to this role") from error
+            hint = _ROW_SECURITY_HINT if is_row_security(error) else "GRANT SELECT on its tables to this role"
+            raise BadInput(f"{what} is denied: {text}", hint=hint) from error
         if (error.sqlstate or "")[:2] not in {"0A", "25", "3F", "42"}:
             text = f"{type(error).__name__} in a row"
-        hint = "correct `references` or `database` in [[files]]: it is one SELECT, which you can try with psql"
-        raise BadInput(f"{what} failed: {text}", hint=hint) from error
+        raise BadInput(f"{what} failed: {text}", hint=name.hint) from error
