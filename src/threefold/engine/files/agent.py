@@ -7,6 +7,7 @@ import os
 import socket
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
+from datetime import datetime
 from functools import partial
 from typing import Final
 
@@ -16,7 +17,14 @@ from threefold.engine.files.keeper import Keeper
 from threefold.engine.files.observer import Primary, ProtectedSet
 from threefold.engine.files.primary_link import NameTakenError, PrimaryLink, connect
 from threefold.engine.files.row_lookup import Ready, RowLookup
-from threefold.engine.health.files_beacon import AgentStatus, FilesProblem, FilesProblemKind, SetStatus, write_agent
+from threefold.engine.health.files_beacon import (
+    AgentStatus,
+    FilesProblem,
+    FilesProblemKind,
+    SetStatus,
+    find_agent,
+    write_agent,
+)
 from threefold.kernel.errors import BadInput, Fenced, Refused, ThreefoldError, UnknownMasterKey
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.report import Report, log_event
@@ -113,10 +121,11 @@ class Agent:
 
     def _set_status(self, each: ProtectedSet) -> SetStatus:
         if keeper := self._keepers.get(each.name):
-            lookup = self._lookups.get(each.name)
-            return lookup.added_to(keeper.status()) if lookup else keeper.status()
-        failure = self._conditions[each.name].failure
-        return SetStatus(each.name, each.location, each.waits, starting=True, problems=(failure,) if failure else ())
+            status = keeper.status()
+        else:
+            problems = tuple(filter(None, [self._conditions[each.name].failure]))
+            status = SetStatus(each.name, each.location, each.waits, starting=True, problems=problems)
+        return self._lookups[each.name].added_to(status) if each.name in self._lookups else status
 
     def _ready_for_lookup(self, name: str) -> Ready | None:
         keeper = self._keepers.get(name) if self._link else None
@@ -227,8 +236,9 @@ class Agent:
     async def _publish(self) -> None:
         """The beacon belongs to the agent that has the keepers: another site's agent has the same name."""
         shown = written = None
-        written_at = float("-inf")
+        written_at, is_recalled = float("-inf"), False
         while True:
+            is_recalled = self._primary is not None and (is_recalled or written is not None or await self._recall())
             status, now = self.status(), self._clock.monotonic()
             if status != shown:
                 self._log_changes(shown, status)
@@ -242,6 +252,17 @@ class Agent:
             if self._link is not None:
                 self._link.report_stores(cut_off=urgent and written is not status)
             await self._clock.sleep(_BEACON_POLL_S)
+
+    async def _recall(self) -> bool:
+        """Give the lookups their findings in the previous beacon. Returns whether the stores have answered."""
+        if not self._lookups:
+            return True
+        previous, is_certain = await find_agent(self._stores.stores, self._stores.keyring, self._standby)
+        if previous is not None:
+            for each in previous.sets:
+                if lookup := self._lookups.get(each.name):
+                    lookup.recall(each, datetime.fromisoformat(previous.at))
+        return is_certain
 
     async def _write(self, status: AgentStatus) -> bool:
         dated = replace(status, at=self._clock.now().isoformat(timespec="microseconds"))

@@ -5,31 +5,26 @@ No text has the name of a file: it can identify a customer, and alerts leave the
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
 from typing import Final
 
 from threefold.engine.health.acceptance import accept_hint, is_accepted
-from threefold.engine.health.applications import Application
 from threefold.engine.health.files_beacon import FilesProblem, FilesProblemKind, SetStatus
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.words import plural
 
-_MAX_PLACES: Final = 3
+_MAX_UNCHECKED: Final = timedelta(hours=24)
 
 
 @dataclass(frozen=True, slots=True)
 class RowSource:
-    """Where the rows of a set are. ``path``: the set's path in the settings, with which absolute paths begin.
-
-    ``for_application``: this set reports what concerns the database's application. ``has_bucket``: some set is one.
-    """
+    """Where the rows of a set are. ``path``: the set's path in the settings, with which absolute paths begin."""
 
     database: str
-    references: str = ""
+    references: str
     path: str = ""
-    for_application: bool = True
-    has_bucket: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,27 +64,18 @@ def without_files(name: str, missing: int, accept: Sequence[str]) -> RowFindings
     return RowFindings((FilesProblem(FilesProblemKind.ROWS_WITHOUT_FILES, text, hint),))
 
 
-def of_application(application: Application, elsewhere: Mapping[str, int], accept: Sequence[str]) -> RowFindings:
-    """Describe what an application does with its files. ``elsewhere``: the number of rows for each other place."""
-    name = application.preset.name
-    late = (
-        f"{name} writes a file after the commit of its row, so that commit does not wait for the file, which is "
-        "stored when it is closed"
-    )
-    notes = (late,) if any(each.after_row for each in application.files) else ()
-    if not (rows := sum(elsewhere.values())):
-        return RowFindings(notes=notes)
-    key, places = f"elsewhere:{application.database}", sorted(elsewhere)
-    text = (
-        f"{name} in database {application.database} has {plural(rows, 'file')} in a bucket or at another provider "
-        f"({', '.join(places[:_MAX_PLACES])}{', ...' * (len(places) > _MAX_PLACES)}), where no set protects them"
-    )
+def without_lookup(
+    name: str, error: ThreefoldError, since: datetime, now: datetime, accept: Sequence[str]
+) -> RowFindings:
+    """Say in a note why the lookup fails. After a day that is also a problem, because a loss would go unnoticed."""
+    hint, key = [error.hint] if error.hint else [], f"lookup:{name}"
+    note = "; ".join([f"the files that rows refer to are not looked up in the stores: {error.message}", *hint])
+    if now - since < _MAX_UNCHECKED:
+        return RowFindings(notes=(note,))
+    text = f"the files that rows refer to were not looked up in the stores since {since:%Y-%m-%d %H:%M} UTC"
     if is_accepted(key, accept):
-        return RowFindings(accepted=(text,), notes=notes)
-    hint = f"add a [[files]] table with the bucket as its `path` (docs/howto/protect-files.md); or {accept_hint(key)}"
-    return RowFindings((FilesProblem(FilesProblemKind.ROWS_ELSEWHERE, text, hint),), notes=notes)
-
-
-def after_failure(last: RowFindings, what: str, error: ThreefoldError) -> RowFindings:
-    """Keep the last result, and say in a note why there is no newer one. ``what``: the check that is not made."""
-    return replace(last, notes=(*last.notes, f"{what}: {error.message}" + (f"; {error.hint}" if error.hint else "")))
+        return RowFindings(accepted=(text,), notes=(note,))
+    problem = FilesProblem(
+        FilesProblemKind.LOOKUP_FAILS, f"{text}: {error.message}", "; or ".join([*hint, accept_hint(key)])
+    )
+    return RowFindings((problem,), notes=(note,))

@@ -11,6 +11,8 @@ import asyncio
 import os
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import closing
+from dataclasses import replace
+from datetime import datetime
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -18,8 +20,8 @@ from threefold.engine.files import row_findings
 from threefold.engine.files.folder import Folder
 from threefold.engine.files.observer import ProtectedSet
 from threefold.engine.files.references import Connection
-from threefold.engine.files.row_findings import RowFindings, RowSource
-from threefold.engine.files.row_queries import count_elsewhere, find_application, on_primary, read_paths
+from threefold.engine.files.row_findings import RowSource
+from threefold.engine.files.row_queries import on_primary, read_paths
 from threefold.engine.files.stored import StoredFiles
 from threefold.engine.health.files_beacon import SetStatus
 from threefold.kernel.errors import ThreefoldError
@@ -30,14 +32,18 @@ T = TypeVar("T")
 
 _PAGE: Final = 200
 _MAX_LINKS: Final = 40
-_REST: Final = 50  # times as long as the queries took
+_REST: Final = 50  # times as long as the queries and the lookup of their paths took
 _LONGEST_S: Final = 6 * 3600.0
-_WITHOUT_FILES: Final = "the files that rows refer to are not looked up in the stores"
-_ELSEWHERE: Final = "rows with files at another provider are not looked for"
+_UNFINISHED: Final = ThreefoldError(
+    "no lookup has finished", hint="it begins when the agent is connected and has stored its backlog"
+)
 
 
 class Pace(NamedTuple):
-    """The seconds before the first lookup, before a second look, after a problem or a failure, and otherwise."""
+    """The seconds before the first lookup, before a second look, after a problem or a failure, and otherwise.
+
+    While the number of missing files stays the same, the pause doubles from ``again_s`` up to ``regular_s``.
+    """
 
     first_s: float = 60.0
     second_look_s: float = 120.0
@@ -66,56 +72,64 @@ class RowLookup:
         self._pace = pace or Pace()
         self._clock = protected.stores.clock
         self._homes = [os.fsencode(each) for each in (protected.location, rows.path) if each.startswith("/")]
-        self._last: dict[str, RowFindings] = {}  # by check
-        self._shown: dict[str, RowFindings] = {}  # with a later failure
-        self._query_s = 0.0
+        self._missing = 0  # by the last lookup that succeeded
+        self._succeeded_at: datetime | None = None
+        self._tried_since: datetime | None = None  # the start of the first lookup after that one
+        self._error: ThreefoldError | None = None
+        self._again_s = self._pace.again_s
+        self._work_s = 0.0
 
     def added_to(self, status: SetStatus) -> SetStatus:
-        for each in self._shown.values():
-            status = each.added_to(status)
-        return status
+        """Add the findings to a set's status. A lookup that runs for longer than a regular pause counts as failing."""
+        name, accept, since, now = self._set.name, self._set.accept, self._tried_since, self._clock.now()
+        status = row_findings.without_files(name, self._missing, accept).added_to(status)
+        if since is not None and (self._error or (now - since).total_seconds() > self._pace.regular_s):
+            status = row_findings.without_lookup(name, self._error or _UNFINISHED, since, now, accept).added_to(status)
+            status = replace(status, lookup_fails_since=since.isoformat())
+        return replace(status, missing_files=self._missing)
+
+    def recall(self, previous: SetStatus, at: datetime) -> None:
+        """Continue with the findings of a beacon that was written ``at``, so that a restart does not end a problem."""
+        if self._succeeded_at is not None and self._succeeded_at > at:
+            return
+        self._missing = previous.missing_files
+        if previous.lookup_fails_since:
+            self._tried_since = datetime.fromisoformat(previous.lookup_fails_since)
+            self._error = self._error or _UNFINISHED
+        elif self._tried_since is not None:  # this agent has waited while the one of another site worked
+            self._tried_since = self._clock.now()
 
     async def run(self) -> None:
         """Runs until it is cancelled, and raises no error."""
-        await self._clock.sleep(self._pace.poll_s)
-        await self.look(references=False)  # the other check is short, and its result belongs to the first status
         await self._clock.sleep(self._pace.first_s)
         while True:
             await self._clock.sleep(await self.look())
 
-    async def look(self, *, references: bool = True) -> float:
-        """Make each check once, and return the seconds until the next time."""
-        checks = {_ELSEWHERE: self._check_application} if self._rows.for_application else {}
-        checks |= {_WITHOUT_FILES: self._check_references} if references and self._rows.references else {}
-        self._query_s, is_settled = 0.0, True
-        for what, check in checks.items():
-            try:
-                self._shown[what] = self._last[what] = await check()
-            except Exception as error:  # noqa: BLE001 - such as a keeper's closed table; the agent must go on
-                known = error if isinstance(error, ThreefoldError) else ThreefoldError(type(error).__name__)
-                self._shown[what] = row_findings.after_failure(self._last.get(what, RowFindings()), what, known)
-                is_settled = False
-            is_settled = is_settled and not self._shown[what].problems
-        return max(self._pace.regular_s if is_settled else self._pace.again_s, min(_REST * self._query_s, _LONGEST_S))
+    async def look(self) -> float:
+        """Look the files up once, and return the seconds until the next time."""
+        self._work_s, self._tried_since = 0.0, self._tried_since or self._clock.now()
+        try:
+            pause_s = self._record(await self._find_missing())
+        except Exception as error:  # noqa: BLE001 - such as a keeper's closed table; the agent must go on
+            self._error = error if isinstance(error, ThreefoldError) else ThreefoldError(type(error).__name__)
+            pause_s = self._pace.again_s
+        return max(pause_s, min(_REST * self._work_s, _LONGEST_S))
 
-    async def _check_application(self) -> RowFindings:
-        rows, name = self._rows, self._set.name
+    def _record(self, missing: int) -> float:
+        """Keep the result of a lookup, and return the pause that it needs."""
+        pace = self._pace
+        self._again_s = min(2 * self._again_s, pace.regular_s) if missing and missing == self._missing else pace.again_s
+        self._missing, self._succeeded_at, self._tried_since, self._error = missing, self._clock.now(), None, None
+        is_problem = row_findings.without_files(self._set.name, missing, self._set.accept).problems
+        return self._again_s if is_problem else pace.regular_s
 
-        async def ask(connection: Connection) -> RowFindings:
-            if (application := await find_application(connection, name, rows.database)) is None:
-                return RowFindings()
-            elsewhere = {} if rows.has_bucket else await count_elsewhere(connection, name, application)
-            return row_findings.of_application(application, elsewhere, self._set.accept)
-
-        return await self._ask(ask)
-
-    async def _check_references(self) -> RowFindings:
+    async def _find_missing(self) -> int:
         with closing(_Paths()) as paths:
             if missing := await self._count_missing(paths, paths.add):
                 scan_s = 0.0 if isinstance(self._set.source, Folder) else (await self._until_ready()).scan_seconds
                 await self._clock.sleep(self._pace.second_look_s + scan_s)
                 missing = await self._count_missing(paths, paths.confirm)
-        return row_findings.without_files(self._set.name, missing, self._set.accept)
+        return missing
 
     async def _count_missing(self, paths: _Paths, keep: Callable[[list[bytes]], None]) -> int:
         """Run the query, and leave only the missing files in ``paths``."""
@@ -127,7 +141,9 @@ class RowLookup:
             absent = await asyncio.to_thread(self._absent, stored, page)
             await asyncio.to_thread(paths.suspect, page, absent)
             missing, last = missing + len(absent), page[-1]
-            await self._clock.sleep(2 * (self._clock.monotonic() - began))  # commits need the same processor
+            took_s = self._clock.monotonic() - began
+            self._work_s += took_s
+            await self._clock.sleep(2 * took_s)  # commits need the same processor
         return missing
 
     def _absent(self, stored: StoredFiles, page: Iterable[bytes]) -> list[bytes]:
@@ -148,7 +164,7 @@ class RowLookup:
         try:
             return await on_primary(dsn, self._rows.database, self._clock, work)
         finally:
-            self._query_s += self._clock.monotonic() - began
+            self._work_s += self._clock.monotonic() - began
 
     async def _until_ready(self) -> Ready:
         while (ready := self._ready()) is None:

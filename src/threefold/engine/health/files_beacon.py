@@ -31,6 +31,7 @@ class FilesProblemKind(StrEnum):
     BUSY_FILE = "busy-file"  # commits do not wait for a large file that changes all the time
     ROWS_WITHOUT_FILES = "rows-without-files"  # rows refer to files that the stores do not have
     ROWS_ELSEWHERE = "rows-elsewhere"  # rows refer to files in a bucket or at another provider, which no set has
+    LOOKUP_FAILS = "lookup-fails"  # the files that rows refer to were not looked up for a day
     FAILING = "failing"  # nothing is stored now: the stores do not answer, or the agent's disk is full
 
 
@@ -51,7 +52,8 @@ class SetStatus:
     the set is scanned, and a change is stored within ``scan_seconds``: the pause and the measured time of a scan.
     ``files``, ``bytes``: the stored ones. ``pending_*``: changes that commits do not wait for, and that are not
     stored yet. ``store_seconds``: the longest measured time from a change until it was stored, among recent ones.
-    ``accepted``: the gaps that the settings accept. ``notes``: advice about files that are fully protected.
+    ``accepted``: the gaps that the settings accept. ``notes``: advice, and why a lookup of rows has failed; a note
+    changes no state. The next agent continues with ``missing_files`` and ``lookup_fails_since`` (row_findings.py).
     """
 
     name: str
@@ -72,6 +74,8 @@ class SetStatus:
     notes: tuple[str, ...] = ()
     watches: int = 0  # the folders that need an inotify watch; 0 if they are not counted
     has_fanotify: bool = False  # it watches the other folders
+    missing_files: int = 0  # those that rows refer to and that the stores lack, also if that is accepted
+    lookup_fails_since: str = ""
 
 
 @dataclass(frozen=True, slots=True)
