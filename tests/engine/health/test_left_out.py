@@ -9,19 +9,25 @@ import pytest
 from tests.console.test_overview import _overview
 from tests.engine.health.test_files_condition import WITHOUT_FILES, _text
 from tests.support.monitoring.simulation import Node, World, world
+from threefold.assembly.bootstrap.files_rows import coverage_of
+from threefold.assembly.bootstrap.status_left_out import read_applications
+from threefold.assembly.settings.files import FileSet
 from threefold.cli.status import check, view
 from threefold.engine.health.applications import Application, presets
 from threefold.engine.health.judgement import Core, Surroundings, judge
 from threefold.engine.health.left_out import Coverage
 from threefold.engine.health.protection import Commits, StoreSeen
+from threefold.kernel.clock import SystemClock
 from threefold.operations.monitoring.left_out_watch import LeftOutWatch
 from threefold.operations.status.json_form import systems_json
+from threefold.operations.status.recent import RecentAnswers
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.storage.files import object_keys
 
 __all__ = ["world"]  # a fixture
 
 DJANGO, REDMINE = Application(presets()["django"], "shop"), Application(presets()["redmine"], "redmine_default")
+TOOL = Application(presets()["django"], "tool")
 
 
 def _status(coverage: Coverage) -> ProtectionStatus:
@@ -53,17 +59,40 @@ def test_an_accepted_set_stays_visible() -> None:
 @pytest.mark.parametrize(
     ("sets", "keys"),
     [
-        (["media"], ["keys:shop", "keys:redmine_default"]),
+        (["media"], ["keys:shop"]),
+        (["attachments"], ["keys:redmine_default"]),
         (["media", "keys", "attachments-redmine-default"], ["keys:redmine_default"]),
-        (["media", "keys", "configuration-redmine-default"], []),
+        (["media", "keys", "attachments-redmine-default", "configuration-redmine-default"], []),
+        (["media", "keys", "media-tool"], ["keys:tool"]),
+        (["media", "keys", "media-tool", "keys-tool"], []),
         (["media", "etc"], []),
         ([], []),
     ],
 )
-def test_each_application_needs_its_own_keys(sets: list[str], keys: list[str]) -> None:
-    coverage = Coverage(sets)
-    assert [each.key for each in coverage.missing_keys([DJANGO, REDMINE])] == keys
-    assert coverage.may_lack_keys or not keys
+def test_each_protected_application_needs_its_own_keys(sets: list[str], keys: list[str]) -> None:
+    assert [each.key for each in Coverage(sets).missing_keys([DJANGO, REDMINE, TOOL])] == keys
+
+
+@pytest.mark.parametrize(
+    ("other", "keys"),
+    [
+        (FileSet(name="bucket", path="s3://bucket"), ["keys:shop"]),
+        (FileSet(name="uploads", path="/x", database="tool", references="q"), ["keys:shop", "keys:tool"]),
+        (FileSet(name="etc", path="/x", database="tool"), ["keys:shop"]),
+        (FileSet(name="keys", path="/x", database="tool"), ["keys:shop"]),
+    ],
+)
+def test_a_set_for_attachments_or_for_another_database_holds_no_keys(other: FileSet, keys: list[str]) -> None:
+    coverage = coverage_of([FileSet(name="media", path="/media"), other], ())
+    assert [each.key for each in coverage.missing_keys([DJANGO, TOOL])] == keys
+
+
+async def test_a_failed_search_for_applications_is_a_note() -> None:
+    clock = SystemClock()
+    seen = await read_applications(Coverage(), lambda: "port=none", RecentAnswers(clock), clock)
+    assert (seen.gaps, [each.startswith("not checked whether") for each in seen.notes]) == ((), [True])
+    (note,) = Coverage(accept=["elsewhere:a"]).not_recognised(["a", "b"])
+    assert "cannot read 1 database (b)" in note
 
 
 async def test_the_leader_reports_a_forgotten_set_until_it_is_known_to_be_accepted(world: World) -> None:

@@ -8,7 +8,8 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 
 from threefold.assembly.bootstrap.alerts import channels_of, check_secrets, heartbeat_url, receivers_of
 from threefold.assembly.bootstrap.components import Components, primary_of, warm_site
-from threefold.assembly.bootstrap.file_sets import coverage_of, wanted_sets
+from threefold.assembly.bootstrap.file_sets import wanted_sets
+from threefold.assembly.bootstrap.files_rows import coverage_of
 from threefold.assembly.bootstrap.health import forecast_of, setup_of
 from threefold.assembly.bootstrap.reports import schedule_of
 from threefold.assembly.settings.sections import Settings
@@ -145,7 +146,7 @@ def _configure(monitor: SystemMonitor, settings: Settings) -> None:
     monitor.heartbeat = Heartbeat(lambda: heartbeat_url(settings), delay_s) if alerts.heartbeat else None
     monitor.read_forecast = lambda site: forecast_of(settings, _dsn(settings, site), SystemClock(), timeout_s=5)
     monitor.files = FilesFaults(wanted_sets(settings), SystemClock(), refresh_s, alerts.max_files_lag.total_seconds())
-    monitor.left_out = LeftOutWatch(coverage_of(settings), SystemClock(), refresh_s)
+    monitor.left_out = LeftOutWatch(coverage_of(settings.files, settings.system.accept), SystemClock(), refresh_s)
     try:
         if alerts.faults:
             check_secrets(settings)

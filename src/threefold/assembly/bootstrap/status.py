@@ -20,19 +20,20 @@ from threefold.assembly.bootstrap.components import (
     primary_of,
     warm_site,
 )
-from threefold.assembly.bootstrap.file_sets import coverage_of, wanted_sets, with_holds
+from threefold.assembly.bootstrap.file_sets import wanted_sets, with_holds
+from threefold.assembly.bootstrap.files_rows import coverage_of
 from threefold.assembly.bootstrap.health import forecast_of, setup_of
 from threefold.assembly.bootstrap.idle_leader import wake_for_status
 from threefold.assembly.bootstrap.keys import load_keyring
 from threefold.assembly.bootstrap.reports import schedule_of
-from threefold.assembly.bootstrap.status_left_out import read_applications, read_stored_sets
+from threefold.assembly.bootstrap.status_left_out import ApplicationsSeen, read_applications, read_stored_sets
 from threefold.assembly.bootstrap.status_memory import StatusMemory
 from threefold.assembly.bootstrap.status_sites import read_sites
 from threefold.assembly.bootstrap.systems import load_system
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.failover.switching.steps import Switches
 from threefold.engine.health.active_site import PrimaryAddress
-from threefold.engine.health.applications import Application, lacking_files
+from threefold.engine.health.applications import lacking_files
 from threefold.engine.health.beacon import LEADER, LeaderStatus, decode_each
 from threefold.engine.health.files_beacon import find_agent
 from threefold.engine.health.files_condition import BeaconSeen, SetCondition, assess_files
@@ -115,6 +116,11 @@ async def read_protection(parts: Components, *, used_s: float = 0.0) -> Protecti
     return await _Queries(parts, used_s).run()
 
 
+async def read_holds(parts: Components) -> bool:
+    """Measure whether commits return with their protection. That needs no wait for the search for applications."""
+    return (await _Queries(parts, 0.0).run(searches=False)).assessment.holds
+
+
 async def read_again(parts: Components, memory: StatusMemory) -> ProtectionStatus:
     """The protection as in `read_status`, for a process that measures it every few seconds."""
     return await _Queries(parts, 0.0, memory).run(recognises=True)
@@ -165,14 +171,16 @@ class _Queries:
         self._parts = parts
         self._all_stores = parts.all_stores
         self._settings = parts.settings
-        self._coverage = coverage_of(parts.settings)
+        self._coverage = coverage_of(parts.settings.files, parts.settings.system.accept)
         self._clock = parts.clock
         self._points_task: asyncio.Task[RecoveryPoints | ThreefoldError] | None = None
         self._watcher_task: asyncio.Task[WatchSeen] | None = None
         self._silent: list[str] = []  # the stores that did not answer, with the reasons
         self._deadline = parts.clock.monotonic() + max(_MIN_TIMEOUT_S, _TOTAL_TIMEOUT_S - used_s)
 
-    async def run(self, note: Callable[[str], None] | None = None, *, recognises: bool = False) -> ProtectionStatus:
+    async def run(
+        self, note: Callable[[str], None] | None = None, *, recognises: bool = False, searches: bool = True
+    ) -> ProtectionStatus:
         """With ``note``, this also starts to read what `recovery_points` and `watcher` return."""
         memory, recent, system = self._memory, self._memory.recent, self._settings.system
         expected_dsn = memory.dsn or system.dsn
@@ -204,7 +212,7 @@ class _Queries:
             query, source, hosts = self._ask_site(dsn)
         primary = await query
         forecast = asyncio.create_task(self._read_forecast(dsn, primary, leader))
-        applications = asyncio.create_task(self._recognise(dsn, primary, for_files=recognises))
+        applications = asyncio.create_task(self._recognise(dsn, searches and isinstance(primary, PrimaryAnswer)))
         archiver = await self._before_deadline(self._query_archiver(dsn, primary), list[Finding]())
         seen = leader_seen(leader, primary, self._clock.now(), asked=asked)
         stores = stores_seen(voters, answers, beacons, leader, seen.age_s if seen else None)
@@ -221,15 +229,15 @@ class _Queries:
         files = await self._assess_files(await self._before_deadline(agents, _NO_BEACONS), commits, leader, now)
         stored = await self._before_deadline(sets, None) if sets else None
         found, lost = await applications, await self._before_deadline(losses, None)
-        left_out = (*self._coverage.forgotten_sets(stored or ()), *self._coverage.missing_keys(found))
+        left_out = (*self._coverage.forgotten_sets(stored or ()), *found.gaps)
         around = Surroundings(setup_of(self._settings), faults, files, lost if leader else (), await hosts, copy)
         health = judge(core, replace(around, left_out=left_out))
         status = ProtectionStatus(
             system.name, system.site, now, health.whole, sites, stores, leader, seen, copy, drilled
         )
         status = replace(status, damage=damaged, files=files, database=health.database)
-        known = lacking_files(found, self._coverage.sets) if recognises else ()
-        status = replace(status, left_out=left_out, stored_sets=stored, applications=known)
+        known = lacking_files(found.applications, self._coverage.sets) if recognises else ()
+        status = replace(status, left_out=left_out, stored_sets=stored, applications=known, files_notes=found.notes)
         return replace(status, commits=commits, losses=lost, hosts=await hosts, manager=commits.manager)
 
     async def recovery_points(self, *, extend_deadline: bool) -> RecoveryPoints | ThreefoldError:
@@ -348,13 +356,12 @@ class _Queries:
             return files
         return await self._before_deadline(asyncio.to_thread(with_holds, self._settings, files, leader.timeline), files)
 
-    async def _recognise(
-        self, dsn: str, primary: PrimaryAnswer | ThreefoldError, *, for_files: bool
-    ) -> tuple[Application, ...]:
-        if isinstance(primary, ThreefoldError):
-            return ()
-        coverage, recent = self._coverage, self._memory.recent
-        return await read_applications(coverage, lambda: self._primary(dsn)[0].dsn, recent, for_files=for_files)
+    async def _recognise(self, dsn: str, is_wanted: bool) -> ApplicationsSeen:
+        if not is_wanted:
+            return ApplicationsSeen()
+        return await read_applications(
+            self._coverage, lambda: self._primary(dsn)[0].dsn, self._memory.recent, self._clock
+        )
 
     async def _read_losses(self, leader: LeaderStatus | None) -> tuple[Loss, ...] | None:
         stored = StoredLosses(self._parts.stores, self._parts.keyring, self._clock)

@@ -17,20 +17,21 @@ from threefold.assembly.bootstrap.alerts import check_secrets
 from threefold.assembly.bootstrap.calls import call_switch_of
 from threefold.assembly.bootstrap.components import Components, active_site_reader, open_parts, primary_of
 from threefold.assembly.bootstrap.failover import failover_readiness
-from threefold.assembly.bootstrap.file_sets import coverage_of
+from threefold.assembly.bootstrap.files_rows import coverage_of
 from threefold.assembly.bootstrap.health import forecast_of
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.check.options import CheckOptions
 from threefold.cli.protect.run import spool_of
 from threefold.engine.check import unattended
-from threefold.engine.check.applications import NO_FILES, of_left_out, without_files, without_keys, written_after_row
+from threefold.engine.check.applications import NO_FILES, of_left_out, without_files, written_after_row
 from threefold.engine.check.cluster_rules import judge_cluster, with_catch_up
 from threefold.engine.check.log_check import LogCheck, check_log
 from threefold.engine.check.queries import Level, PreflightFinding, judge, query_primary, try_replication
 from threefold.engine.check.recovery_machine import check_machines
 from threefold.engine.failover.preflight import check_cluster_site, check_readiness
+from threefold.engine.files.rows_elsewhere import find_elsewhere
 from threefold.engine.health.active_site import PrimaryAddress
-from threefold.engine.health.applications import lacking_files
+from threefold.engine.health.applications import Application, lacking_files
 from threefold.engine.health.manager_advice import is_verbatim
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.majority import QUORUM
@@ -48,6 +49,7 @@ _WITH_FILES: Final = "Outside the database, only the paths in [[files]] are prot
 _NAME_WIDTH: Final = 26
 _FORECAST_S: Final = 5.0
 _LISTING_S: Final = 10.0
+_ROWS_S: Final = 20.0
 _MARKS = {Level.FINE: "[green]✓[/]", Level.WARNING: "[yellow]![/]", Level.FAILED: "[bold red]✗[/]"}
 
 
@@ -131,16 +133,23 @@ async def _primary(parts: Components, primary: PrimaryAddress, site: str) -> lis
         has_folder = parts.settings.sites()[0].data_dir is not None
         findings += check_cluster_site(facts.manager, parts.settings.failover.policy, data_dir_set=has_folder)
     known = [each.application for each in facts.databases if each.application]
-    sets = [each.name for each in parts.settings.files]
-    findings += [
-        *map(without_files, lacking_files(known, sets)),
-        *without_keys(known, sets, parts.settings.system.accept),
-    ]
-    findings += written_after_row(known) if sets else ()
+    findings += await _applications(parts, primary.dsn, known)
     findings += await _files(parts, primary.dsn, site)
     findings += unattended.of_forecast(await forecast_of(parts.settings, primary.dsn, parts.clock, _FORECAST_S))
     findings += unattended.of_guard(facts, 1 + len(primary.agents)) if parts.settings.system.max_wait else ()
     return [connection, *findings, *await check_machines(primary.dsn, facts.major, parts.binaries)]
+
+
+async def _applications(parts: Components, dsn: str, known: list[Application]) -> list[PreflightFinding]:
+    """Name the files of known applications that no set protects."""
+    coverage = coverage_of(parts.settings.files, parts.settings.system.accept)
+    counted = await find_elsewhere(dsn, coverage.to_count(known), parts.clock, _ROWS_S)
+    return [
+        *map(without_files, lacking_files(known, coverage.sets)),
+        *of_left_out([*coverage.missing_keys(known), *coverage.files_elsewhere(counted)]),
+        *(PreflightFinding("files", Level.WARNING, text, error.hint) for text, error in coverage.not_counted(counted)),
+        *(written_after_row(known) if coverage.sets else ()),
+    ]
 
 
 async def _files(parts: Components, dsn: str | None, site: str) -> list[PreflightFinding]:
@@ -153,9 +162,10 @@ async def _files(parts: Components, dsn: str | None, site: str) -> list[Prefligh
 
 async def _forgotten_sets(parts: Components) -> list[PreflightFinding]:
     """The sets that only the stores know. The stores have their own findings if too few answer."""
+    coverage = coverage_of(parts.settings.files, parts.settings.system.accept)
     try:
         async with asyncio.timeout(_LISTING_S):
-            return of_left_out(coverage_of(parts.settings).forgotten_sets(await stored_sets(parts.stores)))
+            return of_left_out(coverage.forgotten_sets(await stored_sets(parts.stores)))
     except (ThreefoldError, TimeoutError):
         return []
 

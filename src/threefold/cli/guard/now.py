@@ -14,7 +14,7 @@ from threefold.assembly.bootstrap.components import primary_of
 from threefold.assembly.bootstrap.guard import guard_files, guard_is_frozen, guard_pid, start_guard
 from threefold.assembly.bootstrap.guard_recorder import read_standing
 from threefold.assembly.bootstrap.health import setup_of
-from threefold.assembly.bootstrap.status import open_for_status, read_protection
+from threefold.assembly.bootstrap.status import open_for_status, read_holds
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.guard.options import GuardOptions
 from threefold.engine.guard.folder import GuardFolder
@@ -69,13 +69,13 @@ async def _look(settings: Settings) -> tuple[Standing, bool, bool]:
     known = files.standing() or Standing()
     with suppress(ThreefoldError):
         async with open_for_status(settings, None) as parts:
-            measuring = asyncio.create_task(read_protection(parts))
+            measuring = asyncio.create_task(read_holds(parts))
             try:
                 news, _ = await read_standing(parts)
-                assessment = (await measuring).assessment
+                holds = await measuring
             finally:
                 await cancel_and_wait(measuring)
-            return known.updated(news), True, assessment.holds
+            return known.updated(news), True, holds
     return known, False, False
 
 

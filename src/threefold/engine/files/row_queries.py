@@ -11,15 +11,15 @@ import re
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
+from math import ceil
 from typing import Any, Final, TypeVar
 
 import psycopg
 from psycopg.pq import TransactionStatus
 from psycopg.rows import dict_row
 
-from threefold.engine.files.references import Connection, batches, normalised, read_only
+from threefold.engine.files.references import Connection, QueryName, batches, is_row_security, normalised, read_only
 from threefold.engine.health.applications import Application
-from threefold.engine.health.recognition import application_in
 from threefold.kernel.clock import Clock
 from threefold.kernel.deadline import shut_down
 from threefold.kernel.errors import BadInput, Unavailable
@@ -27,24 +27,31 @@ from threefold.kernel.sql_text import identifier
 from threefold.kernel.words import first_line
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
-from threefold.postgres.sql import SqlLink
 from threefold.postgres.text_loader import with_text
 
 T = TypeVar("T")
 
 _CONNECT_S: Final = 10
 _SESSION_S: Final = 900.0
+_STATEMENT_S: Final = 60.0
+_LOCK_S: Final = 2.0
 _GIVE_WAY_S: Final = 0.1  # between two looks for a waiting session
 _MAX_PLACES: Final = 100
 _LIMITS: Final = """
-SET LOCAL statement_timeout = '60s'; SET LOCAL lock_timeout = '2s';
+SET LOCAL statement_timeout = {statement_ms}; SET LOCAL lock_timeout = {lock_ms};
 SET LOCAL idle_in_transaction_session_timeout = '10s';
 SET LOCAL max_parallel_workers_per_gather = 0; SET LOCAL jit = off; SET LOCAL cursor_tuple_fraction = 1
 """
 _GIVE_WAY: Final = """
 SELECT pg_catalog.pg_cancel_backend(%(pid)s) FROM pg_catalog.pg_locks
-WHERE NOT granted AND locktype = 'relation' AND %(pid)s = ANY(pg_catalog.pg_blocking_pids(pid)) LIMIT 1
+WHERE NOT granted AND %(pid)s = ANY(pg_catalog.pg_blocking_pids(pid)) LIMIT 1
 """
+_ELSEWHERE: Final = QueryName("the query for files at another provider", "this version of the application is not known")
+_WORDS: Final = re.compile(
+    r"""--[^\n]* | /\*.*?\*/ | [Ee]'(?:[^'\\]|\\.|'')*' | '[^']*' | (?P<tag>\$\w*\$).*?(?P=tag)  # comments and literals
+    | "(?P<quoted>(?:[^"]|"")+)" | (?P<plain>[\w$]+)""",
+    re.VERBOSE | re.DOTALL,
+)
 _NAMED_TABLES: Final = """
 SELECT nspname, relname, pg_catalog.has_schema_privilege(n.oid, 'USAGE') AS usable
 FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace
@@ -90,23 +97,16 @@ async def _end(task: asyncio.Task[Any], connection: Connection) -> None:
 
 async def read_paths(connection: Connection, name: str, query: str, keep: Callable[[list[bytes]], None]) -> None:
     """Give all paths of a set's query to ``keep``, in parts and in another thread. Raises ThreefoldError."""
-    async with _limited(connection, name, query):
+    async with _limited(connection, QueryName.of_set(name), query, _STATEMENT_S):
         async for batch in batches(connection, await normalised(connection, name, query)):
             await asyncio.to_thread(keep, [each.path for each in batch])
 
 
-async def find_application(connection: Connection, name: str, database: str) -> Application | None:
-    """Recognise the database's application. Raises ThreefoldError."""
-    async with _limited(connection, name, ""):
-        await connection.execute("SET LOCAL search_path = pg_catalog")
-        return await application_in(SqlLink(connection, _CONNECT_S), database)
-
-
-async def count_elsewhere(connection: Connection, name: str, application: Application) -> Counter[str]:
+async def count_elsewhere(connection: Connection, application: Application, statement_s: float) -> Counter[str]:
     """Count the rows whose files are at each other place. Raises ThreefoldError."""
     found = Counter[str]()
     for query in filter(None, (each.elsewhere for each in application.files)):
-        async with _limited(connection, name, query):
+        async with _limited(connection, _ELSEWHERE, query, statement_s):
             await connection.execute("SET LOCAL search_path = pg_catalog")
             for row in await (await connection.execute(f"{query} LIMIT {_MAX_PLACES}")).fetchall():
                 found[row["place"]] += row["rows"]
@@ -119,31 +119,37 @@ async def _connect(dsn: str, database: str) -> Connection:
     try:
         return await Connection.connect(conninfo, autocommit=True, prepare_threshold=None, row_factory=dict_row)
     except psycopg.Error as error:
-        hint = "check `database` in [[files]], pg_hba.conf, and the role's right to connect: GRANT CONNECT ON DATABASE"
+        hint = "check the database's name, pg_hba.conf, and the role's right to connect: GRANT CONNECT ON DATABASE"
         raise Unavailable(f"cannot open database {database}: {first_line(error)}", hint=hint) from None
 
 
 @asynccontextmanager
-async def _limited(connection: Connection, name: str, query: str) -> AsyncIterator[None]:
-    """Open a read-only transaction with limits. If the query is denied, the error's hint has the GRANT."""
+async def _limited(connection: Connection, name: QueryName, query: str, statement_s: float) -> AsyncIterator[None]:
+    """Open a read-only transaction with limits. If the role lacks a right, the error's hint has the GRANT."""
+    lock_s = min(_LOCK_S, statement_s / 4)
     try:
         async with read_only(connection, name):
-            await connection.execute(_LIMITS)
+            await connection.execute(_LIMITS.format(statement_ms=ceil(1000 * statement_s), lock_ms=ceil(1000 * lock_s)))
             yield
     except BadInput as error:
-        if not isinstance(cause := error.__cause__, psycopg.errors.InsufficientPrivilege):
+        if not isinstance(cause := error.__cause__, psycopg.errors.InsufficientPrivilege) or is_row_security(cause):
             raise
         async with read_only(connection, name):
             grants = await _grants(connection, query)
-        hint = f"run `threefold up` with --admin, or in database {connection.info.dbname}: {grants}" if grants else ""
+        hint = "run `threefold up` with --admin, which grants only the columns that the query reads"
+        hint += f"; or in database {connection.info.dbname}: {grants}" if grants else ""
         raise BadInput(cause.diag.message_primary or error.message, hint=hint) from None
+
+
+def names_in(query: str) -> list[str]:
+    """List the words of a query that can name a table or a schema: those outside its literals and comments."""
+    names = (each for each in _WORDS.finditer(query) if each["quoted"] or each["plain"])
+    return [each["quoted"].replace('""', '"') if each["quoted"] else each["plain"].lower() for each in names]
 
 
 async def _grants(connection: Connection, query: str) -> str:
     """Write the statements for the tables whose names occur in the query."""
-    names = re.findall(r'"((?:[^"]|"")+)"|([\w$]+)', query)
-    words = [quoted.replace('""', '"') or plain.lower() for quoted, plain in names]
-    tables = await (await connection.execute(_NAMED_TABLES, {"words": words})).fetchall()
+    tables = await (await connection.execute(_NAMED_TABLES, {"words": names_in(query)})).fetchall()
     rights = [f"USAGE ON SCHEMA {identifier(each['nspname'])}" for each in tables if not each["usable"]]
     rights += [f"SELECT ON {identifier(each['nspname'])}.{identifier(each['relname'])}" for each in tables]
     return " ".join(f"GRANT {each} TO {identifier(connection.info.user)};" for each in dict.fromkeys(rights))

@@ -68,6 +68,11 @@ class Application:
         )
 
     @property
+    def has_providers(self) -> bool:
+        """Whether its rows say which files are in a bucket or at another provider."""
+        return any(each.elsewhere for each in self.preset.files)
+
+    @property
     def needs_files(self) -> bool:
         """Whether a default installation loses data if only its database is recovered."""
         return any(not each.optional for each in self.preset.files)

@@ -1,21 +1,27 @@
-"""Finds the files that no set in the settings protects: a set that only the stores know, and an application's keys.
+"""Finds the files that no set in the settings protects. Pure.
 
-Pure. These gaps belong to the system, so no files agent can report them. Each has a key for ``accept`` (acceptance.py).
+These are a set that only the stores know, an application's keys, and its files in a bucket or at another provider. The
+gaps belong to the system, so no files agent can report them. Each has a key for ``accept`` (acceptance.py).
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final
 
-from threefold.engine.health.acceptance import accept_hint, is_accepted
-from threefold.engine.health.applications import Application, PresetFiles, presets
+from threefold.engine.health.acceptance import accept_hint, is_accepted, quoted
+from threefold.engine.health.applications import Application, PresetFiles
 from threefold.engine.health.protection import Protection, Reason
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.words import plural
 
 SET: Final = "set"
 KEYS: Final = "keys"
+ELSEWHERE: Final = "elsewhere"
+NOT_RECOGNISED: Final = "not checked whether an application has unprotected files"
+_MAX_NAMES: Final = 3
 _ADD: Final = "add [[files]] (docs/howto/protect-files.md)"
 
 
@@ -43,11 +49,27 @@ class LeftOut:
 
 
 @dataclass(frozen=True, slots=True)
+class RowsElsewhere:
+    """The number of an application's rows with files at each other provider, or the error that kept it unknown."""
+
+    application: Application
+    places: Mapping[str, int]
+    error: ThreefoldError | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class Coverage:
-    """What the settings say. ``sets``: the names in [[files]]. ``accept``: the setting."""
+    """What the settings say. ``sets``: the names in [[files]]. ``accept``: the setting.
+
+    ``databases`` has the `database` of each set that names one. ``buckets`` and ``referenced`` name the sets that are
+    a bucket or have `references`: they hold attachments, and no keys.
+    """
 
     sets: Collection[str] = ()
     accept: Collection[str] = ()
+    databases: Mapping[str, str] = field(default_factory=dict)
+    buckets: Collection[str] = ()
+    referenced: Collection[str] = ()
 
     def forgotten_sets(self, stored: Iterable[str]) -> tuple[LeftOut, ...]:
         """Describe each of the sets in the stores that the settings do not name."""
@@ -62,22 +84,78 @@ class Coverage:
             if name not in self.sets
         )
 
-    @property
-    def may_lack_keys(self) -> bool:
-        """Whether `missing_keys` can find something, so that it is worth looking for applications."""
-        names = {each.name for preset in presets().values() for each in preset.files}
-        return bool(self.sets) and all(any(f"{own}-".startswith(f"{name}-") for name in names) for own in self.sets)
+    def to_count(self, found: Iterable[Application]) -> list[Application]:
+        """Choose the applications that can have files at another provider, and whose database no bucket names."""
+        covered = {self.databases.get(name) for name in self.buckets}
+        return [each for each in found if each.has_providers and each.database not in covered]
 
-    def missing_keys(self, found: Collection[Application]) -> tuple[LeftOut, ...]:
-        """Describe the keys that no set has. A set with a name that `threefold init` does not give may have any."""
+    def files_elsewhere(self, counted: Iterable[RowsElsewhere]) -> Iterator[LeftOut]:
+        """Describe each application that has files in a bucket or at another provider."""
+        for each in counted:
+            if rows := sum(each.places.values()):
+                name, database = each.application.preset.name, each.application.database
+                text = (
+                    f"{name} in database {database} has {plural(rows, 'file')} in a bucket or at another provider "
+                    f"({_first(sorted(each.places))}), which no set protects"
+                )
+                remedy = f"{_ADD} with the bucket as its `path` and with database = {quoted(database)}"
+                yield self._gap(ELSEWHERE, database, text, remedy)
+
+    def not_counted(self, counted: Iterable[RowsElsewhere]) -> Iterator[tuple[str, ThreefoldError]]:
+        """Say which applications were not checked, each with its error. An accepted gap needs no check."""
+        for each in counted:
+            name, database = each.application.preset.name, each.application.database
+            if each.error and not is_accepted(f"{ELSEWHERE}:{database}", self.accept):
+                what = f"whether {name} in database {database} has files in a bucket or at another provider"
+                yield f"not checked {what}: {each.error.message}", each.error
+
+    def not_recognised(self, unseen: Iterable[str]) -> Iterator[str]:
+        """Say which databases could not be read, so that their applications and gaps are unknown."""
+        if names := [each for each in unseen if not is_accepted(f"{ELSEWHERE}:{each}", self.accept)]:
+            yield (
+                f"{NOT_RECOGNISED}: cannot read {plural(len(names), 'database')} ({_first(names)}); "
+                f"see `threefold check`, or {accept_hint(f'{ELSEWHERE}:{names[0]}')}"
+            )
+
+    def missing_keys(self, found: Sequence[Application]) -> tuple[LeftOut, ...]:
+        """Describe the keys that no set has, for the applications whose other files have a set.
+
+        A folder without `references` may have any keys if `threefold init` does not give its name. Like `init`, this
+        gives a short name such as `keys` to one application, preferably to the one whose other set has a short name.
+        """
         known = {name for application in found for each in application.files for name in _names(application, each)}
-        if not self.sets or not known.issuperset(self.sets):
+        folders = [name for name in self.sets if name not in self.buckets and name not in self.referenced]
+        unnamed = {self.databases.get(name) for name in folders if name not in known}
+        if None in unnamed:
             return ()
-        return tuple(gap for application in found for gap in self._keys_of(application))
+        protected = [each for each in self._protected(found) if each.database not in unnamed]
+        return tuple(gap for application in protected for gap in self._keys_of(application, folders))
 
-    def _keys_of(self, application: Application) -> Iterator[LeftOut]:
-        needed = (each for each in application.files if each.keys and not each.optional)
-        if lacking := [each for each in needed if _names(application, each).isdisjoint(self.sets)]:
+    def _protected(self, found: Sequence[Application]) -> list[Application]:
+        """Choose the applications that have a set for other files than keys. Those with a short name come first."""
+        short, others, free = [], [], list(self.sets)
+        for application in found:
+            files = [each for each in application.files if not each.keys]
+            keys = {name for each in application.files if each.keys for name in _names(application, each)}
+            own = {self._take(application, each, free) for each in files} - {None}
+            own |= {name for name, database in self.databases.items() if database == application.database} - keys
+            if any(each.name in own for each in files):
+                short.append(application)
+            elif own:
+                others.append(application)
+        return short + others
+
+    def _take(self, application: Application, files: PresetFiles, free: list[str]) -> str | None:
+        """Remove the set of these files from ``free`` and return its name, so that it covers only one application."""
+        for name in _names(application, files):
+            if name in free and self.databases.get(name, application.database) == application.database:
+                free.remove(name)
+                return name
+        return None
+
+    def _keys_of(self, application: Application, free: list[str]) -> Iterator[LeftOut]:
+        absent = [each for each in application.files if each.keys and not self._take(application, each, free)]
+        if lacking := [each for each in absent if not each.optional]:
             holds = " and ".join(dict.fromkeys(each.holds for each in lacking))
             text = (
                 f"{application.preset.name} in database {application.database} keeps {holds} in files outside the "
@@ -90,7 +168,11 @@ class Coverage:
         return LeftOut(kind, subject, text, remedy, is_accepted(f"{kind}:{subject}", self.accept))
 
 
-def _names(application: Application, files: PresetFiles) -> set[str]:
-    """The names that `threefold init` can give to the set of these files."""
+def _names(application: Application, files: PresetFiles) -> tuple[str, ...]:
+    """List the names that `threefold init` can give to the set of these files. The short one is the last."""
     long = f"{files.name}-{application.database}"
-    return {files.name, long, re.sub(r"[^a-z0-9]+", "-", long.lower())[:52].strip("-")}
+    return long, re.sub(r"[^a-z0-9]+", "-", long.lower())[:52].strip("-"), files.name
+
+
+def _first(names: Sequence[str]) -> str:
+    return ", ".join(names[:_MAX_NAMES]) + ", ..." * (len(names) > _MAX_NAMES)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass
+from math import inf
 
 from threefold.engine.health.applications import Application, presets
-from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.postgres.sql import SqlLink, read_only_session
 
 
@@ -31,11 +33,14 @@ async def application_in(sql: SqlLink, database: str) -> Application | None:
     return None
 
 
-async def recognise(dsn: str, *, timeout_s: float = 10) -> Recognised:
+async def recognise(dsn: str, *, timeout_s: float = 10, within_s: float = inf) -> Recognised:
     """Look into each database of the server, beginning with that of ``dsn``.
 
-    Raises BadInput or Unavailable if the connection to the database of ``dsn`` fails.
+    The databases that are not read after ``within_s`` count as unseen. Raises BadInput or Unavailable if the connection
+    to the database of ``dsn`` fails.
     """
+    now = asyncio.get_running_loop().time
+    deadline = now() + within_s
     async with read_only_session(dsn, timeout_s=timeout_s) as sql:
         rows = await sql.rows(
             "SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate"
@@ -44,7 +49,9 @@ async def recognise(dsn: str, *, timeout_s: float = 10) -> Recognised:
     found, unseen = [], []
     for database in (row["datname"] for row in rows):
         try:
-            async with read_only_session(dsn, dbname=database, timeout_s=timeout_s) as sql:
+            if (left_s := deadline - now()) <= 0:
+                raise Unavailable("no time is left")
+            async with read_only_session(dsn, dbname=database, timeout_s=min(timeout_s, left_s)) as sql:
                 found.append(await application_in(sql, database))
         except ThreefoldError:
             unseen.append(database)

@@ -93,6 +93,7 @@ def _protection_facts(status: ProtectionStatus) -> dict[str, Any]:
         ],
         "files": [set_json(each) for each in status.files],
         "left_out": [left_out_json(each) for each in status.left_out],
+        "files_notes": list(status.files_notes),
         "stored_sets": None if status.stored_sets is None else list(status.stored_sets),
         "manager": status.manager and status.manager.record(),
         "losses": None if status.losses is None else [loss_json(each) for each in status.losses],

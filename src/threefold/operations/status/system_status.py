@@ -53,7 +53,8 @@ class ProtectionStatus:
 
     ``assessment`` covers the database and the ``files``; ``database``: the former alone. ``applications``: the known
     ones that need [[files]], if the settings have none, or only keys. ``left_out``: the other files that no set
-    protects, also if that is accepted. ``stored_sets``: the names of the sets in the stores.
+    protects, also if that is accepted. ``stored_sets``: the names of the sets in the stores. ``files_notes`` says
+    which gaps were not looked for, and names the limits of the applications; a note changes no state.
     """
 
     system: str
@@ -76,6 +77,7 @@ class ProtectionStatus:
     commits: Commits | None = None
     left_out: tuple[LeftOut, ...] = ()
     stored_sets: tuple[str, ...] | None = None
+    files_notes: tuple[str, ...] = ()
 
     @property
     def leaves_out_files(self) -> bool:
