@@ -2,27 +2,33 @@
 
 import asyncio
 from contextlib import asynccontextmanager
-from dataclasses import replace
+from datetime import timedelta
 from functools import partial
 
 import pytest
 
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, cluster
 from tests.support.storage.files import keeping, memory_set, write_files
-from threefold.assembly.bootstrap.files_rows import references_by_database, row_source
+from threefold.assembly.bootstrap.files_rows import coverage_of, references_by_database, row_source
+from threefold.assembly.bootstrap.status_left_out import read_applications
 from threefold.assembly.local.administrator import Administrator
 from threefold.assembly.local.existing_primary import ExistingPrimary
 from threefold.assembly.settings.files import FileSet
 from threefold.engine.files import row_queries
+from threefold.engine.files.agent import Agent
 from threefold.engine.files.folder import Folder
 from threefold.engine.files.observer import ProtectedSet
 from threefold.engine.files.row_findings import RowSource, without_files
 from threefold.engine.files.row_lookup import Pace, Ready, RowLookup
+from threefold.engine.files.rows_elsewhere import find_elsewhere
 from threefold.engine.health.applications import Application, presets
-from threefold.engine.health.files_beacon import SetStatus
+from threefold.engine.health.files_beacon import AgentStatus, SetStatus, write_agent
+from threefold.engine.health.left_out import Coverage
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import Refused, Unavailable
+from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.tasks import cancel_and_wait
+from threefold.operations.monitoring.left_out_watch import LeftOutWatch
+from threefold.operations.status.recent import RecentAnswers
 
 PACE = Pace(first_s=0, second_look_s=0.123, poll_s=0.01)
 ROWS = RowSource("postgres", "SELECT name AS path FROM uploads")
@@ -44,6 +50,10 @@ class Pausing(SystemClock):
     """Runs ``meanwhile`` instead of the pause before the second look."""
 
     meanwhile = None
+    ahead = timedelta()
+
+    def now(self):
+        return super().now() + self.ahead
 
     async def sleep(self, seconds):
         if seconds != PACE.second_look_s:
@@ -116,11 +126,62 @@ def test_accepted_losses_do_not_hide_a_new_one(missing, key, is_problem):
     assert (bool(found.problems), bool(found.accepted)) == (is_problem, not is_problem)
 
 
-def test_one_set_reports_on_the_application_of_a_database():
+def test_only_a_set_with_a_query_is_looked_up():
     sets = [FileSet(name=name, path="/x", database="crm", references=name) for name in "ab"]
-    sets.append(FileSet(name="c", path="s3://bucket"))
-    expected = [RowSource("crm", "a", "/x", True, True), RowSource("crm", "b", "/x", False, True), None]
+    sets.append(FileSet(name="c", path="s3://bucket", database="crm"))
+    expected = [RowSource("crm", "a", "/x"), RowSource("crm", "b", "/x"), None]
     assert ([row_source(sets, each) for each in sets], references_by_database(sets)) == (expected, {"crm": ["a", "b"]})
+
+
+def protected_set(root, accept=()):
+    stores = memory_set()
+    stores.clock = Pausing()
+    return ProtectedSet(stores, Folder(root, ()), str(root), accept=accept, rows=ROWS)
+
+
+async def test_the_pause_doubles_while_the_same_number_is_missing(tmp_path, monkeypatch):
+    lookup, counts = RowLookup(protected_set(tmp_path), ROWS, lambda: None), [3, 3, 3, 3, 3, 3, 4, 0]
+    monkeypatch.setattr(lookup, "_find_missing", lambda: asyncio.sleep(0, counts.pop(0)))
+    assert [await lookup.look() for _ in range(8)] == [300, 600, 1200, 2400, 3600, 3600, 300, 3600]
+
+
+@pytest.mark.parametrize("ready", [None, Ready("port=none", None, 0)], ids=["backlog", "failure"])
+async def test_a_day_without_a_lookup_is_a_problem(tmp_path, ready):
+    protected = protected_set(tmp_path)
+    lookup, seen = RowLookup(protected, ROWS, lambda: ready), []
+    task = asyncio.create_task(lookup.look())
+    await (task if ready else asyncio.sleep(0))
+    for hours in (23, 24):
+        protected.stores.clock.ahead = timedelta(hours=hours)
+        status = lookup.added_to(SetStatus("attachments", "", True))
+        seen.append((len(status.notes), [each.kind for each in status.problems]))
+    await cancel_and_wait(task)
+    assert seen == [(1, []), (1, ["lookup-fails"])]
+    assert '"lookup:attachments"' in status.problems[0].hint
+
+
+@pytest.mark.parametrize(
+    ("accept", "kinds"), [((), ["rows-without-files", "lookup-fails"]), (("rows:attachments@3", "lookup:*"), [])]
+)
+async def test_an_agent_continues_with_the_findings_of_the_previous_beacon(tmp_path, accept, kinds):
+    protected = protected_set(tmp_path, accept)
+    stores, before = protected.stores, (protected.stores.clock.now() - timedelta(days=2)).isoformat()
+    found = SetStatus("attachments", "", True, missing_files=3, lookup_fails_since=before)
+    beacon = AgentStatus("threefold_files", "", 1, before, "stopped", sets=(found,))
+    await write_agent(stores.stores, beacon, stores.keyring, stores.clock)
+    agent, written = Agent("threefold_files", [protected], None), asyncio.Queue()
+    agent._primary, agent._write = object(), written.put
+    publishing = asyncio.create_task(agent._publish())
+    (first,) = (await written.get()).sets
+    await cancel_and_wait(publishing)
+    assert ([each.kind for each in first.problems], len(first.accepted)) == (kinds, 2 - len(kinds))
+    assert (first.missing_files, first.lookup_fails_since) == (3, before)
+
+
+def test_literals_and_comments_name_no_table():
+    query = r"""SELECT 'it''s users', E'\' users', $x$ users $x$ /* users */ FROM "A""b" -- user's
+        JOIN Files"""
+    assert row_queries.names_in(query) == ["select", "from", 'A"b', "join", "files"]
 
 
 @pytest.mark.long
@@ -133,31 +194,44 @@ async def test_the_role_gets_the_columns_of_the_queries_and_can_still_be_dropped
         await administrator.prepare_role(primary)
         await server.sql("CREATE DATABASE crm")
         sql = partial(server.sql, dbname="crm")
+        clock = SystemClock()
+
+        def seen(coverage):
+            return read_applications(coverage, lambda: primary.dsn, RecentAnswers(clock), clock)
+
         for name, tables in APPLICATIONS.items():
             others = "".join(f"; CREATE TABLE IF NOT EXISTS {each} ()" for each in presets()[name].tables)
             await sql(f"CREATE SCHEMA {name}; SET search_path = {name}; {tables}{others}")
-            rows = RowSource("crm", Application(presets()[name], "crm", name).files[0].references)
+            application = Application(presets()[name], "crm", name)
+            rows, denied = RowSource("crm", application.files[0].references), await seen(Coverage())
+            assert (denied.gaps, denied.notes[0].startswith("not checked whether")) == ((), True)
+            assert f'GRANT SELECT ON "{name}".' in denied.notes[0]
+            await administrator.allow_lookup(primary, "crm", ["SELECT path FROM absent", rows.references])
+            assert said[-1].endswith('which fails: relation "absent" does not exist')
             async with looking(primary.dsn, tmp_path, rows) as (lookup, _, _):
-                denied = await status_after(lookup)
-                assert (denied.problems, f'GRANT SELECT ON "{name}".' in denied.notes[1]) == ((), True)
-                await administrator.allow_lookup(primary, "crm", [rows.references])
-                status = await status_after(lookup)
-            assert [(each.kind, places[name] in each.message) for each in status.problems] == [("rows-elsewhere", True)]
-            assert ["after the commit" in each for each in status.notes] == [True] * (name == "chatwoot")
+                assert await status_after(lookup) == SetStatus("attachments", "", True)
+            found = await seen(Coverage(["other"]))
+            assert [(each.key, places[name] in each.text) for each in found.gaps] == [("elsewhere:crm", True)]
+            assert ["after their rows" in each for each in found.notes] == [True] * (name == "chatwoot")
             if name != "zammad":
                 await sql(f"DROP SCHEMA {name} CASCADE")
         assert 'GRANT SELECT ("blob_id") ON "chatwoot"."active_storage_attachments" TO "ours";' in said
         assert '"x"' not in "".join(said)
-        for source, accept in ((rows, ["elsewhere:crm"]), (replace(rows, has_bucket=True), [])):
-            async with looking(primary.dsn, tmp_path, source, accept=accept) as (lookup, _, _):
-                status = await status_after(lookup)
-            assert (status.problems, len(status.accepted)) == ((), len(accept))
+        for database, gaps in (("crm", 0), (None, 1)):
+            bucket = FileSet(name="bucket", path="s3://bucket", database=database)
+            assert len((await seen(coverage_of([bucket], ()))).gaps) == gaps
 
         said.clear()
         await administrator.allow_lookup(primary, "crm", [rows.references])
         assert said == []
-        with pytest.raises(Refused, match="does not exist"):
-            await administrator.allow_lookup(primary, "crm", ["SELECT path FROM absent"])
+        watch = LeftOutWatch(Coverage(), clock, 300)
+        (gap,) = await watch.look(primary.dsn)
+        await sql("ALTER TABLE zammad.store_files ENABLE ROW LEVEL SECURITY")
+        assert await watch.look(primary.dsn) == (gap,)
+        (counted,) = await find_elsewhere(primary.dsn, [application], clock, 20)
+        assert isinstance(counted.error, BadInput)
+        assert counted.error.message.startswith("the query for files at another provider is denied")
+        assert "BYPASSRLS" in counted.error.hint
         await sql("ALTER TABLE zammad.store_files ALTER sha TYPE varchar(128), DROP provider")
         assert await administrator.drop_role(primary)
 
@@ -175,6 +249,10 @@ async def test_the_query_gives_way_to_a_migration_and_to_the_agents_end():
 
         reading = await start()
         await server.sql("ALTER TABLE uploads ADD name text")
+        with pytest.raises(Unavailable):
+            await reading
+        reading = await start()
+        await server.sql("CREATE INDEX CONCURRENTLY ON uploads (name)")
         with pytest.raises(Unavailable):
             await reading
         await cancel_and_wait(reading := await start())

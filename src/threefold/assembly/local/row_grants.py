@@ -1,4 +1,4 @@
-"""Finds the rights that the role lacks for the files agent's lookup of rows (engine/files/row_lookup.py).
+"""Finds the rights that the role lacks to read which files the rows refer to (engine/files/row_queries.py).
 
 The role gets SELECT on exactly the columns that the queries read. It can read them through a base backup anyway. Such a
 right does not keep a migration from changing or dropping a column, as a view or a function would.
@@ -7,6 +7,7 @@ right does not keep a migration from changing or dropping a column, as a view or
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from textwrap import shorten
 from typing import Any, Final
 
 import psycopg
@@ -42,13 +43,24 @@ _CONNECT: Final = (
 def lacking_grants(connection: _Connection, role: str, references: Iterable[str]) -> list[str]:
     """List the statements for these queries, and for those of the database's application. Blocks.
 
-    ``connection``: a superuser's, to that database. Raises psycopg.Error.
+    ``connection`` is a superuser's, to that database. A database without a query needs no right. A query that fails
+    gives an SQL comment with the reason, and the other queries still get their rights. Raises psycopg.Error.
     """
+    if not (queries := [*references, *_elsewhere(connection)]):
+        return []
     rights = [f"CONNECT ON DATABASE {identifier(row['name'])}" for row in connection.execute(_CONNECT, [role])]
-    for query in (*references, *_elsewhere(connection)):
-        for table in _tables_of(connection, role, query):
-            rights += _rights(table)
-    return [f"GRANT {each} TO {identifier(role)};" for each in dict.fromkeys(rights)]
+    failures = []
+    for query in queries:
+        try:
+            rights += [right for table in _tables_of(connection, role, query) for right in _rights(table)]
+        except psycopg.Error as error:
+            if connection.broken:
+                raise
+            reason = error.diag.message_primary or str(error)
+            failures.append(
+                " ".join(f"-- no rights for the query `{shorten(query, 80)}`, which fails: {reason}".split())
+            )
+    return [*(f"GRANT {each} TO {identifier(role)};" for each in dict.fromkeys(rights)), *failures]
 
 
 def _elsewhere(connection: _Connection) -> Iterator[str]:

@@ -44,6 +44,7 @@ from threefold.cli.up.services import Installer, missing_lines
 from threefold.engine.check.cluster_rules import SLOT
 from threefold.engine.health import manager_advice as advice
 from threefold.engine.health.active_site import APPLICATION_NAME
+from threefold.engine.health.recognition import recognise
 from threefold.engine.recover.folder.running_mark import is_present
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
@@ -232,12 +233,19 @@ class _Protection:
             await self._allow_lookups(self._administrator)
 
     async def _allow_lookups(self, administrator: Administrator) -> None:
-        """Let the files agent read which files the rows refer to. The protection does not depend on that."""
-        for name, references in references_by_database(self._home.settings.files).items():
+        """Let the role read which files the rows refer to. The protection does not depend on that."""
+        queries = references_by_database(self._home.settings.files)
+        with suppress(ThreefoldError):  # `status` says what is not checked
+            found = await recognise(self.primary.dsn)
+            names = [*(each.database for each in found.applications if each.has_providers), *found.unseen]
+            queries = {name: [] for name in names} | queries
+        for name, references in queries.items():
             try:
                 await administrator.allow_lookup(self.primary, name, references)
             except ThreefoldError as error:
-                self._output.warn(f"the files agent may be unable to read the rows of database {name}: {error.message}")
+                self._output.warn(
+                    f"the files that the rows of database {name} refer to may go unchecked: {error.message}"
+                )
 
     async def _apply(self, administrator: Administrator) -> Access:
         await administrator.prepare_role(self.primary)
