@@ -4,9 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from threefold.engine.check.applications import without_keys, written_after_row
-from threefold.engine.check.rules import Level
+from threefold.engine.check.applications import of_left_out, written_after_row
+from threefold.engine.check.rules import Level, PreflightFinding
 from threefold.engine.health.applications import Application, presets
+from threefold.engine.health.left_out import Coverage
+
+
+def without_keys(found: list[Application], sets: list[str], accept: list[str] | None = None) -> list[PreflightFinding]:
+    return of_left_out(Coverage(sets, accept or ()).missing_keys(found))
 
 
 def test_attachments_alone_leave_the_keys_unprotected() -> None:

@@ -130,7 +130,7 @@ def test_only_a_set_with_a_query_is_looked_up():
     sets = [FileSet(name=name, path="/x", database="crm", references=name) for name in "ab"]
     sets.append(FileSet(name="c", path="s3://bucket", database="crm"))
     expected = [RowSource("crm", "a", "/x"), RowSource("crm", "b", "/x"), None]
-    assert ([row_source(sets, each) for each in sets], references_by_database(sets)) == (expected, {"crm": ["a", "b"]})
+    assert ([row_source(each) for each in sets], references_by_database(sets)) == (expected, {"crm": ["a", "b"]})
 
 
 def protected_set(root, accept=()):

@@ -48,6 +48,12 @@ def test_a_forgotten_set_degrades_the_state() -> None:
     assert (facts["protection"], facts["protected"]) == ("degraded", False)
 
 
+def test_a_note_is_shown_and_changes_no_state() -> None:
+    status = replace(WITHOUT_FILES, files_notes=("not checked whether",))
+    assert "not checked whether" in _text(view.protection_lines(status, None))
+    assert check.of_one(status)[1] == 0
+
+
 def test_an_accepted_set_stays_visible() -> None:
     status = _status(Coverage(accept=["set:up*"]))
     assert check.of_one(status)[1] == 0

@@ -9,7 +9,6 @@ from pathlib import Path
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.files.hold import check_hold, hold_file
 from threefold.engine.health.files_condition import Cause, SetCondition, WantedSet
-from threefold.engine.health.left_out import Coverage
 from threefold.engine.health.protection import Protection, Reason
 from threefold.kernel.errors import Refused
 
@@ -19,10 +18,6 @@ def wanted_sets(settings: Settings) -> tuple[WantedSet, ...]:
         WantedSet(each.name, each.path, each.standby, each.wait and each.standby in settings.files_standbys)
         for each in settings.files
     )
-
-
-def coverage_of(settings: Settings) -> Coverage:
-    return Coverage(tuple(each.name for each in settings.files), settings.system.accept)
 
 
 def with_holds(settings: Settings, sets: Sequence[SetCondition], timeline: int) -> tuple[SetCondition, ...]:

@@ -9,7 +9,7 @@ from threefold.engine.files.row_findings import RowSource
 from threefold.engine.health.left_out import Coverage
 
 
-def row_source(_sets: Sequence[FileSet], own: FileSet) -> RowSource | None:
+def row_source(own: FileSet) -> RowSource | None:
     """Describe the rows of a set, if it has a query for them."""
     return RowSource(own.database, own.references, own.path) if own.database and own.references else None
 

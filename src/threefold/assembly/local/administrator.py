@@ -111,10 +111,10 @@ class Administrator:
             await _rows(connection, "COMMIT")
 
     async def allow_lookup(self, primary: ExistingPrimary, database: str, references: Sequence[str]) -> None:
-        """Grant what the role lacks to run the files agent's queries in a database. Raises Refused, Unavailable."""
+        """Grant what the role lacks to look up the files of the rows in a database. Raises Refused, Unavailable."""
         async with self._session(primary, database) as connection:
             if statements := await asyncio.to_thread(lacking_grants, connection, primary.role, references):
-                self._note(f"in database {database}, so that the files agent can look up the files of its rows:")
+                self._note(f"in database {database}, so that Threefold can look up the files of its rows:")
                 await _rows(connection, "SET lock_timeout = '2s'")
                 await self._apply(connection, statements)
 

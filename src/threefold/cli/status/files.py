@@ -23,9 +23,9 @@ def files_lines(status: ProtectionStatus) -> list[RenderableType]:
         for each in map(without_files, status.applications)
         for line in (f"[yellow]{escape(each.detail)}[/]", f"  [bold]hint:[/] {escape(each.remedy)}")
     ]
-    accepted = [escape(each) for each in accepted_lines(status)]
+    remarks = [escape(each) for each in (*accepted_lines(status), *status.files_notes)]
     if not status.files:
-        return [*(warnings or [NO_FILES]), *accepted]
+        return [*(warnings or [NO_FILES]), *remarks]
     rows = table("files", "state", "RPO now", "commits wait", "number", "size", spare=("number", "size"))
     for each in status.files:
         known = each.status
@@ -38,7 +38,7 @@ def files_lines(status: ProtectionStatus) -> list[RenderableType]:
             size(known.bytes) if known else "",
         )
     notes = (f"{each.wanted.name}: {note}" for each in status.files if each.status for note in each.status.notes)
-    return [rows, *accepted, *map(escape, notes), *warnings]
+    return [rows, *remarks, *map(escape, notes), *warnings]
 
 
 def coloured(state: Protection) -> str:

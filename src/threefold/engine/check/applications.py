@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from typing import Final
 
 from threefold.engine.check.rules import Level, PreflightFinding
 from threefold.engine.health.applications import Application, PresetFiles
-from threefold.engine.health.left_out import Coverage, LeftOut
+from threefold.engine.health.left_out import LeftOut
 
 NO_FILES: Final = "Files outside the database (attachments, keys) are not protected."
 
@@ -31,13 +31,6 @@ def of_left_out(gaps: Iterable[LeftOut]) -> list[PreflightFinding]:
         else PreflightFinding("files", Level.WARNING, each.text, each.hint)
         for each in gaps
     ]
-
-
-def without_keys(
-    found: Iterable[Application], sets: Collection[str], accept: Collection[str] = ()
-) -> list[PreflightFinding]:
-    """Warn if all ``sets`` have names that `threefold init` gives to other files. Any other may have the keys."""
-    return of_left_out(Coverage(sets, accept).missing_keys(list(found)))
 
 
 def written_after_row(found: Iterable[Application]) -> list[PreflightFinding]:

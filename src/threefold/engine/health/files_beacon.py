@@ -30,7 +30,6 @@ class FilesProblemKind(StrEnum):
     OPEN_FILE = "open-file"  # commits do not wait for a file that stays open
     BUSY_FILE = "busy-file"  # commits do not wait for a large file that changes all the time
     ROWS_WITHOUT_FILES = "rows-without-files"  # rows refer to files that the stores do not have
-    ROWS_ELSEWHERE = "rows-elsewhere"  # rows refer to files in a bucket or at another provider, which no set has
     LOOKUP_FAILS = "lookup-fails"  # the files that rows refer to were not looked up for a day
     FAILING = "failing"  # nothing is stored now: the stores do not answer, or the agent's disk is full
 

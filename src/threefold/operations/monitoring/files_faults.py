@@ -31,7 +31,7 @@ _ENDED: Final[dict[str, str]] = {
     FilesProblemKind.OPEN_FILE: "no file stays open any more",
     FilesProblemKind.BUSY_FILE: "no large file changes all the time any more",
     FilesProblemKind.ROWS_WITHOUT_FILES: "the agent no longer reports rows without their files",
-    FilesProblemKind.ROWS_ELSEWHERE: "the agent no longer reports rows with files at another provider",
+    FilesProblemKind.LOOKUP_FAILS: "the agent no longer reports a failing lookup of their rows",
     FilesProblemKind.FAILING: "the agent stores them again",
 }
 
