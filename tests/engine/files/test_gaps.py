@@ -53,6 +53,28 @@ async def test_a_link_out_of_the_set_is_a_problem_until_it_is_followed(stores, r
     assert not (await doubts(stores)).notes
 
 
+async def test_a_link_that_is_no_longer_followed_is_no_absent_volume(stores, root, tmp_path):
+    for name in ("2026", "again"):
+        (root / name).symlink_to(tmp_path / "disk/2026")
+    async with keeping(stores, root, source=Folder(root, follow=["2026"])) as running:
+        await running.commit()
+    async with keeping(stores, root, running.primary) as running:
+        (problem,) = running.keeper.status().problems
+    assert (problem.kind, setting_in(problem.hint, "follow")) == ("link-out", ["2026", "again"])
+
+
+async def test_a_side_file_of_sqlite_is_only_excluded_with_its_database(stores, root, monkeypatch):
+    monkeypatch.setattr(observer, "_NAMED_OPEN_S", 0)
+    async with keeping(stores, root) as running:
+        with (root / "index.db-wal").open("wb", buffering=0) as file:
+            file.write(b"page")
+            await running.commit()
+            await running.until(lambda: running.problems, "the open file")
+            (problem,) = running.keeper.status().problems
+    assert "the database index.db needs this file" in problem.hint
+    assert all(map(excluding(setting_in(problem.hint, "exclude")), (b"index.db", b"index.db-wal", b"index.db-shm")))
+
+
 async def test_an_accepted_link_is_still_named_and_hides_no_other(stores, root, tmp_path):
     for name in "ab":
         (root / name).symlink_to(tmp_path / "disk")

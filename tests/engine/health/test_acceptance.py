@@ -4,7 +4,7 @@ import tomllib
 
 import pytest
 
-from threefold.engine.health.acceptance import is_accepted, quoted
+from threefold.engine.health.acceptance import is_accepted, meaningless, quoted
 
 
 @pytest.mark.parametrize(
@@ -18,3 +18,9 @@ def test_only_a_star_is_special(value, accepted):
 def test_a_key_can_be_copied_into_the_settings():
     key = 'link:uploads/"a"\\xff ü 📎'
     assert tomllib.loads(f"accept = [{quoted(key)}]") == {"accept": [key]}
+
+
+def test_a_key_with_an_unknown_kind_or_set_is_named():
+    wrong = ["lnk:uploads/x", "link:upload/scan", "link:uploads2/*", "uploads", "lookup:up"]
+    right = ["*", "link:*", "link:up*", "open:uploads", "busy:uploads/a.log", "rows:uploads@3", "set:old", "keys:crm"]
+    assert meaningless([*wrong, *right], ["uploads"]) == wrong

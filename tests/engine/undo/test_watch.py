@@ -145,7 +145,7 @@ async def test_mass_changes_reach_log_status_and_webhook(major, receiver) -> Non
         assert max(len(line) for line in listed.splitlines() if "--config" not in line) <= 80
         watcher.signal(signal.SIGTERM)
         assert await watcher.ended() == 0
-        await _status_shows(env, "Mass changes are not watched", f"threefold records undo {xids[3]}")
+        await _status_shows(env, "Mass changes of records are not watched", f"threefold records undo {xids[3]}")
 
 
 @pytest.mark.long

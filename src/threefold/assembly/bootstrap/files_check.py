@@ -7,6 +7,7 @@ import socket
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
+from typing import Final
 
 from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.bootstrap.file_paths import path_at
@@ -16,8 +17,11 @@ from threefold.assembly.settings.sections import Settings
 from threefold.engine.check.files import LocalSet, check_path, check_query, check_watches
 from threefold.engine.check.files_survey import Survey
 from threefold.engine.check.rules import Level, PreflightFinding
-from threefold.engine.health.files_beacon import AgentStatus, SetStatus, find_agent
+from threefold.engine.health.acceptance import meaningless, quoted
+from threefold.engine.health.files_beacon import AgentStatus, FilesProblemKind, SetStatus, find_agent
 from threefold.kernel.errors import BadInput
+
+_COPY_THE_KEY: Final = "delete it from [system], or copy the key from the hint of `threefold status`"
 
 
 async def check_files(parts: Components, dsn: str | None, site: str) -> list[PreflightFinding]:
@@ -25,7 +29,11 @@ async def check_files(parts: Components, dsn: str | None, site: str) -> list[Pre
     sets = parts.settings.files
     checked = await asyncio.gather(*(_check_set(parts, each, dsn, site) for each in sets))
     watches = check_watches([seen for each, (_, seen) in zip(sets, checked, strict=True) if seen and each.wait])
-    return [*(finding for findings, _ in checked for finding in findings), *watches]
+    unused = (
+        PreflightFinding("accept", Level.WARNING, f"{quoted(each)} names no kind of gap, or no set", _COPY_THE_KEY)
+        for each in meaningless(parts.settings.system.accept, [files.name for files in sets])
+    )
+    return [*(finding for findings, _ in checked for finding in findings), *watches, *unused]
 
 
 async def _check_set(
@@ -52,6 +60,7 @@ async def _check_set(
         findings += [
             PreflightFinding(name, Level.WARNING, f"the agent on {agent.host} reported: {each.message}", each.hint)
             for each in status.problems
+            if not (survey and survey.complete and each.kind == FilesProblemKind.LINK_OUT)  # the survey has named them
         ]
     if files.references and files.database and dsn:
         here = root if survey else None

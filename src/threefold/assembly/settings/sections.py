@@ -477,6 +477,8 @@ def _explain(path: Path, error: ValidationError) -> BadInput:
         )
     if problem["type"] == "missing":
         return BadInput(f"{path}: {key} is missing", hint="docs/reference/configuration.md describes every key")
+    if problem["type"] == "tuple_type":
+        return BadInput(f"{path}: {key} must be a list", hint='write its values in brackets, as in ["first", "second"]')
     message = problem["msg"].removeprefix("Value error, ")
     return BadInput(f"{path}: {key or 'settings'}: {message[:1].lower()}{message[1:]}")
 

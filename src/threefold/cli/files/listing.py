@@ -82,7 +82,7 @@ def versions(catalogue: Catalogue, path: bytes, at: datetime | None) -> View:
         details = (f"{stat.S_IMODE(each.mode):04o}", owner) if each.kind else ("", "")
         mark, changed = "*" if each == chosen else "", milliseconds(browse.known_at(catalogue, each))
         if after := browse.changed_after(catalogue, each):
-            changed += f"\nor earlier, but after\n{moment(after)}"
+            changed += f"\nor earlier, but after\n{moment(after.replace(microsecond=0))}"
         rows.add_row(mark, changed, content, each.id if each.kind else "", *details, str(timeline_of(each.line)))
     time = browse.selecting_time(catalogue, chosen)
     option = f"--at '{time}'" if time else f"--version {chosen.id}"

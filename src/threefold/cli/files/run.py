@@ -148,6 +148,8 @@ def _restored_line(done: Restored, target: str) -> str:
     if not done.written and (done.unchanged or not done.complete):
         return f"Nothing was restored as [bold]{escape(target)}[/]{there}."
     what = f"{plural(done.files, 'file')} ({size(done.size)}){links}"
+    if done.links and done.written < done.files + done.links:
+        what = f"{plural(done.files + done.links, 'file')} and links ({size(done.size)} in all)"
     part = f"{done.written:,} of " if done.written < done.files + done.links else ""
     return f"Restored {part}{what} as [bold]{escape(target)}[/]{there}."
 

@@ -36,6 +36,7 @@ from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
 from threefold.storage.files.version import shown
 
+_MAX_TO_FOLLOW: Final = 20
 _SURVEY_S: Final = 5.0
 _TIMEOUT_S: Final = 15.0
 _MAX_REFERENCES: Final = 1000
@@ -122,11 +123,19 @@ def _contents(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
 
 def _links(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
     name, key, accepted, others = f"files {files.name}", f"link:{files.name}/", Examples(), Examples()
+    to_follow = list(files.follow)
+    for link in files.follow:
+        if not os.path.islink(files.root / link):  # noqa: PTH114 - it raises no error
+            detail = f"`follow` has {quoted(link)}, which is no link here, and so has no effect"
+            level = Level.FINE if os.path.lexists(files.root / link) else Level.WARNING  # a recovery gives a folder
+            yield PreflightFinding(name, level, detail, "correct or delete it in [[files]]")
     for path in sorted(found.links_out):
-        (accepted if is_accepted(key + shown(path), files.accept) else others).add(path)
+        is_left = is_accepted(key + shown(path), files.accept)
+        (accepted if is_left else others).add(path)
+        to_follow += [] if is_left or others.count > _MAX_TO_FOLLOW else [shown(path)]
     if others.count:
         detail = f"the set does not include the targets of {_some(others, 'link')}, which are outside it"
-        links = ", ".join(map(quoted, dict.fromkeys((*files.follow, *map(shown, others.first)))))
+        links = ", ".join(map(quoted, dict.fromkeys(to_follow)))
         remedy = f"set follow = [{links}] in [[files]]; or {accept_hint(key + shown(others.first[0]))}"
         yield PreflightFinding(name, Level.WARNING, detail, remedy)
     if accepted.count:

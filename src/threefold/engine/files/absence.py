@@ -123,6 +123,9 @@ class Absence:
         is_same = old is not None and old.folder == folder
         seen_us = old.seen_us if old and is_same else now_us
         volume = Volume(os.fsdecode(path), mount, folder, self._line, seen_us)
+        if old is not None and self._is_no_longer_followed(path, old):
+            self._on_accepted(sum(1 for _ in self._stored.files(path)))
+            return volume, None
         is_absent = not folder and path in self._folder.roots
         is_other_volume = not is_same and not expected and (old is None or old.mount != mount)
         if not (is_absent or was_held or is_other_volume):
@@ -138,6 +141,13 @@ class Absence:
             self._on_accepted(missing.files)
             return volume, None
         return volume._replace(held_us=held_us), missing
+
+    def _is_no_longer_followed(self, path: bytes, old: Volume) -> bool:
+        """Whether the recorded folder is still behind a link that the settings do not follow. That is its own gap."""
+        if path in self._folder.places or is_weak(old.folder) or not old.folder:
+            return False
+        full = self._folder.full(path)
+        return (real := os.path.realpath(full)) != full and identify(real) == old.folder
 
     def _identify(self, path: bytes) -> tuple[str, str]:
         """The identities of the mount with this path, and of the path itself."""

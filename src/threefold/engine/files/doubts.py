@@ -51,20 +51,22 @@ def doubts_of(catalogue: Catalogue, moment: Moment, under: bytes = b"", *, resto
         files, found.fuller_at = fuller
         at = milliseconds(found.fuller_at)
         found.notes.append(
-            f"{plural(files - restored, 'file')} were deleted shortly before this moment: at {at} the set had "
-            f"{files:,}. To get them:  threefold files restore {catalogue.stores.name} --at '{at}' --into DIR"
+            f"at least {plural(files - restored, 'file')} were deleted shortly before this moment: at {at} the set "
+            f"had {files:,}. To get them:  threefold files restore {catalogue.stores.name} --at '{at}' --into DIR"
         )
     named = {each.path for each in catalogue.unstored(moment)}
     for each in notices:
         if each.kind != NoticeKind.UNSEEN and _applies(each, under) and each.path not in named:
-            found.notes.append(f"at this moment: {each.text}{_before_the_link(catalogue, each)}")
+            found.notes.append(f"{_sentence(each)}{_before_the_link(catalogue, each)}")
     if unseen := [each for each in notices if each.kind == NoticeKind.UNSEEN]:
         found.notes.append(_unseen(catalogue, moment, under, unseen, found.files))
         holds = (each for each in _holds_after(catalogue, unseen) if _applies(each, under))
         found.notes += [f"at this moment, or soon after: {each.text}" for each in holds if each not in notices]
     summary = catalogue.summary
     if summary.stopped and summary.known_us and (moment.at is None or microseconds(moment.at) > summary.known_us):
-        found.notes.append(f"the files agent was stopped, so changes after {_second(summary.known_us)} may be missing")
+        found.notes.append(
+            f"the files agent stopped storing the set at {_second(summary.known_us)}, so later changes may be missing"
+        )
     return found
 
 
@@ -72,6 +74,14 @@ def gap_notes(catalogue: Catalogue, moment: Moment) -> list[str]:
     """Only the gaps of a moment, for the work that follows a planned stop of the agent, or repeats regularly."""
     gaps = (each for each in _notices_at(catalogue, moment) if each.kind not in {NoticeKind.UNSEEN, NoticeKind.SCANNED})
     return [each.text for each in gaps]
+
+
+def _sentence(notice: Notice) -> str:
+    """Describe a gap of the moment. The numbers in the text of two kinds are those of another time."""
+    if notice.kind == NoticeKind.MASS_CHANGE:
+        return f"this moment may have a part of a mass change, or all of it: {notice.text}"
+    found = f", as found at {_second(notice.since_us)}" if notice.kind == NoticeKind.MISSING else ""
+    return f"at this moment{found}: {notice.text}"
 
 
 def _applies(notice: Notice, under: bytes) -> bool:

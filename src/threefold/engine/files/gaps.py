@@ -7,9 +7,10 @@ journal has each as a notice with its period.
 from __future__ import annotations
 
 import glob
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import groupby
+from itertools import groupby, islice
 from typing import Final, NamedTuple
 
 from threefold.engine.health.acceptance import accept_hint, is_accepted, quoted
@@ -23,6 +24,7 @@ from threefold.storage.quorum.parts import part_of
 
 _MAX_NOTICES: Final = 20  # of one kind at a time
 _MAX_NAMED: Final = 3
+_SQLITE_SIDE_FILE: Final = re.compile(r"(?<=[^/])-(wal|shm|journal)$")
 _PROBLEMS: Final = {
     NoticeKind.MISSING: FilesProblemKind.ROOT_MISSING,
     NoticeKind.MASS_CHANGE: FilesProblemKind.MASS_CHANGE,
@@ -139,7 +141,8 @@ class GapBook:
         for gap in gaps:
             old = ended.pop((gap.kind, gap.path)) if self._continues(ended.get((gap.kind, gap.path))) else None
             new = old or Notice(gap.kind, gap.path, self._run, gap.since_us or began_us, 0, self._line)
-            new = self._lasting[gap.kind, gap.path] = new._replace(text=gap.text, key=gap.key)
+            text = old.text if old and gap.kind == NoticeKind.MISSING else gap.text  # a recovery gives its time too
+            new = self._lasting[gap.kind, gap.path] = new._replace(text=text, key=gap.key)
             if new != old:
                 self._record(new)
         for each in ended.values():
@@ -162,7 +165,10 @@ class GapBook:
         yield from map(self._missing, observed.missing)
         if (mass := self._mass_change(observed.mass_change)) and not self._is_accepted(mass.key):
             yield mass
-        yield from (self._link(*each) for each in sorted(observed.links.items()))
+        links = sorted(observed.links.items())
+        names = (shown(path) for path, _ in links if not self._is_accepted(self._key(NoticeKind.LINK, path)))
+        to_follow = ", ".join(map(quoted, islice(names, _MAX_NOTICES)))
+        yield from (self._link(path, target, to_follow) for path, target in links)
         yield from (self._open(*each) for each in sorted(observed.still_open.items()))
         yield from map(self._busy, sorted(observed.deferred))
         if observed.more_watches:
@@ -207,28 +213,28 @@ class GapBook:
         else:
             return None
         hint = (
-            f"until they expire, the earlier versions are kept: threefold files restore {self._name} --at TIME --into "
-            f"DIR; if the change was intended, {accept_hint(key)}"
+            f"until they expire, the earlier versions are kept: threefold files restore {self._name} --at "
+            f"{_second(since_us)} --into DIR; if the change was intended, {accept_hint(key)}"
         )
         return Gap(NoticeKind.MASS_CHANGE, "", text, hint, key, since_us)
 
-    def _link(self, path: bytes, target: bytes) -> Gap:
+    def _link(self, path: bytes, target: bytes, to_follow: str) -> Gap:
         key, name = self._key(NoticeKind.LINK, path), shown(path)
         text = f"the link {name} leads out of the set, to {shown(target)}, which is not protected"
-        hint = f"to protect it, add follow = [{quoted(name)}] to the set in [[files]]; or {accept_hint(key)}"
+        hint = f"to protect it, add follow = [{to_follow}] to the set in [[files]]; or {accept_hint(key)}"
         return Gap(NoticeKind.LINK, name, text, hint, key)
 
     def _open(self, path: bytes, since_us: int) -> Gap:
         key, name = self._key(NoticeKind.OPEN, path), shown(path)
         text = f"{name or self._location} is written to and stays open, so commits do not wait for it"
-        hint = f"if it is a log or a cache, {_exclude_hint([path])}; or " if path else ""
+        hint = f"{_exclude_hint([path])}; or " if path else ""
         return Gap(NoticeKind.OPEN, name, text, hint + accept_hint(key), key, since_us)
 
     def _busy(self, path: bytes) -> Gap:
         key, name = self._key(NoticeKind.BUSY, path), shown(path)
         text = f"{name} is large and changes all the time, so it is stored in the background, after its commits"
         hint = (
-            f"if it is a log or a cache, {_exclude_hint([path])}; if commits must wait for it, also give it a "
+            f"{_exclude_hint([path])}; if commits must wait for it, also give it a "
             f"[[files]] table of its own; or {accept_hint(key)}"
         )
         return Gap(NoticeKind.BUSY, name, text, hint, key)
@@ -257,12 +263,19 @@ def _advice(busy: Iterable[bytes]) -> tuple[str, ...]:
     if not (paths := sorted(busy)[:_MAX_NAMED]):
         return ()
     names = ", ".join(map(shown, paths))
-    return (f"commits wait for files that change all the time ({names}); for a log or a cache, {_exclude_hint(paths)}",)
+    return (f"commits wait for files that change all the time ({names}); {_exclude_hint(paths)}",)
 
 
 def _exclude_hint(paths: Iterable[bytes]) -> str:
-    patterns = ", ".join(quoted(f"/{glob.escape(shown(each))}") for each in paths)
-    return f"add exclude = [{patterns}] to the set in [[files]]"
+    """Say how to exclude these files. A SQLite database is incomplete without its side files, so it goes with them."""
+    patterns, condition = [], "if it is a log or a cache"
+    for name in map(shown, paths):
+        if (database := _SQLITE_SIDE_FILE.sub("", name)) != name:
+            condition = f"the database {database} needs this file; only if all of it is a cache"
+            patterns += [f"/{glob.escape(database)}", f"/{glob.escape(database)}-*"]
+        else:
+            patterns.append(f"/{glob.escape(name)}")
+    return f"{condition}, add exclude = [{', '.join(map(quoted, dict.fromkeys(patterns)))}] to the set in [[files]]"
 
 
 def _second(time_us: int) -> str:

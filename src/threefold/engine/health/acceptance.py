@@ -9,12 +9,28 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from typing import Final
+
+_OF_A_SET: Final = ("missing", "mass-change", "link", "open", "busy", "rows", "lookup")
+_OF_THE_SYSTEM: Final = ("set", "keys", "elsewhere")
 
 
 def is_accepted(key: str, accepted: Iterable[str]) -> bool:
     """Whether one of the values of ``accept`` matches the key. In a value, ``*`` stands for any text."""
     return any(re.fullmatch(".*".join(map(re.escape, each.split("*"))), key, re.DOTALL) for each in accepted)
+
+
+def meaningless(accepted: Iterable[str], sets: Collection[str]) -> list[str]:
+    """The values of ``accept`` that no gap can have, because of an unknown kind or set."""
+    starts = [f"{kind}:{name}{end}" for kind in _OF_A_SET for name in sets for end in ("/", "@", "\0")]
+    starts += [f"{kind}:" for kind in _OF_THE_SYSTEM]
+
+    def can_match(value: str) -> bool:
+        fixed, star, _ = f"{value}\0".partition("*")
+        return any(fixed.startswith(each) or (star and each.startswith(fixed)) for each in starts)
+
+    return [each for each in accepted if not can_match(each)]
 
 
 def accept_hint(key: str) -> str:

@@ -77,8 +77,8 @@ class Coverage:
             self._gap(
                 SET,
                 name,
-                f"the stores have the set of files {name}, but the settings do not, so its new files are not protected",
-                f"{_ADD} with the name {name} again; `threefold files list` shows what is stored",
+                f"the stores have the set of files {name}, but the settings do not, so nothing new is stored in it",
+                f"unless it was renamed or is no longer needed, {_ADD} with the name {name} again",
             )
             for name in sorted(stored)
             if name not in self.sets

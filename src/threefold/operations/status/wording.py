@@ -209,7 +209,7 @@ def drill_lines(drills: DrillStatus) -> list[Line]:
 def watcher_lines(watcher: Watcher) -> list[Line]:
     """Whether mass changes are watched and their alerts delivered."""
     if watcher.state == "never started":
-        return [Line(Tone.UNKNOWN, "Mass changes are not watched. To be alerted: threefold records watch")]
+        return [Line(Tone.UNKNOWN, "Mass changes of records are not watched: threefold records watch")]
     lines = []
     if trouble := watcher.beacon.webhook_trouble:
         pending = plural(sum(each.pending for each in watcher.beacon.alerts), "alert")
@@ -219,5 +219,5 @@ def watcher_lines(watcher: Watcher) -> list[Line]:
         return [*lines, Line(Tone.GOOD, f"Mass changes are watched{quiet}.")]
     if watcher.state == "stopped":
         hint = "start `threefold records watch`"
-        return [*lines, Line(Tone.WARNING, f"{watcher.reason}.", "Mass changes are not watched:", hint)]
+        return [*lines, Line(Tone.WARNING, f"{watcher.reason}.", "Mass changes of records are not watched:", hint)]
     return [*lines, Line(Tone.UNKNOWN, watcher.reason, "New mass changes are unknown:")]
