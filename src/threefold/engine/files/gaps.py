@@ -252,7 +252,7 @@ def _summary(gaps: Sequence[Gap]) -> str:
 
 
 def _limited(gaps: Sequence[Gap]) -> Sequence[Gap]:
-    """The gaps of one kind for the journal. The last one stands for all that follow, and so for the whole set."""
+    """Limit the gaps of one kind for the journal. The last one represents all further ones, and so the whole set."""
     if len(gaps) <= _MAX_NOTICES:
         return gaps
     rest = gaps[_MAX_NOTICES - 1 :]

@@ -92,7 +92,7 @@ class Marks:
         return [(path, mask) for (path, _), mask in masks.items()]
 
     def _mute(self, device: int, *, is_foreign: bool) -> None:
-        """After changes of other folders only, let the queue wake nobody until the next commit or tick reads it."""
+        """After changes of other folders only, stop polling the queue until the next commit or tick reads it."""
         if is_foreign or device in self._muted:
             self._muted ^= {device}
             self._poller.modify(self._queues[device].changes, 0 if device in self._muted else select.EPOLLIN)

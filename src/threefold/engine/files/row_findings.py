@@ -58,7 +58,7 @@ def without_files(name: str, missing: int, accept: Sequence[str]) -> RowFindings
     hint = (
         "if the application now writes to another folder, correct `path` in [[files]]; also see `exclude`. "
         f"`threefold drill run` names such files, and `threefold files restore {name}` brings deleted ones back; "
-        f"if they are lost for good, {accept_hint(key)}"
+        f"if they are permanently lost, {accept_hint(key)}"
     )
     text += f", {missing - allowed:,} more than accepted" if allowed else ""
     return RowFindings((FilesProblem(FilesProblemKind.ROWS_WITHOUT_FILES, text, hint),))
