@@ -12,7 +12,7 @@ from threefold.engine.check.applications import NO_FILES, without_files
 from threefold.engine.health.protection import Protection
 from threefold.kernel.words import size
 from threefold.operations.status.system_status import ProtectionStatus
-from threefold.operations.status.wording import TONES, Tone, accepted_lines, files_rpo_text
+from threefold.operations.status.wording import TONES, Tone, files_remarks, files_rpo_text
 
 COLOURS: Final = {Tone.BAD: "red", Tone.UNKNOWN: "yellow", Tone.WARNING: "yellow", Tone.GOOD: "green"}
 
@@ -23,7 +23,7 @@ def files_lines(status: ProtectionStatus) -> list[RenderableType]:
         for each in map(without_files, status.applications)
         for line in (f"[yellow]{escape(each.detail)}[/]", f"  [bold]hint:[/] {escape(each.remedy)}")
     ]
-    remarks = [escape(each) for each in (*accepted_lines(status), *status.files_notes)]
+    remarks = [escape(each) for each in files_remarks(status)]
     if not status.files:
         return [*(warnings or [NO_FILES]), *remarks]
     rows = table("files", "state", "RPO now", "commits wait", "number", "size", spare=("number", "size"))
@@ -37,8 +37,7 @@ def files_lines(status: ProtectionStatus) -> list[RenderableType]:
             f"{known.files:,}" if known else "",
             size(known.bytes) if known else "",
         )
-    notes = (f"{each.wanted.name}: {note}" for each in status.files if each.status for note in each.status.notes)
-    return [rows, *remarks, *map(escape, notes), *warnings]
+    return [rows, *remarks, *warnings]
 
 
 def coloured(state: Protection) -> str:

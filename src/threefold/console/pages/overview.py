@@ -77,7 +77,7 @@ def context_of(
         "headline": headline,
         "explained": uncommon_terms(headline.text),
         "way_out": _way_out(headline.way_out),
-        "accepted": wording.accepted_lines(status),
+        "remarks": wording.files_remarks(status),
         "claims": status.assessment.holds,
         "offers": offers_for(status, guard_allowed=given.guard_allowed),
         "seems_lost": seems_lost(status),

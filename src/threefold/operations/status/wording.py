@@ -100,6 +100,12 @@ def protected_text(status: ProtectionStatus) -> str:
     return f"{PROTECTED_TEXT}, but the files of {names} are not" if names else PROTECTED_TEXT + accepted
 
 
+def files_remarks(status: ProtectionStatus) -> list[str]:
+    """List what is no reason in the state: the accepted gaps, what was not checked, and the agents' advice."""
+    notes = (f"{each.wanted.name}: {note}" for each in status.files if each.status for note in each.status.notes)
+    return [*accepted_lines(status), *status.files_notes, *notes]
+
+
 def accepted_lines(status: ProtectionStatus) -> list[str]:
     """Describe each gap in the protection of the files that the settings accept."""
     of_sets = (
