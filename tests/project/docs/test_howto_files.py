@@ -15,7 +15,7 @@ PAGE = "docs/howto/protect-files.md"
 
 @pytest.mark.long
 async def test_a_deleted_file_is_found_and_restored() -> None:
-    (settings,) = (block.text for block in blocks(PAGE) if block.language == "toml")
+    (settings,) = (block.text for block in blocks(PAGE) if block.text.lstrip().startswith("[[files]]"))
     async with own() as (here, shell):
         root = here.home / "filestore"
         write_files(root, {"2026/11/offer.pdf": b"the offer", "2026/11/upload.tmp": b"", "2026/other": b""})
