@@ -65,9 +65,9 @@ async def test_gone_files_are_named_and_return_before_their_rows_without_overwri
     assert states(preview) == {"1/gone/offer": "restorable", **others}
     assert not (folder / "gone").exists()
 
-    async def restore_files(*arguments):
+    async def restore_files(*arguments, **options):
         assert not await shop.sql("SELECT FROM attachments WHERE customer = 1")
-        return await original(*arguments)
+        return await original(*arguments, **options)
 
     original = gone_files.restore_files
     monkeypatch.setattr(gone_files, "restore_files", restore_files)

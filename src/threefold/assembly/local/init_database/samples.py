@@ -34,7 +34,7 @@ GROUP BY 1 ORDER BY 1"""
 async def references(dsn: str, database: str, name: str, query: str, below: Sequence[bytes] = ()) -> list[Reference]:
     """Read the first and the last rows of a reference query as a drill does; with ``below``, those of each such path.
 
-    Raises Refused if the query is wrong, BadInput if it is denied or too slow, Unavailable.
+    Raises Refused if the query is wrong, BadInput if it is denied, Unavailable if it is too slow.
     """
     conninfo = checked_conninfo(
         await primary_dsn(dsn), dbname=database, application_name="threefold init", connect_timeout=str(_TIMEOUT_S)
@@ -54,7 +54,7 @@ async def references(dsn: str, database: str, name: str, query: str, below: Sequ
     except TimeoutError:
         raise Unavailable(f"the database did not answer within {_TIMEOUT_S} s") from None
     except BadInput as error:
-        if isinstance(error.__cause__, psycopg.errors.InsufficientPrivilege | psycopg.errors.QueryCanceled):
+        if isinstance(error.__cause__, psycopg.errors.InsufficientPrivilege):
             raise
         raise Refused(error.message) from None
     return list(dict.fromkeys(found))
