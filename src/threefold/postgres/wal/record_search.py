@@ -1,8 +1,6 @@
 """Finds rare WAL records by their type, and replaces their bytes. Pure.
 
-Parsing every record is too slow for gigabytes. Records begin at multiples of 8, so their info byte and resource manager
-begin a word of 8 bytes. These two columns are searched first. A match counts only if the chain of records on its page
-leads to it, because a table's data may contain a whole WAL record.
+Parsing every record is too slow for gigabytes, so only the pages that page_search.py finds are parsed.
 
 A record's header is followed by block references, the length of the main data, the blocks' images and data, and the
 main data (access/xlogrecord.h).
@@ -18,6 +16,8 @@ import google_crc32c
 
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.layout import PAGE_BYTES, Record, first_boundary, records
+from threefold.postgres.wal.page_search import type_table
+from threefold.postgres.wal.readers import next_page_with
 
 RecordType = tuple[int, int]  # resource manager, and the upper half of the info byte
 
@@ -26,8 +26,6 @@ _INFO_AT, _CRC_AT = 16, 20
 _SHORT_PAGE_HEADER, _LONG_PAGE_HEADER = 24, 40
 _ORIGIN, _TOPLEVEL, _SHORT, _LONG = 253, 252, 255, 254  # XLR_BLOCK_ID_*
 _NOOP: Final = bytes([0x20, 0])  # XLOG_NOOP, RM_XLOG_ID
-_MAX_TRIED: Final = 32  # with more matches, parsing the whole page is faster
-_NOT_ZERO: Final = bytes([0]) + bytes([1]) * 255
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,11 +62,22 @@ class WholeRecord:
 def find_records(
     wal: bytes | bytearray, types: Collection[RecordType], *, start: int, segment_size: int
 ) -> Iterator[WholeRecord]:
-    """The complete records of up to eight types, in order. ``wal`` begins with the page at ``start``."""
-    for page in sorted(set(_candidate_pages(wal, types, start, segment_size))):
+    """The complete records of these types, in order. ``wal`` begins with the page at ``start``."""
+    wal = bytes(wal)
+    for page in pages_with(wal, types, start=start, until=start + len(wal), segment_size=segment_size):
         for record in records_on_page(wal, page, start=start, segment_size=segment_size):
             if (record.resource_manager, record.info & 0xF0) in types:
                 yield WholeRecord(record, record_bytes(wal, record, start=start, segment_size=segment_size))
+
+
+def pages_with(
+    wal: bytes, types: Collection[RecordType], *, start: int, until: int, segment_size: int, first: int | None = None
+) -> Iterator[int]:
+    """The pages in [first, until) on which a record of these types begins, which may be incomplete."""
+    table, page = type_table(list(types)), start if first is None else first
+    while (page := next_page_with(wal, table, start, page, until, segment_size)) >= 0:
+        yield page
+        page += PAGE_BYTES
 
 
 def records_on_page(
@@ -114,38 +123,6 @@ def main_data(raw: bytes) -> bytes:
     if at >= len(raw) or raw[at] not in {_SHORT, _LONG}:
         return b""
     return raw[at + (2 if raw[at] == _SHORT else 5) :]
-
-
-def _candidate_pages(
-    wal: bytes | bytearray, types: Collection[RecordType], start: int, segment_size: int
-) -> Iterator[int]:
-    """The pages on which such a record may begin."""
-    view, matches, word = memoryview(wal), _matching_words(wal, types), -1
-    while (word := matches.find(1, word + 1)) >= 0:
-        at = start + word * 8
-        page = at - at % PAGE_BYTES
-        header, next_page = _page_header(page, segment_size), (page + PAGE_BYTES - start) // 8
-        position = at - _INFO_AT - (header if at - page < header + _INFO_AT else 0)
-        if position >= page and matches.count(1, word, next_page) > _MAX_TRIED:
-            word = next_page - 1
-            yield page
-        elif (
-            position >= start
-            and wal.startswith(b"\0\0", at - start + 2)  # the header's padding
-            and next(records(view, start=Lsn(start), at=Lsn(position), segment_size=segment_size), None)
-        ):
-            yield position - position % PAGE_BYTES
-
-
-def _matching_words(wal: bytes | bytearray, types: Collection[RecordType]) -> bytes:
-    """1 for each word that begins with one of the types. Each type is a bit, and long integers compare the columns."""
-    infos, managers = bytearray(256), bytearray(256)
-    for bit, (manager, info) in enumerate(types):
-        managers[manager] |= 1 << bit
-        for flags in range(4):  # XLR_SPECIAL_REL_UPDATE, XLR_CHECK_CONSISTENCY
-            infos[info | flags] |= 1 << bit
-    first, second = (int.from_bytes(wal[at::8].translate(bits), "little") for at, bits in enumerate((infos, managers)))
-    return (first & second).to_bytes(len(wal) // 8 + 1, "little").translate(_NOT_ZERO)
 
 
 def _page_header(page: int, segment_size: int) -> int:

@@ -16,9 +16,9 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 RECORD_HEADER: Final = 24
-_PAGE_BYTES: Final = 8192
-_SHORT_HEADER: Final = 24
-_LONG_HEADER: Final = 40
+WAL_PAGE_BYTES: Final = 8192
+SHORT_HEADER: Final = 24
+LONG_HEADER: Final = 40
 _MAGIC_HIGH_BYTE: Final = 0xD1
 _FIRST_IS_CONTRECORD: Final = 0x1
 _XLOG_SWITCH: Final = 0x40
@@ -63,7 +63,7 @@ class WalSplitter:
     def seek(self, first: i64, segment_size: i64) -> i64:
         """Report the records that begin at or after ``first``. Returns the LSN at which `feed` has to begin."""
         self._segment_size, self._first = segment_size, first
-        self._received = self._position = first - first % _PAGE_BYTES
+        self._received = self._position = first - first % WAL_PAGE_BYTES
         self._unparsed, self._pieces = b"", []
         return self._position
 
@@ -75,7 +75,7 @@ class WalSplitter:
         position: i64 = -1
         while position < self._position < self._received:
             position = self._position
-            if position % _PAGE_BYTES == 0:
+            if position % WAL_PAGE_BYTES == 0:
                 self._position = self._enter_page(data, base, position)
             else:
                 self._position = self._split_page(data, base, position)
@@ -88,12 +88,12 @@ class WalSplitter:
     def _enter_page(self, data: bytes, base: i64, page: i64) -> i64:
         """Parse a page's header and the rest of a record after it. Returns ``page`` if more bytes are needed."""
         at = page - base
-        header: i64 = _SHORT_HEADER if page % self._segment_size else _LONG_HEADER
+        header: i64 = SHORT_HEADER if page % self._segment_size else LONG_HEADER
         if page + header > self._received:
             return page
         magic = uint16(data, at)
         if magic == 0 and not self._pieces:  # the zeros after a switch record
-            return page + _PAGE_BYTES
+            return page + WAL_PAGE_BYTES
         if magic >> 8 != _MAGIC_HIGH_BYTE or int64(data, at + 8) != page:
             raise invalid_wal(page)
         if magic != self.magic:
@@ -103,7 +103,7 @@ class WalSplitter:
             self._pieces = []  # a crash left the record incomplete, and PostgreSQL has overwritten its rest
             return page + header
         remaining = uint32(data, at + 16)
-        taken = min(remaining, _PAGE_BYTES - header)
+        taken = min(remaining, WAL_PAGE_BYTES - header)
         if page + header + taken > self._received:
             return page
         end = page + header + (taken + 7 & ~7)
@@ -119,7 +119,7 @@ class WalSplitter:
 
     def _split_page(self, data: bytes, base: i64, position: i64) -> i64:
         """Parse records up to the end of the page or of the data. Returns the position after them."""
-        page_end = position - position % _PAGE_BYTES + _PAGE_BYTES
+        page_end = position - position % WAL_PAGE_BYTES + WAL_PAGE_BYTES
         limit = min(page_end, self._received)
         while position + 4 <= limit:
             length = uint32(data, position - base)

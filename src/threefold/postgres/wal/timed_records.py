@@ -10,14 +10,11 @@ data's own length (2 or 5 bytes):
     checkpoint              at 24 the next transaction id u64; at 64 its start time i64, in seconds since 1970
 
 Parsing every record takes a minute and a half for a gigabyte, and a bulk load or a new index writes many gigabytes
-without a commit. So the bytes are searched for a pattern that such a record's header matches, and only pages with a
-match are parsed record by record.
+without a commit. So only the pages that have such a record are parsed (page_search.py).
 """
 
 from __future__ import annotations
 
-import re
-from bisect import bisect_right
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -26,17 +23,13 @@ from typing import Final
 
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.layout import PAGE_BYTES, Record
-from threefold.postgres.wal.record_search import HEADER_BYTES, WholeRecord, record_bytes, records_on_page
+from threefold.postgres.wal.record_search import WholeRecord, pages_with, record_bytes, records_on_page
 
 _RM_XLOG, _RM_XACT = 0, 1
 _CHECKPOINTS: Final = {0x00, 0x10}  # XLOG_CHECKPOINT_SHUTDOWN, XLOG_CHECKPOINT_ONLINE
 _RESTORE_POINT: Final = 0x70
 _CHECKPOINT_NEXT_XID: Final = slice(24, 32)
 _NAME_BYTES: Final = 64
-_SHORT_PAGE_HEADER, _LONG_PAGE_HEADER = 24, 40
-_PREVIOUS_HIGH_OFFSET: Final = 12  # in a record's header: the upper half of the LSN of the record before it
-_PREVIOUS_MAX_BYTES: Final = 2 * 2**30  # the largest distance to it: a record and a segment after a switch, 1 GB each
-_SEARCHED_BYTES: Final = 4 * 2**20
 _BACKWARD_BYTES: Final = 16 * PAGE_BYTES
 _EPOCH: Final = datetime(2000, 1, 1, tzinfo=UTC)
 
@@ -59,6 +52,11 @@ _OF_TRANSACTIONS: Final = {
     0x30: TimedKind.COMMIT,
     0x40: TimedKind.ABORT,
 }
+_HAS_INFO: Final = 0x80  # XLOG_XACT_HAS_INFO
+_TYPES: Final = (
+    *((_RM_XACT, info | flag) for info in _OF_TRANSACTIONS for flag in (0, _HAS_INFO)),
+    *((_RM_XLOG, info) for info in (*_CHECKPOINTS, _RESTORE_POINT)),
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,22 +83,27 @@ def timed_records(
 
     ``data`` is WAL from ``start`` on, which has to be the start of a page.
     """
-    view = memoryview(data)
-    end = start + len(view) if until is None else min(until, start + len(view))
-    for page in _pages(view, start, end, segment_size):
-        for record in records_on_page(view, page, start=start, segment_size=segment_size):
-            if record.start < end and _kind(record) is not None:
-                found = timed(WholeRecord(record, record_bytes(view, record, start=start, segment_size=segment_size)))
-                if found is not None:
-                    yield found
+    wal = bytes(data)
+    end = start + len(wal) if until is None else min(until, start + len(wal))
+    for page in pages_with(wal, _TYPES, start=start, until=end, segment_size=segment_size):
+        yield from (each for each in _timed_on_page(wal, page, start, segment_size) if each.start < end)
 
 
 def timed_backwards(data: bytes, *, start: Lsn, segment_size: int) -> Iterator[TimedRecord]:
     """As `timed_records`, but the last one first. Earlier pages are parsed only when their records are asked for."""
-    for offset in reversed(range(0, len(data), _BACKWARD_BYTES)):
-        begin, until = Lsn(start + offset), Lsn(start + offset + _BACKWARD_BYTES)
-        found = timed_records(memoryview(data)[offset:], start=begin, segment_size=segment_size, until=until)
-        yield from reversed(list(found))
+    for begin in reversed(range(start, start + len(data), _BACKWARD_BYTES)):
+        until = begin + _BACKWARD_BYTES
+        pages = pages_with(data, _TYPES, start=start, until=until, segment_size=segment_size, first=begin)
+        for page in reversed(list(pages)):
+            yield from reversed(list(_timed_on_page(data, page, start, segment_size)))
+
+
+def _timed_on_page(wal: bytes, page: int, start: int, segment_size: int) -> Iterator[TimedRecord]:
+    for record in records_on_page(wal, page, start=start, segment_size=segment_size):
+        if _kind(record) is not None:
+            found = timed(WholeRecord(record, record_bytes(wal, record, start=start, segment_size=segment_size)))
+            if found is not None:
+                yield found
 
 
 def commit_times(data: bytes | memoryview, *, start: Lsn, segment_size: int) -> list[datetime]:
@@ -111,44 +114,8 @@ def commit_times(data: bytes | memoryview, *, start: Lsn, segment_size: int) -> 
 
 def may_have_timed(data: bytes, *, start: Lsn, segment_size: int) -> bool:
     """Whether a record with a timestamp may begin in ``data``. A record whose header ends after ``data`` is missed."""
-    return next(_pages(memoryview(data), start, start + len(data), segment_size), None) is not None
-
-
-def _pages(view: memoryview, start: int, end: int, segment_size: int) -> Iterator[Lsn]:
-    """The pages below ``end`` in which a record with a timestamp may begin."""
-    header = _header(start, end)
-    for begin in range(start, end, _SEARCHED_BYTES):
-        # A record's header may continue on the next page, so the page headers are removed before the search.
-        until = min(begin + _SEARCHED_BYTES, end)
-        parts, ends, length = [], [], 0
-        for page in range(begin, until + PAGE_BYTES, PAGE_BYTES):
-            skipped = _SHORT_PAGE_HEADER if page % segment_size else _LONG_PAGE_HEADER
-            parts.append(view[page - start + skipped : page - start + PAGE_BYTES])
-            length += len(parts[-1])
-            ends.append(length)
-        body, at = b"".join(parts), _PREVIOUS_HIGH_OFFSET
-        used = len(body.rstrip(b"\0")) + HEADER_BYTES  # the zeros after a segment switch would match
-        while found := header.search(body, at, used):
-            at = found.start() + (_PREVIOUS_HIGH_OFFSET - found.start()) % 8  # records begin at multiples of 8
-            if at > found.start():
-                continue
-            number = bisect_right(ends, at - _PREVIOUS_HIGH_OFFSET)
-            if begin + number * PAGE_BYTES >= until:
-                break
-            yield Lsn(begin + number * PAGE_BYTES)
-            at = ends[number] + _PREVIOUS_HIGH_OFFSET
-
-
-def _header(start: int, end: int) -> re.Pattern[bytes]:
-    """The pattern for the end of a record's header, before the CRC.
-
-    It is the upper half of the previous LSN, the info byte, the resource manager and two zeros.
-    """
-    highs = range(max(start - _PREVIOUS_MAX_BYTES, 0) >> 32, (end >> 32) + 1)
-    previous = b"|".join(re.escape(high.to_bytes(4, "little")) for high in highs)
-    previous = previous if len(highs) == 1 else b"(?:%b)" % previous  # re is faster with a fixed prefix
-    ends, others = rb"[\x00-\x4f\x80-\xcf]\x01", rb"[\x00-\x1f\x70-\x7f]\x00"
-    return re.compile(rb"%b(?:%b|%b)\x00\x00" % (previous, ends, others))
+    pages = pages_with(data, _TYPES, start=start, until=start + len(data), segment_size=segment_size)
+    return next(pages, None) is not None
 
 
 def _kind(record: Record) -> TimedKind | None:
