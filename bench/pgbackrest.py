@@ -25,12 +25,9 @@ MAJOR: Final = 15  # the newest that Debian 12's pgBackRest knows
 STORE: Final = "S1"
 _PROCESSES: Final = 2
 _STANZA: Final = "bench"
-_CONFIG = """\
-[global]
+_ON_STORE = """\
 repo1-type=s3
 repo1-path=/pgbackrest
-repo1-bundle=y
-repo1-retention-full=9
 repo1-s3-bucket={bucket}
 repo1-s3-endpoint=localhost
 repo1-s3-region=us-east-1
@@ -38,7 +35,16 @@ repo1-s3-uri-style=path
 repo1-s3-key={key}
 repo1-s3-key-secret={secret}
 repo1-storage-port={port}
-repo1-storage-ca-file={authority}
+repo1-storage-ca-file={authority}"""
+_IN_FOLDER = """\
+repo1-path={folder}/repository
+archive-async=y
+archive-get-queue-max=512MB"""
+_CONFIG = """\
+[global]
+{repository}
+repo1-bundle=y
+repo1-retention-full=9
 {cipher}
 compress-type=zst
 process-max={processes}
@@ -67,10 +73,13 @@ def find() -> str:
 
 
 class Repository:
-    """A repository on the store. The store must be empty before `begin`."""
+    """A repository on the store. The store must be empty before `begin`.
 
-    def __init__(self, rig: Rig, program: str, *, encrypted: bool) -> None:
-        self._rig, self._program = rig, program
+    ``local``: the repository is a folder instead, and WAL is archived and prefetched asynchronously.
+    """
+
+    def __init__(self, rig: Rig, program: str, *, encrypted: bool, local: bool = False) -> None:
+        self._rig, self._program, self._local = rig, program, local
         self.encrypted = encrypted
         self._folder = rig.base / ("pgbackrest-aes" if encrypted else "pgbackrest")
         self._config = self._folder / "pgbackrest.conf"
@@ -79,9 +88,6 @@ class Repository:
 
     def _write(self) -> None:
         rig, home = self._rig, self._rig.home
-        if rig.tls is None:
-            raise ValueError("pgBackRest requires a store with TLS")
-        address = next(home.address(store) for store in home.settings.store if store.name == STORE)
         for folder in (self._folder, *(self._folder / name for name in ("lock", "log", "spool"))):
             folder.mkdir(mode=0o700)
             self._chown_to_postgres(folder)
@@ -89,11 +95,7 @@ class Repository:
         self._config.touch(mode=0o600)
         self._config.write_text(
             _CONFIG.format(
-                bucket=BUCKET,
-                key=home.secret(f"{STORE}.key"),
-                secret=home.secret(f"{STORE}.secret"),
-                port=address.rpartition(":")[2],
-                authority=rig.tls.authority,
+                repository=_IN_FOLDER.format(folder=self._folder) if self._local else self._on_store(),
                 cipher=cipher if self.encrypted else "",
                 processes=_PROCESSES,
                 folder=self._folder,
@@ -105,6 +107,18 @@ class Repository:
             )
         )
         self._chown_to_postgres(self._config)
+
+    def _on_store(self) -> str:
+        rig = self._rig
+        if rig.tls is None:
+            raise ValueError("pgBackRest requires a store with TLS")
+        return _ON_STORE.format(
+            bucket=BUCKET,
+            key=rig.home.secret(f"{STORE}.key"),
+            secret=rig.home.secret(f"{STORE}.secret"),
+            port=rig.address(STORE).rpartition(":")[2],
+            authority=rig.tls.authority,
+        )
 
     def _chown_to_postgres(self, path: Path) -> None:
         if os.geteuid() == 0:
@@ -135,6 +149,7 @@ class Repository:
 
     def restore(self, into: Path) -> ProcessResult:
         """Restore into a new folder that PostgreSQL's user owns."""
+        shutil.rmtree(self._folder / "spool" / "archive", ignore_errors=True)  # prefetched by an earlier restore
         into.mkdir(mode=0o700)
         self._chown_to_postgres(into)
         return self._run("restore", f"--pg1-path={into}")

@@ -3,12 +3,13 @@
     python -m bench.relay [--host ADDRESS] LISTEN:TARGET ...
 
 It reads one JSON object per line from stdin, and writes a line to stdout when the settings are in effect:
-``{"delay": seconds}`` is the delay in one direction, ``{"hole": true}`` accepts connections and data but does not
+``{"delay": seconds}`` is the delay in one direction, ``{"rate": bytes}`` limits each direction of each pair of ports to
+that many bytes a second, ``{"hole": true}`` accepts connections and data but does not
 respond, and ``{"answer": 503}`` answers every HTTP request immediately with this status. Missing settings are off.
 Connections that lost data are closed at the next change.
 
 ``tc netem`` is not used, because kernels of virtual machines and of CI are often built without it. The relay is the
-same for all variants, and its processor time is measured too. It does not limit the throughput: up to `_HELD_BYTES` can
+same for all variants, and its processor time is measured too. Without a rate, up to `_HELD_BYTES` can
 be in flight in each direction, which is 800 MB/s at 10 ms. It does not simulate the latency of TCP handshakes
 (connections are reused), TCP slow start, or packet loss.
 """
@@ -47,6 +48,7 @@ class End:
         default_factory=bytearray
     )  # received part of an HTTP request that the relay answers itself
     lost: bool = False  # data was discarded
+    line: tuple[int, bool] = (0, False)  # the target's port and the direction; its streams share the rate
 
 
 class Relay:
@@ -58,6 +60,8 @@ class Relay:
         self._ends: dict[int, End] = {}
         self._waiting: set[End] = set()  # ends with delayed data
         self._delay, self._hole, self._answer = 0.0, False, 0
+        self._rate = 0.0
+        self._busy_until: dict[tuple[int, bool], float] = {}
         self._listeners: dict[int, tuple[socket.socket, int]] = {}
         for port, target in pairs:
             listener = socket.create_server((host, port), backlog=512)
@@ -93,18 +97,20 @@ class Relay:
     def _configure(self, options: dict[str, Any]) -> None:
         before = (self._hole, self._answer)
         self._delay, self._hole = options.get("delay", 0.0), options.get("hole", False)
-        self._answer = options.get("answer", 0)
+        self._answer, self._rate = options.get("answer", 0), options.get("rate", 0.0)
         for end in list(self._ends.values()):
             if end.lost or (self._answer and before[1] != self._answer):
                 self._close(end)
 
     def _accept(self, listener: socket.socket, target: int) -> None:
         with suppress(BlockingIOError, ConnectionError):
-            here = End(listener.accept()[0])
+            here = End(listener.accept()[0], line=(target, False))
             self._add(here)
             if not (self._hole or self._answer):
                 with suppress(OSError):
-                    here.other = End(socket.create_connection((self._host, target), timeout=5), here)
+                    here.other = End(
+                        socket.create_connection((self._host, target), timeout=5), here, line=(target, True)
+                    )
                     self._add(here.other)
                 if here.other is None:
                     self._close(here)
@@ -143,11 +149,18 @@ class Relay:
                 self._close(end)
         else:
             to = end.other
-            to.late.append((time.monotonic() + self._delay, memoryview(data)))
+            to.late.append((self._sent_at(to, len(data)) + self._delay, memoryview(data)))
             to.held += len(data)
             self._waiting.add(to)
             end.ended = not data
             self._watch(end)
+
+    def _sent_at(self, to: End, size: int) -> float:
+        """The time at which the line has carried these bytes, after all earlier ones."""
+        now = time.monotonic()
+        if self._rate:
+            now = self._busy_until[to.line] = max(now, self._busy_until.get(to.line, 0.0)) + size / self._rate
+        return now
 
     def _reply(self, end: End, data: bytes) -> None:
         """Answer each request that has arrived completely."""

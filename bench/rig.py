@@ -116,11 +116,13 @@ class Rig:
 
     # --- PostgreSQL ---
 
-    def connect(self, dbname: str = "postgres") -> psycopg.Connection[tuple[object, ...]]:
-        return psycopg.connect(make_conninfo(dbname=dbname, **self.conninfo), autocommit=True)
+    def connect(self, dbname: str = "postgres", port: int = 0) -> psycopg.Connection[tuple[object, ...]]:
+        """``port``: of a recovered server, instead of the primary's."""
+        conninfo = self.conninfo | ({"port": str(port)} if port else {})
+        return psycopg.connect(make_conninfo(dbname=dbname, **conninfo), autocommit=True)
 
-    def sql(self, command: str, dbname: str = "postgres") -> list[tuple[object, ...]]:
-        with self.connect(dbname) as connection:
+    def sql(self, command: str, dbname: str = "postgres", port: int = 0) -> list[tuple[object, ...]]:
+        with self.connect(dbname, port) as connection:
             cursor = connection.execute(command.encode())
             return cursor.fetchall() if cursor.description else []
 

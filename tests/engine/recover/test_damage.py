@@ -26,7 +26,8 @@ from tests.support.storage.stored_data import (
     flip_bit,
 )
 from threefold.engine.recover.plan.targets import Latest, Target, parse_target
-from threefold.engine.recover.run import RecoveryRequest, recover
+from threefold.engine.recover.request import RecoveryRequest
+from threefold.engine.recover.run import recover
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.keys import Keyring
 from threefold.kernel.progress import NoProgress

@@ -26,7 +26,8 @@ from tests.support.sites.recovery import (
 from threefold.engine.recover.conf_files.overrides import PROMOTED
 from threefold.engine.recover.folder.destination import Destination
 from threefold.engine.recover.plan.targets import Latest
-from threefold.engine.recover.run import RecoveryRequest, recover
+from threefold.engine.recover.request import RecoveryRequest
+from threefold.engine.recover.run import recover
 from threefold.engine.recover.settings.server_files import ServerFiles
 from threefold.engine.recover.wal.wal_files import BackgroundWal
 from threefold.kernel.errors import BadInput, Refused

@@ -13,7 +13,8 @@ from tests.support.processes import until
 from tests.support.sites.recovery import CLOCK, KEYRING, fill_table, read_file_log, snapshot, three_stores
 from threefold.engine.recover.conf_files.settings_files import effective
 from threefold.engine.recover.plan.targets import Latest
-from threefold.engine.recover.run import RecoveryRequest, recover
+from threefold.engine.recover.request import RecoveryRequest
+from threefold.engine.recover.run import recover
 from threefold.kernel.progress import NoProgress
 from threefold.postgres.server.control import read_control, read_limits
 from threefold.postgres.server.process import Server

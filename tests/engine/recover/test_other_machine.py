@@ -21,7 +21,8 @@ from tests.support.waiting import until
 from threefold.engine.check.queries import query_primary
 from threefold.engine.eject.run import eject
 from threefold.engine.recover.plan.targets import Latest
-from threefold.engine.recover.run import RecoveryRequest, ServerOptions, recover
+from threefold.engine.recover.request import RecoveryRequest, ServerOptions
+from threefold.engine.recover.run import recover
 from threefold.engine.recover.settings.connections import Connections
 from threefold.engine.snapshot.server_record import record_server
 from threefold.engine.standby.copy import CopyDeps

@@ -27,7 +27,8 @@ from tests.support.sites.recovery import (
 )
 from tests.support.waiting import HANG_S, delay, next_poll
 from threefold.engine.recover.plan.targets import Latest
-from threefold.engine.recover.run import RecoveryRequest, ServerOptions, recover
+from threefold.engine.recover.request import RecoveryRequest, ServerOptions
+from threefold.engine.recover.run import recover
 from threefold.engine.recover.verification.verify import verify_stored
 from threefold.kernel.errors import BadInput, Damaged, Refused
 from threefold.kernel.progress import NoProgress

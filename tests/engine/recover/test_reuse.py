@@ -27,9 +27,10 @@ from tests.support.sites.recovery import (
 from threefold.engine.recover.folder.destination import Destination
 from threefold.engine.recover.machine.first_checks import sole_recovery
 from threefold.engine.recover.plan.targets import Latest, Time
+from threefold.engine.recover.request import RecoveryRequest
 from threefold.engine.recover.reuse import other_files, replacement
 from threefold.engine.recover.reuse.old_folder import OldFolder, find_old_folder
-from threefold.engine.recover.run import RecoveryRequest, recover
+from threefold.engine.recover.run import recover
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError
 from threefold.kernel.progress import NoProgress
 

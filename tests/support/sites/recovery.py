@@ -18,7 +18,8 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import delay
 from threefold.engine.recover.plan.log import LogOpener, OpenLog
 from threefold.engine.recover.plan.targets import Target
-from threefold.engine.recover.run import RecoveryRequest, RecoveryResult, ServerOptions, recover
+from threefold.engine.recover.request import RecoveryRequest, RecoveryResult, ServerOptions
+from threefold.engine.recover.run import recover
 from threefold.engine.snapshot.parent import Incremental
 from threefold.engine.snapshot.run import SnapshotInfo, take_snapshot
 from threefold.engine.snapshot.server_record import record_server

@@ -19,7 +19,7 @@ from threefold.engine.recover.conf_files.managed_files import tool_of
 from threefold.engine.recover.folder.destination import read_marker
 from threefold.engine.recover.folder.lasting_place import temporary_parent
 from threefold.engine.recover.machine.clusters import refuse_folder_of_empty_cluster
-from threefold.engine.recover.run import RecoveryResult
+from threefold.engine.recover.request import RecoveryResult
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.progress import Progress

@@ -15,7 +15,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from threefold.engine.recover.run import ServerOptions
+from threefold.engine.recover.request import ServerOptions
 from threefold.kernel.errors import ThreefoldError
 from threefold.postgres.binaries import Binaries, account
 

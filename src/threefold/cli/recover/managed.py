@@ -7,7 +7,7 @@ from rich.markup import escape
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.health import manager_advice
 from threefold.engine.health.manager import Manager, Tool
-from threefold.engine.recover.run import RecoveryResult
+from threefold.engine.recover.request import RecoveryResult
 
 _REPLAY = "First start it with pg_ctl, and wait until it accepts writes."
 _START = (

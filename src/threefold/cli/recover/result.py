@@ -10,7 +10,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from threefold.cli.shared import words
-from threefold.engine.recover.run import RecoveryResult
+from threefold.engine.recover.request import RecoveryResult
 from threefold.engine.recover.settings.connections import Connections
 from threefold.kernel.words import duration, size
 from threefold.postgres.server.postmaster import postmaster_of

@@ -30,7 +30,7 @@ from threefold.engine.recover.folder.destination import read_marker
 from threefold.engine.recover.folder.running_mark import present
 from threefold.engine.recover.machine.first_checks import sole_recovery
 from threefold.engine.recover.plan.targets import Latest, parse_target
-from threefold.engine.recover.run import RecoveryRequest, RecoveryResult, ServerOptions
+from threefold.engine.recover.request import RecoveryRequest, RecoveryResult, ServerOptions
 from threefold.engine.recover.run import recover as recover_now
 from threefold.kernel.errors import BadInput
 from threefold.kernel.malloc import keep_large_blocks

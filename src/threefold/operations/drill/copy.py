@@ -19,7 +19,7 @@ from psycopg import sql
 from psycopg.conninfo import make_conninfo
 
 from threefold.engine.recover.folder.destination import write_durably
-from threefold.engine.recover.run import ServerOptions
+from threefold.engine.recover.request import ServerOptions
 from threefold.kernel.errors import NotFound, Unavailable
 from threefold.operations.drill.sandbox import Sandbox
 from threefold.operations.drill.workspace import Workspace

@@ -10,7 +10,8 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from threefold.engine.recover.plan.targets import Latest
-from threefold.engine.recover.run import RecoveryRequest, RecoveryResult, recover
+from threefold.engine.recover.request import RecoveryRequest, RecoveryResult
+from threefold.engine.recover.run import recover
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.operations.drill import application, files, isolation, new_machine
 from threefold.operations.drill.copy import Copy, own_settings, server_options

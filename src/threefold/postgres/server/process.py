@@ -76,6 +76,7 @@ class Server:
         self._process: subprocess.Popen[bytes] | None = None
         self._from_files = from_files
         self.before_exec = before_exec
+        self.stdin = subprocess.DEVNULL  # of the next start; a restore_command inherits it
 
     # --- creating ---
 
@@ -205,7 +206,7 @@ class Server:
         with self.log_file.open("ab") as log:
             self._process = subprocess.Popen(
                 self.last_command() if as_before else self.command(),
-                stdin=subprocess.DEVNULL,
+                stdin=self.stdin,
                 stdout=log,
                 stderr=log,
                 cwd="/",

@@ -89,13 +89,14 @@ def timed_records(
         yield from (each for each in _timed_on_page(wal, page, start, segment_size) if each.start < end)
 
 
-def timed_backwards(data: bytes, *, start: Lsn, segment_size: int) -> Iterator[TimedRecord]:
+def timed_backwards(data: bytes, *, start: Lsn, segment_size: int, until: int | None = None) -> Iterator[TimedRecord]:
     """As `timed_records`, but the last one first. Earlier pages are parsed only when their records are asked for."""
-    for begin in reversed(range(start, start + len(data), _BACKWARD_BYTES)):
-        until = begin + _BACKWARD_BYTES
-        pages = pages_with(data, _TYPES, start=start, until=until, segment_size=segment_size, first=begin)
+    end = start + len(data) if until is None else min(until, start + len(data))
+    for begin in reversed(range(start, end, _BACKWARD_BYTES)):
+        behind = min(begin + _BACKWARD_BYTES, end)
+        pages = pages_with(data, _TYPES, start=start, until=behind, segment_size=segment_size, first=begin)
         for page in reversed(list(pages)):
-            yield from reversed(list(_timed_on_page(data, page, start, segment_size)))
+            yield from reversed([each for each in _timed_on_page(data, page, start, segment_size) if each.start < end])
 
 
 def _timed_on_page(wal: bytes, page: int, start: int, segment_size: int) -> Iterator[TimedRecord]:

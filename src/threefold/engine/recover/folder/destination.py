@@ -138,9 +138,9 @@ class Destination:
             (self.into / _CONTROL).replace(self.withheld_control)
             sync_folder(self.withheld_control.parent)
 
-    def hand_over(self, owner: Account) -> None:
-        """As root, give the restored files to the user that runs PostgreSQL."""
-        for root in self.roots() if os.geteuid() == 0 else ():
+    def hand_over(self, owner: Account, *, done: Collection[Path] = ()) -> None:
+        """As root, give the restored files to the user that runs PostgreSQL. ``done``: roots that it has already."""
+        for root in [each for each in self.roots() if each not in done] if os.geteuid() == 0 else ():
             os.chown(root, owner.uid, owner.gid)
             for tree in root.glob("PG_*") if root in self.tablespaces.values() else [root]:
                 chown_tree(tree, owner)

@@ -19,9 +19,11 @@ from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.plan.targets import Time
 from threefold.engine.recover.replay.replay_control import for_replay, limits_of
 from threefold.engine.recover.wal import wal_scan
+from threefold.engine.recover.wal.restored_wal import Horizon
 from threefold.engine.recover.wal.stop_point import StopPoint, cut, find_stop_point
 from threefold.kernel.folders import sync_folder
 from threefold.kernel.progress import Progress
+from threefold.postgres.server.control import LIMITS
 from threefold.postgres.wal.database_records import COPY_DATABASE, CREATE_DATABASE
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timeline import parse_history
@@ -33,13 +35,16 @@ _GUARD_TEXT: Final = "# This recovery is unfinished. Run the same threefold reco
 
 @dataclass(frozen=True, slots=True)
 class Replay:
-    """``highest_limits``: those that the replay needs. ``last_limits``: the primary's at the target, or lower."""
+    """``highest_limits``: those that the replay needs. ``last_limits``: the primary's at the target, or lower.
+
+    ``last_limits`` is None for a replay that begins before its log is fetched. ``stop`` is then only a bound.
+    """
 
     destination: Destination
     tablespaces: Mapping[int, Path]  # those that exist at the target
     stop: StopPoint
     highest_limits: Mapping[str, str]
-    last_limits: Mapping[str, str]
+    last_limits: Mapping[str, str] | None
     creates_database: bool = False
 
 
@@ -47,9 +52,33 @@ async def prepare_replay(
     destination: Destination, plan: Plan, log: OpenLog, found: Sequence[WholeRecord], progress: Progress
 ) -> Replay:
     """End the WAL at the target, and create the folders that the replay needs. No server can start until `unlock`."""
+    replay = await end_at_target(destination, plan, log, found, progress, _snapshot_limits(destination))
+    await asyncio.to_thread(_release_locked, replay, plan)
+    return replay
+
+
+async def prepare_early_replay(destination: Destination, plan: Plan) -> Replay:
+    """Prepare a replay that begins before its log is fetched. `end_at_target` has to follow before the replay ends."""
+    stop = StopPoint(plan.end, plan.timeline, last_commit=None, quiet_from=plan.snapshot.start)
+    replay = Replay(destination, destination.tablespaces, stop, _snapshot_limits(destination), last_limits=None)
+    await asyncio.to_thread(_release_locked, replay, plan)
+    return replay
+
+
+async def end_at_target(
+    destination: Destination,
+    plan: Plan,
+    log: OpenLog,
+    found: Sequence[WholeRecord],
+    progress: Progress,
+    first_limits: Mapping[str, str],
+    *,
+    horizon: Horizon | None = None,
+) -> Replay:
+    """Truncate the WAL at the target, and link the tablespaces that it creates. ``first_limits``: the snapshot's."""
     pg_wal, extent = destination.into / "pg_wal", log.extent
     history = parse_history(plan.timeline, extent.history_files.get(plan.timeline))
-    find = partial(find_stop_point, pg_wal, plan, history, found, log_end=extent.end)
+    find = partial(find_stop_point, pg_wal, plan, history, found, log_end=extent.end, horizon=horizon)
     stop = await asyncio.to_thread(find)
     # A server that has every complete record continues the log, so it must not skip one (invariant 16).
     if stop.skipped and not await has_record_after(log, stop.end):
@@ -72,15 +101,19 @@ async def prepare_replay(
             )
     # A restart has no time in the WAL. If no transaction follows it, it may be from after a target time.
     certain = stop.quiet_from if isinstance(plan.target, Time) else stop.end
-    destination.withheld_control.parent.mkdir(mode=0o700, exist_ok=True)
-    destination.withheld_control.touch(mode=0o600)  # PostgreSQL reports one that the snapshot lacks as invalid
-    highest, last = wal_scan.limits(limits_of(destination.withheld_control.read_bytes()), replayed, certain)
-    await asyncio.to_thread(_release_locked, destination, plan, stop, highest)
+    highest, last = wal_scan.limits([int(first_limits[name]) for name in LIMITS], replayed, certain)
     creates_database = any(each.type in {CREATE_DATABASE, COPY_DATABASE} for each in replayed)
     return Replay(destination, remaining, stop, highest, last, creates_database)
 
 
-def _release_locked(destination: Destination, plan: Plan, stop: StopPoint, limits: Mapping[str, str]) -> None:
+def _snapshot_limits(destination: Destination) -> dict[str, str]:
+    destination.withheld_control.parent.mkdir(mode=0o700, exist_ok=True)
+    destination.withheld_control.touch(mode=0o600)  # PostgreSQL reports one that the snapshot lacks as invalid
+    return dict(zip(LIMITS, map(str, limits_of(destination.withheld_control.read_bytes())), strict=True))
+
+
+def _release_locked(replay: Replay, plan: Plan) -> None:
+    destination, stop, limits = replay.destination, replay.stop, replay.highest_limits
     with destination.withheld_control.open("r+b") as file:
         os.pwrite(file.fileno(), for_replay(file.read(), timeline=stop.timeline, limits=limits), 0)
         os.fsync(file.fileno())

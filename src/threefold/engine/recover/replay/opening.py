@@ -2,26 +2,35 @@
 
 Usually PostgreSQL opens by itself at the end of the replay. Some recoveries have work to do first: drop the databases
 that were left out, rebuild indexes for this machine, or check that the old server is still lost. They replay where no
-client reaches the server (private_replay.py), do that work while it is stopped, and then start it.
+client reaches the server (private_replay.py), do that work while it is stopped, and then start it. A long replay is
+private too, because it has settings of its own (fast_replay.py).
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final
 
+from threefold.engine.recover.conf_files.settings_files import effective
+from threefold.engine.recover.folder.destination import disk_errors
 from threefold.engine.recover.folder.reservation import end_reservation, reserve
 from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.replay.completion import Replay, unlock
+from threefold.engine.recover.replay.fast_replay import LONG_LOG_BYTES, replay_settings, sync_data_folder
 from threefold.engine.recover.replay.indexes import IndexRebuild
+from threefold.engine.recover.replay.overlap import ASK, StartOver, replay_while_fetching
 from threefold.engine.recover.replay.private_replay import check_while_stopped, privately
 from threefold.engine.recover.replay.selected_databases import SelectedDatabases
-from threefold.engine.recover.replay.start import Promoted, mark_chosen_end, start_and_promote
+from threefold.engine.recover.replay.start import Promoted, ended_early, mark_chosen_end, start_and_promote
+from threefold.engine.recover.settings import local_settings
 from threefold.engine.recover.settings.connections import Connections
 from threefold.engine.recover.settings.server_files import ServerFiles
+from threefold.engine.recover.wal.feed import WalFeed
 from threefold.engine.recover.wal.stop_point import shown
 from threefold.kernel.clock import Clock
 from threefold.kernel.progress import Progress
@@ -29,10 +38,28 @@ from threefold.postgres.server.control import read_control
 from threefold.postgres.server.process import Server
 from threefold.storage.vault.server_record import ServerRecord
 
+_MAX_PREPARED: Final = "max_prepared_transactions"
+
+
+@dataclass(frozen=True, slots=True)
+class RestOfLog:
+    """The part of a long log that is fetched during the replay (overlap.py).
+
+    ``fetch`` ends the WAL at the target, and returns the final values for `Opening.replay` and `Opening.indexes`.
+    """
+
+    feed: WalFeed
+    fetch: Callable[[], Awaitable[tuple[Replay, IndexRebuild | None]]]
+    keeps_segments: bool = False
+
 
 @dataclass
 class Opening:
-    """``indexes``: None if this machine is known to be like the old one. ``selected``: for --only."""
+    """Replays the log and opens the server.
+
+    ``indexes``: None if this machine is known to be like the old one. ``selected``: for --only. ``rest``: None if all
+    of the log is in ``pg_wal``.
+    """
 
     server: Server
     plan: Plan
@@ -43,6 +70,7 @@ class Opening:
     progress: Progress
     indexes: IndexRebuild | None = None
     selected: SelectedDatabases | None = None
+    rest: RestOfLog | None = None
 
     async def run(self, record: ServerRecord | None) -> Promoted:
         """Leave a server that accepts writes; for Patroni, a stopped one. ``record``: of the old server."""
@@ -58,43 +86,84 @@ class Opening:
 
     async def _open(self, record: ServerRecord | None) -> Promoted:
         server, destination, last_check = self.server, self.replay.destination, self.connections.last_check
-        changes_databases = bool(self.selected or self.indexes)
+        is_long = self.rest is not None or self.replay.stop.end - self.plan.snapshot.start >= LONG_LOG_BYTES
+        reserves = bool(self.selected or self.indexes or is_long)
         await asyncio.to_thread(destination.hand_over, server.account)
         await self.files.write_for(server, record)
-        with reserved(server) if changes_databases else nullcontext():
-            promoted = await self._replay(private=changes_databases or last_check is not None)
+        with reserved(server) if reserves else nullcontext():
+            promoted = await self._replay(private=reserves or last_check is not None, is_long=is_long)
             if self.indexes:
                 await self.indexes.run(server)
             if last_check:
                 await check_while_stopped(destination, last_check)
-            if changes_databases:  # our own commits must not count as a use of the folder (machine/first_checks.py)
+            if reserves:  # our own commits must not count as a use of the folder (machine/first_checks.py)
                 control = await read_control(server.binaries, server.data_dir)
                 destination.amend_marker(replay_end=str(control.checkpoint))
-        if (changes_databases or last_check) and not self.connections.isolated:
+        if (reserves or last_check) and not self.connections.isolated:
             await server.start()
         await self.connections.separate(server)  # it starts an isolated copy
         return promoted
 
-    async def _replay(self, *, private: bool) -> Promoted:
-        server, stop, snapshot = self.server, self.replay.stop, self.plan.snapshot
+    async def _replay(self, *, private: bool, is_long: bool) -> Promoted:
+        server = self.server
         if self.selected:
             self.selected.prepare(server)
         await asyncio.to_thread(unlock, self.replay.destination)
         async with privately(server) if private else nullcontext():
-            promoted = await start_and_promote(
-                server,
-                self.clock,
-                self.progress,
-                segment_size=snapshot.segment_size,
-                total=stop.end - snapshot.start,
-                last_commit=shown(stop.last_commit),
-            )
+            promoted = await (self._promote_fast() if is_long else self._promote())
+            if promoted.at < self.replay.stop.quiet_from:
+                raise ended_early(server, promoted)
             if self.files.chosen_end:
                 mark_chosen_end(server, promoted)
-            await self.files.settle(server)
+            self.files.put_final_files()
+            if not is_long:
+                await self.files.put_in_force(server)
+        if is_long:
+            await self._make_durable()
         if self.selected:
             await self.selected.finish(server, self.clock, self.progress)
-        return promoted
+        return replace(promoted, last_commit=shown(self.replay.stop.last_commit))
+
+    async def _promote(self) -> Promoted:
+        snapshot = self.plan.snapshot
+        total = self.replay.stop.end - snapshot.start
+        return await start_and_promote(
+            self.server, self.clock, self.progress, segment_size=snapshot.segment_size, total=total
+        )
+
+    async def _promote_fast(self) -> Promoted:
+        """Replay with settings for that purpose. They end with the caller's `privately`."""
+        server, rest, snapshot = self.server, self.rest, self.plan.snapshot
+        running = effective(server.data_dir)
+        # PostgreSQL reads a prepared transaction from its segment until a restartpoint, which then deletes the segment.
+        prepares = running.get(_MAX_PREPARED, "0") != "0"
+        data_bytes = snapshot.size + self.replay.stop.end - snapshot.start
+        server.settings = server.settings | replay_settings(data_bytes, self.files.chosen, restartpoints=prepares)
+        if rest is None:
+            return await self._promote()
+        rest.feed.deletes = not (prepares or rest.keeps_segments)
+        server.settings["restore_command"] = f"{ASK}; {self.files.restore_command}"
+        fetch_rest = partial(self._fetch_rest, rest, running)
+        return await replay_while_fetching(server, rest.feed, self._promote, fetch_rest, snapshot.segment_size)
+
+    async def _fetch_rest(self, rest: RestOfLog, running: Mapping[str, str]) -> None:
+        """Wait for the end of the log, and adopt what it shows. ``running``: the settings of the replay."""
+        known = set(self.replay.destination.roots())
+        self.replay, self.indexes = await rest.fetch()
+        needed = self.replay.highest_limits
+        # Without hot_standby, the limits matter only for prepared transactions and their locks.
+        if needed[_MAX_PREPARED] != "0" and (too_low := local_settings.limits(running, needed)):
+            raise StartOver(f"the log raises {', '.join(too_low)}")
+        self.replay.destination.hand_over(self.server.account, done=known)
+
+    async def _make_durable(self) -> None:
+        """Complete the folder after a long replay, whose server has stopped."""
+        destination = self.replay.destination
+        self.progress.step("replay-sync", "writing the replayed changes to the disk")
+        with disk_errors(destination.into):
+            if self.rest and self.replay.last_limits:
+                self.files.keep_limits(self.replay.last_limits)
+            await asyncio.to_thread(sync_data_folder, destination.into)
 
 
 @contextmanager

@@ -36,7 +36,7 @@ class Promoted:
 
     timeline: int
     at: Lsn
-    last_commit: str  # its time by the primary's clock; "": no transaction was replayed
+    last_commit: str = ""  # its time by the primary's clock; "": no transaction was replayed
 
 
 async def start_and_promote(
@@ -46,7 +46,6 @@ async def start_and_promote(
     *,
     segment_size: int,
     total: int,
-    last_commit: str,
 ) -> Promoted:
     """Start the server and wait for its promotion. ``total``: the bytes to replay.
 
@@ -72,7 +71,16 @@ async def start_and_promote(
         server.kill()
         raise
     history = _newest_history(server)
-    return Promoted(history.timeline, begins_at(history), last_commit)
+    return Promoted(history.timeline, begins_at(history))
+
+
+def ended_early(server: Server, promoted: Promoted) -> Damaged:
+    """Stop a server that has taken an invalid record for the end of the log, and return the error."""
+    server.kill()
+    return Damaged(
+        f"PostgreSQL has ended the replay at {promoted.at}, before the target, because the next WAL record is invalid",
+        hint=f"its log {server.log_file} has the reason. Recover from a later snapshot, or with --to {promoted.at}",
+    )
 
 
 def mark_chosen_end(server: Server, promoted: Promoted) -> None:

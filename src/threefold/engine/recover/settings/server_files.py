@@ -82,7 +82,7 @@ class ServerFiles:
     start_overrides: dict[str, str] = field(default_factory=lambda: dict(overrides.SEVERED))
     raised: dict[str, str] = field(default_factory=dict)  # for the replay only: the final values are lower
     highest_limits: Mapping[str, str] = field(default_factory=dict)
-    last_limits: Mapping[str, str] = field(default_factory=dict)
+    last_limits: Mapping[str, str] | None = field(default_factory=dict)  # None: `keep_limits` follows the replay
     chosen_end: bool = False
     for_patroni: bool = False
     manager: Tool | None = None  # known once the files are written
@@ -180,7 +180,8 @@ class ServerFiles:
 
     def _set_limits(self) -> None:
         first = read_limits(self.into)
-        self._raise(first | dict(self.last_limits), permanently=True)
+        if self.last_limits is not None:
+            self._raise(first | dict(self.last_limits), permanently=True)
         for limits in (first, self.highest_limits):
             self._raise(limits, permanently=False)
 
@@ -191,13 +192,26 @@ class ServerFiles:
             stays = permanently and name not in self.chosen
             (self.start_overrides if stays else self.raised)[name] = value
 
-    async def settle(self, server: Server) -> None:
-        """Put the final settings in force after the promotion."""
+    def keep_limits(self, last_limits: Mapping[str, str]) -> None:
+        """Raise the final settings to the primary's limits at the target, if those were unknown before the replay."""
+        too_low = local_settings.limits(effective(self.into), last_limits)
+        raised = {name: value for name, value in too_low.items() if name not in self.chosen}
+        if raised and self.manager:
+            set_below_manager(self.into, raised)
+        elif raised:
+            path = self.into / AUTO_CONF
+            write_durably(path, overrides.appended(path.read_text(errors="surrogateescape"), raised))
+
+    def put_final_files(self) -> None:
+        """Replace the settings of the replay by the final ones, after the promotion."""
         final = self.into / overrides.PROMOTED
         if final.exists():  # PostgreSQL could not run its recovery_end_command
             write_durably(self.into / AUTO_CONF, final.read_text(errors="surrogateescape"))
             final.unlink()
         (self.into / overrides.REPLAYING).unlink(missing_ok=True)
+
+    async def put_in_force(self, server: Server) -> None:
+        """Make the promoted server use the final files."""
         if self.raised:
             source = "--set gives" if self.raised.keys() <= self.chosen.keys() else "the server has"
             self.progress.note(

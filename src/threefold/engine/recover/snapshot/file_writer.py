@@ -62,7 +62,8 @@ async def write_files(
     await _Writer(vault, progress).write(reads)
     if sync is not None:
         progress.step("restore-sync", "writing everything to the disk", total=len(files), unit="files")
-        await asyncio.to_thread(_sync, sync, files)
+        paths = [path for _, path in files]
+        await asyncio.to_thread(sync_paths, paths, {*(path.parent for path in paths), *sync})
 
 
 def _place(chunk: NeededChunk) -> ChunkLocation:
@@ -137,11 +138,11 @@ def _write(chunk: NeededChunk, plain: memoryview) -> None:
             file.close()
 
 
-def _sync(folders: set[Path], files: Sequence[tuple[File, Path]]) -> None:
+def sync_paths(files: Iterable[Path], folders: Iterable[Path]) -> None:
     """Sync files in parallel: the file system's journal combines concurrent requests into one transaction."""
     with ThreadPoolExecutor(_PARALLEL_SYNCS, "sync") as threads:
-        list(threads.map(_sync_file, (path for _, path in files)))
-        list(threads.map(sync_folder, {*(path.parent for _, path in files), *folders}))
+        list(threads.map(_sync_file, files))
+        list(threads.map(sync_folder, folders))
 
 
 def _sync_file(path: Path) -> None:

@@ -19,7 +19,7 @@ from threefold.kernel.errors import Damaged
 from threefold.kernel.folders import sync_folder
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import Account
-from threefold.postgres.wal.layout import segment_name, segment_no
+from threefold.postgres.wal.layout import parse_segment_name, segment_name, segment_no
 from threefold.postgres.wal.timeline import history_name
 
 _ZEROS: Final = bytes(1024 * 1024)
@@ -90,16 +90,26 @@ def sync_wal(pg_wal: Path) -> None:
     sync_folder(pg_wal)
 
 
-class WalFiles:
-    """Writes whole segments in order, where no server runs. Without ``sync``, `sync_wal` must follow."""
+def delete_before(pg_wal: Path, end: Lsn, segment_size: int) -> None:
+    """Delete the segments before the position ``end``. A server that runs may delete them at the same time."""
+    for path in pg_wal.glob(_SEGMENTS):
+        if parse_segment_name(path.name, segment_size)[1] < segment_no(end, segment_size):
+            path.unlink(missing_ok=True)
 
-    def __init__(self, pg_wal: Path, segment_size: int, start: Lsn, *, sync: bool = True) -> None:
+
+class WalFiles:
+    """Writes whole segments in order. Without ``sync``, `sync_wal` must follow. ``owner``: see `create`."""
+
+    def __init__(
+        self, pg_wal: Path, segment_size: int, start: Lsn, *, sync: bool = True, owner: Account | None = None
+    ) -> None:
         if start % segment_size:
             raise Damaged(f"the WAL to replay begins at {start}, which is not the start of a segment")
         self._pg_wal = pg_wal
         self._size = segment_size
         self._at = start
         self._sync = sync
+        self._owner = owner
         self._timeline = 0
         self._file: BinaryIO | None = None
 
@@ -107,7 +117,7 @@ class WalFiles:
         """Write the next bytes. Raises Damaged where there is a gap."""
         refuse_gap(self._at, start)
         for at, piece in split(start, data, self._size):
-            self._file = self._file or create(self._pg_wal)
+            self._file = self._file or create(self._pg_wal, self._owner)
             self._file.write(piece)
             self._at, self._timeline = Lsn(at + len(piece)), timeline
             if self._at % self._size == 0:

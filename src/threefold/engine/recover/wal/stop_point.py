@@ -14,7 +14,7 @@ ascend; then use an LSN as the target (plan/replay_plan.py).
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
@@ -22,22 +22,17 @@ from typing import Final
 
 from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.plan.targets import Position, Time
+from threefold.engine.recover.wal.restored_wal import Horizon, RestoredWal
 from threefold.engine.recover.wal.uncommitted import earlier_end, move_warnings, review, statement
 from threefold.engine.recover.wal.wal_scan import between
 from threefold.kernel.errors import BadInput
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.database_records import DROP_DATABASE
-from threefold.postgres.wal.layout import PAGE_BYTES, segment_name
-from threefold.postgres.wal.record_search import HEADER_BYTES, WholeRecord, patches, record_bytes, records_on_page
-from threefold.postgres.wal.timed_records import TimedKind, TimedRecord, may_have_timed, timed_records
+from threefold.postgres.wal.layout import segment_name
+from threefold.postgres.wal.record_search import WholeRecord
+from threefold.postgres.wal.timed_records import TimedRecord
 from threefold.postgres.wal.timeline import History, history_name, timeline_at
 
-_TRANSACTION_ENDS: Final = (TimedKind.COMMIT, TimedKind.ABORT, TimedKind.PREPARE)
-_WINDOW_BYTES: Final = 64 * 1024
-_TAIL_BYTES: Final = 1024 * 1024  # read after a window, for records that begin in it and end later
-_ORDERED_WINDOWS: Final = 16  # commits that are further apart have ascending times
-_PAGE_HEADER: Final = 24
-_BLOCK_HAS_IMAGE: Final = 0x10
 _LATEST_HINT: Final = "recover --to latest gives everything that is there"
 
 
@@ -58,13 +53,21 @@ class StopPoint:
 
 
 def find_stop_point(
-    pg_wal: Path, plan: Plan, history: History, found: Sequence[WholeRecord], *, log_end: Lsn, may_skip: bool = True
+    pg_wal: Path,
+    plan: Plan,
+    history: History,
+    found: Sequence[WholeRecord],
+    *,
+    log_end: Lsn,
+    may_skip: bool = True,
+    horizon: Horizon | None = None,
 ) -> StopPoint:
     """Find the stop point. ``history``: of the plan's timeline; the target may be on one of its ancestors.
 
-    ``found``: see wal_scan.py. Raises BadInput where the target is not in the log, or before the end of the snapshot.
+    ``found``: see wal_scan.py. ``horizon``: the search leaves out the WAL before it. Raises BadInput where the target
+    is not in the log, or before the end of the snapshot.
     """
-    wal, snapshot, notes = _RestoredWal(pg_wal, plan, plan.end), plan.snapshot, []
+    wal, snapshot, notes = RestoredWal(pg_wal, plan, plan.end, horizon), plan.snapshot, []
     end = _end_of_target(wal, plan)
     quiet_from = wal.last_transaction_end(end)
     earlier = isinstance(plan.target, Time | Position)
@@ -75,13 +78,13 @@ def find_stop_point(
         cleanups = (each.record.end for each in between(found, quiet_from, end) if each.type == DROP_DATABASE)
         end = max(quiet_from, snapshot.stop, *cleanups)  # a move deletes the old files after its commit
     skip_from = snapshot.stop if may_skip and earlier and end < log_end else None
-    reviewed = review(between(found, snapshot.start, end), _RestoredWal(pg_wal, plan, end), skip_from=skip_from)
+    reviewed = review(between(found, snapshot.start, end), RestoredWal(pg_wal, plan, end), skip_from=skip_from)
     notes += move_warnings(between(found, snapshot.start, end), snapshot.stop)
     timeline = plan.timeline if end == log_end else timeline_at(history, end - 1)
     return StopPoint(end, timeline, wal.last_commit(end), quiet_from, reviewed.skipped, notes + reviewed.notes)
 
 
-def _end_of_target(wal: _RestoredWal, plan: Plan) -> Lsn:
+def _end_of_target(wal: RestoredWal, plan: Plan) -> Lsn:
     end = wal.first_after(plan.target.at) if isinstance(plan.target, Time) else plan.end
     if end is None and not plan.idle:
         last = wal.last_commit(plan.end)
@@ -102,7 +105,7 @@ def cut(pg_wal: Path, plan: Plan, stop: StopPoint) -> None:
     """
     size, end = plan.snapshot.segment_size, stop.end
     for each in stop.skipped:
-        _RestoredWal(pg_wal, plan, end).replace(each, each.without_effect())
+        RestoredWal(pg_wal, plan, end).replace(each, each.without_effect())
     for timeline in range(stop.timeline + 1, plan.timeline + 1):
         (pg_wal / history_name(timeline)).unlink(missing_ok=True)
     for number in range(end // size, -(-plan.end // size)):
@@ -120,110 +123,9 @@ def cut(pg_wal: Path, plan: Plan, stop: StopPoint) -> None:
 
 def restored_commits(pg_wal: Path, plan: Plan, start: int, end: int) -> list[TimedRecord]:
     """The commits in the restored WAL that begin in [start, end)."""
-    return _RestoredWal(pg_wal, plan, plan.end).commits(start, end)
+    return RestoredWal(pg_wal, plan, plan.end).commits(start, end)
 
 
 def shown(moment: datetime | None) -> str:
     """The time in PostgreSQL's format; "" for None."""
     return f"{moment:%Y-%m-%d %H:%M:%S.%f}+00" if moment else ""
-
-
-class _RestoredWal:
-    """The segment files in ``pg_wal`` that the replay reads. They are searched in windows of a few pages."""
-
-    def __init__(self, pg_wal: Path, plan: Plan, end: Lsn) -> None:
-        # If a segment has files of several timelines, PostgreSQL reads that of the newest one.
-        self._segments = {path.name[8:]: path for path in sorted(pg_wal.glob("?" * 24))}
-        self._size = plan.snapshot.segment_size
-        self._start, self._end = plan.snapshot.start, end
-
-    def first_after(self, moment: datetime) -> Lsn | None:
-        """The start of the first commit, abort or PREPARE that is later than ``moment``.
-
-        If there is none, but a later checkpoint shows that the log reaches ``moment``, the log's end.
-        """
-        low, high = self._start // _WINDOW_BYTES, -(-self._end // _WINDOW_BYTES)
-        while low < high:  # the first window from which on the next end of a transaction is later
-            middle = (low + high) // 2
-            first = next((each for each in self._timed(middle, high) if each.kind in _TRANSACTION_ENDS), None)
-            if first is None or first.at > moment:
-                high = middle
-            else:
-                low = max(middle, first.start // _WINDOW_BYTES) + 1
-        for record in self._timed(max(low - _ORDERED_WINDOWS, 0), -(-self._end // _WINDOW_BYTES)):
-            if record.kind in _TRANSACTION_ENDS and record.at > moment:
-                return record.start
-        for record in self._backwards(self._end):
-            if record.at > moment:
-                return self._end
-            if record.kind in _TRANSACTION_ENDS:
-                break
-        return None
-
-    def last_transaction_end(self, end: Lsn) -> Lsn:
-        """The end of the last commit, abort or PREPARE before ``end``; without one, the start of the replay."""
-        return next((each.end for each in self._backwards(end) if each.kind in _TRANSACTION_ENDS), self._start)
-
-    def commits_after(self, found: WholeRecord) -> bool:
-        for each in self._timed(found.record.start // _WINDOW_BYTES, -(-self._end // _WINDOW_BYTES)):
-            if each.start > found.record.start and (each.xid == found.xid or each.shutdown):
-                return each.kind is TimedKind.COMMIT
-        return False
-
-    def has_image_after(self, found: WholeRecord, page: bytes) -> bool:
-        for begin in range(found.record.start // PAGE_BYTES * PAGE_BYTES, self._end, PAGE_BYTES):
-            data = self._read(begin, begin + 4 * PAGE_BYTES)
-            header = _PAGE_HEADER if (begin + PAGE_BYTES) % self._size else _PAGE_HEADER + 16
-            if page not in data[:PAGE_BYTES] + data[PAGE_BYTES + header : 2 * PAGE_BYTES]:
-                continue
-            for record in records_on_page(data, begin, start=begin, segment_size=self._size):
-                blocks = record_bytes(data, record, start=begin, segment_size=self._size)[HEADER_BYTES:][:32]
-                if record.start > found.record.start and page in blocks and blocks[1] & _BLOCK_HAS_IMAGE:
-                    return True
-        return False
-
-    def replace(self, found: WholeRecord, raw: bytes) -> None:
-        for at, data in patches(found.record, raw, self._size):
-            with self._segments[segment_name(0, at // self._size, self._size)[8:]].open("r+b") as file:
-                os.pwrite(file.fileno(), data, at % self._size)
-                os.fsync(file.fileno())
-
-    def last_commit(self, end: Lsn) -> datetime | None:
-        """The time of the last commit whose record ends at or before ``end``."""
-        return next((each.at for each in self._backwards(end) if each.kind is TimedKind.COMMIT), None)
-
-    def commits(self, start: int, end: int) -> list[TimedRecord]:
-        begin = Lsn(start - start % PAGE_BYTES)
-        found = timed_records(
-            self._read(begin, end + _TAIL_BYTES), start=begin, segment_size=self._size, until=Lsn(end)
-        )
-        return [each for each in found if each.kind is TimedKind.COMMIT and each.start >= start]
-
-    def _backwards(self, end: Lsn) -> Iterator[TimedRecord]:
-        for window in range(-(-end // _WINDOW_BYTES) - 1, self._start // _WINDOW_BYTES - 1, -1):
-            yield from (each for each in reversed(list(self._timed(window, window + 1))) if each.end <= end)
-
-    def _timed(self, first: int, behind: int) -> Iterator[TimedRecord]:
-        """The replayed records with a timestamp that begin in the windows [first, behind)."""
-        for window in range(first, behind):
-            begin, until = Lsn(window * _WINDOW_BYTES), min(self._end, Lsn((window + 1) * _WINDOW_BYTES))
-            if not may_have_timed(self._read(begin, until + PAGE_BYTES), start=begin, segment_size=self._size):
-                continue
-            data = self._read(begin, until + _TAIL_BYTES)
-            for record in timed_records(data, start=begin, segment_size=self._size, until=until):
-                if record.start >= self._start:
-                    yield record
-
-    def _read(self, begin: int, until: int) -> bytes:
-        """Read WAL, at most up to the end."""
-        data, until = b"", min(until, self._end)
-        while begin < until:
-            path = self._segments.get(segment_name(0, begin // self._size, self._size)[8:])
-            if path is None:
-                break
-            with path.open("rb") as file:
-                file.seek(begin % self._size)
-                taken = file.read(min(until - begin, self._size - begin % self._size))
-            data += taken
-            begin += len(taken)
-        return data

@@ -13,6 +13,7 @@ from typing import Self
 from threefold.engine.recover.plan.log import OpenLog
 from threefold.engine.recover.plan.replay_plan import Plan, segment_begin
 from threefold.engine.recover.plan.targets import Time
+from threefold.engine.recover.wal.feed import WalFeed
 from threefold.engine.recover.wal.pg_wal import WalFiles, refuse_early_end, refuse_gap, sync_wal, write_histories
 from threefold.engine.recover.wal.target_watch import TargetWatch
 from threefold.engine.recover.wal.wal_scan import Piece, WalScan
@@ -89,23 +90,27 @@ async def _place(
     end: Lsn,
     newest: int | None,
     enough: Enough | None = None,
+    feed: WalFeed | None = None,
 ) -> WalScan:
     """``newest``: the timeline to replay. PostgreSQL would follow the history files of later ones (timelines.py)."""
     pg_wal, start = into / "pg_wal", segment_begin(snapshot)
     pg_wal.mkdir(mode=0o700, exist_ok=True)
-    files, scan = WalFiles(pg_wal, snapshot.segment_size, start, sync=False), WalScan(start, snapshot.segment_size)
+    histories = log.extent.history_files
+    kept = {number: histories[number] for number in histories if newest is None or number <= newest}
+    await asyncio.to_thread(write_histories, pg_wal, kept)
+    files = WalFiles(pg_wal, snapshot.segment_size, start, sync=False, owner=feed.owner if feed else None)
+    scan = WalScan(start, snapshot.segment_size)
     run = asyncio.get_running_loop().run_in_executor
     with ThreadPoolExecutor(1, "wal") as thread:  # one thread, so that `close` waits for a cancelled write
         try:
             async for timeline, at, data in prepared_wal(log, scan, end, enough):
                 await run(thread, files.write, timeline, at, data)
                 advance(len(data))
+                if feed:
+                    await feed.placed(Lsn(at + len(data)), scan.found)
             await run(thread, files.finish, scan.end)
         finally:
             await run(thread, files.close)
-    histories = log.extent.history_files
-    kept = {number: histories[number] for number in histories if newest is None or number <= newest}
-    await asyncio.to_thread(write_histories, pg_wal, kept)
     return scan
 
 
@@ -113,10 +118,12 @@ class BackgroundWal:
     """Does the work of `place_wal` while the snapshot is restored. Leaving the context cancels it.
 
     For a target time, it stops soon after that time. After `finish`, ``plan`` ends where the placed WAL does.
+    ``feed``: sets the pace, for a replay that begins before the fetch has ended.
     """
 
-    def __init__(self, log: OpenLog, plan: Plan, into: Path) -> None:
+    def __init__(self, log: OpenLog, plan: Plan, into: Path, feed: WalFeed | None = None) -> None:
         self.plan = plan
+        self._feed = feed
         self._pg_wal = into / "pg_wal"
         self._started = asyncio.Event()
         self._progress: Progress = NoProgress()
@@ -132,21 +139,46 @@ class BackgroundWal:
     def start(self) -> None:
         self._started.set()
 
+    async def waits_for_replay(self, progress: Progress) -> bool:
+        """Fetch until the feed is full, which returns True, or until the fetch has ended. `rest` follows a True."""
+        if self._feed is None:
+            return False
+        self._report_to(progress)
+        full = asyncio.create_task(self._feed.is_full.wait())
+        try:
+            await asyncio.wait((self._task, full), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            await cancel_and_wait(full)
+        if self._task.done():
+            return False
+        self._progress = NoProgress()
+        return True
+
+    async def rest(self) -> list[WholeRecord]:
+        """Wait for the end of the fetch. The segments are not synced."""
+        return await self._task
+
     async def finish(self, progress: Progress) -> list[WholeRecord]:
         """Report the progress from now on, and wait for the end. Returns and raises what `place_wal` does."""
-        self.start()
-        self._progress = progress
-        _announce(progress, self.plan.snapshot, self.plan.end)
-        progress.advance(self._placed)
+        self._report_to(progress)
         found = await self._task
         await asyncio.to_thread(sync_wal, self._pg_wal)
         return found
+
+    def _report_to(self, progress: Progress) -> None:
+        self.start()
+        if self._progress is not progress:
+            self._progress = progress
+            _announce(progress, self.plan.snapshot, self.plan.end)
+            progress.advance(self._placed)
 
     async def _run(self, log: OpenLog, into: Path) -> list[WholeRecord]:
         await self._started.wait()
         plan = self.plan
         enough = TargetWatch(plan.snapshot, plan.target.at).has_passed if isinstance(plan.target, Time) else None
-        scan = await _place(log, plan.snapshot, into, self._advance, end=plan.end, newest=plan.timeline, enough=enough)
+        scan = await _place(
+            log, plan.snapshot, into, self._advance, end=plan.end, newest=plan.timeline, enough=enough, feed=self._feed
+        )
         self.plan = replace(plan, end=scan.end)
         return scan.found
 

@@ -1,0 +1,320 @@
+"""Plans a recovery, and writes its snapshot and its log into the folder, up to the start of the server."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from threefold.engine.recover.files.files_moment import moment_of
+from threefold.engine.recover.folder.destination import Destination, disk_errors
+from threefold.engine.recover.machine.check import MachineCheck
+from threefold.engine.recover.machine.first_checks import check_access
+from threefold.engine.recover.machine.for_recovery import RecoveryMachine
+from threefold.engine.recover.machine.offer import check_chosen
+from threefold.engine.recover.plan.log import OpenLog
+from threefold.engine.recover.plan.replay_plan import Plan
+from threefold.engine.recover.plan.targets import Latest, Position, Time
+from threefold.engine.recover.point.after_upgrade import programs_for
+from threefold.engine.recover.point.doubts import note_guard, single_store_note
+from threefold.engine.recover.point.point_search import PointSearch
+from threefold.engine.recover.recording_progress import RecordingProgress
+from threefold.engine.recover.replay.completion import (
+    Replay,
+    end_at_target,
+    prepare_early_replay,
+    prepare_replay,
+)
+from threefold.engine.recover.replay.indexes import IndexRebuild
+from threefold.engine.recover.replay.opening import RestOfLog
+from threefold.engine.recover.replay.overlap import StartOver
+from threefold.engine.recover.replay.selected_databases import SelectedDatabases
+from threefold.engine.recover.request import RecoveryRequest, ServerOptions
+from threefold.engine.recover.reuse.last_commit import check_last_commit
+from threefold.engine.recover.reuse.old_folder import OldFolder
+from threefold.engine.recover.reuse.replacement import Replacement
+from threefold.engine.recover.settings.connections import PARTIAL, Connections
+from threefold.engine.recover.settings.recorded_settings import record_at
+from threefold.engine.recover.settings.server_files import ServerFiles
+from threefold.engine.recover.snapshot.restore import restore
+from threefold.engine.recover.wal.feed import WalFeed, room_needed, window_bytes
+from threefold.engine.recover.wal.stop_point import StopPoint
+from threefold.engine.recover.wal.timelines import restore_command
+from threefold.engine.recover.wal.wal_files import BackgroundWal, scan_log
+from threefold.engine.recover.wal.wal_scan import created_tablespaces
+from threefold.kernel.errors import BadInput, Damaged, NotFound
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.progress import NoProgress, Progress
+from threefold.postgres.binaries import Binaries, account
+from threefold.postgres.wal.timeline import parse_history
+from threefold.storage.files.choice import Moment
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.manifest import Manifest
+from threefold.storage.vault.server_record import ServerRecord
+
+
+@dataclass
+class Placement:
+    """Plans the recovery and places the files before the server starts."""
+
+    vault: Vault
+    search: PointSearch
+    progress_log: RecordingProgress
+    into: Path
+    connections: Connections
+    old: OldFolder | None
+    tasks: AsyncExitStack  # ends the fetch of the log, which may outlast `place`
+    may_overlap: bool
+    log: OpenLog | None = None
+    resumed: bool = False
+    manifest: Manifest | None = None
+    selected: SelectedDatabases | None = None
+    record: ServerRecord | None = None  # of the old server
+    machine: RecoveryMachine | None = None
+    rest: RestOfLog | None = None  # after `place`: None if all of the log is in place
+
+    async def plan(self, request: RecoveryRequest) -> tuple[Plan, Destination, Binaries | None]:
+        only, start, wal_dir = request.only, request.start, request.wal_dir
+        with self.progress_log.phase("plan"):
+            plan, log = await self.search.find(request.snapshot)
+            self.log = log
+            self.may_overlap = self.may_overlap and start is not None and _keeps_its_timeline(plan)
+            if only is not None:
+                self.progress_log.note(single_store_note(only, log.extent.end))
+            newest_major = max(self.search.snapshots, key=lambda each: each.part).major
+            binaries = (
+                programs_for(plan.snapshot, newest_major, start.find_binaries) if start else _installed(request, plan)
+            )
+            planned = await self._destination(plan, log, request.tablespaces, wal_dir)
+            destination = self.old.destination(planned, plan.snapshot) if self.old else planned
+            self.manifest = await self.vault.restorable(plan.snapshot.id)
+            if request.databases:
+                self.selected = await SelectedDatabases.of(
+                    request.databases, self.vault, self.manifest, self.progress_log
+                )
+                self.manifest, self.connections.decision = self.selected.part.manifest, PARTIAL
+            self.record = self.manifest.server
+            if self.record and self.record.wal_linked and not (wal_dir or self.old):
+                self.progress_log.note(
+                    "pg_wal was a link on the old server, and is a plain folder here; to put the WAL on its own "
+                    "volume again, add --wal-dir DIR"
+                )
+            if start:
+                check_access(destination, account(start.run_as))
+            await self._admit(request, binaries)
+            if self.old and self.old.control:  # `Replacement` claims it
+                destination.check_roots(claimed=set(self.old.folders.roots()))
+                await check_last_commit(destination.into, self.search, log, accept_loss=request.accept_loss)
+            else:
+                request.lock_folder()  # another recovery may have created it
+                self._claim(request, plan, self.manifest, destination)
+                request.lock_folder()
+        return plan, destination, binaries
+
+    def _claim(self, request: RecoveryRequest, plan: Plan, manifest: Manifest, destination: Destination) -> None:
+        if not destination.check():
+            destination.check_room(destination.space_needed(manifest, self._wal_room(plan, request)))
+        self.resumed = destination.claim(marker_record(plan) | (self.old.record() if self.old else {}))
+        if self.resumed:
+            self.progress_log.note(f"{self.into} contains an unfinished recovery: continuing it")
+
+    def _wal_room(self, plan: Plan, request: RecoveryRequest) -> int:
+        return room_needed(plan) if self.may_overlap and not request.drill else plan.min_wal_room
+
+    async def _destination(
+        self, plan: Plan, log: OpenLog, mapping: Mapping[int, Path], wal_dir: Path | None
+    ) -> Destination:
+        spaces = plan.snapshot.tablespaces
+        if later := mapping.keys() - {each.oid for each in spaces}:
+            found = await scan_log(
+                log,
+                plan.snapshot,
+                plan.end,
+                self.progress_log,
+                "searching the log for tablespaces",
+                until=lambda found: later <= {each.oid for each in created_tablespaces(found)},
+            )
+            spaces += created_tablespaces(found)
+        return Destination.of(self.into, spaces, mapping, wal_dir)
+
+    async def place(self, request: RecoveryRequest, plan: Plan, destination: Destination) -> tuple[int, Replay]:
+        """Write the snapshot and the WAL, or the beginning of a long one. Returns the fetched bytes and the replay."""
+        log, manifest, progress = *self._planned(), self.progress_log
+        if (old := self.old) and old.control:
+            replacement = Replacement(old, destination, self.vault, manifest, progress, self.connections.last_check)
+            fetched, plan, found = await replacement.place(plan, log, marker_record(plan) | old.record())
+        else:
+            feed = self._feed(request, plan, destination)
+            wal = await self.tasks.enter_async_context(BackgroundWal(log, plan, destination.into, feed))
+            fetched = await self._restore(request, destination, wal)
+            with progress.phase("wal"), disk_errors(self.into):
+                if feed and await wal.waits_for_replay(progress):
+                    return fetched, await self._begin_early(request, destination, wal, feed)
+                found, plan = await wal.finish(progress), wal.plan
+        with progress.phase("wal"), disk_errors(self.into):
+            await self._create_placeholders(destination)
+            replay = await prepare_replay(destination, plan, log, found, progress)
+            await self._decide_settings(plan, replay.stop)
+            await note_guard(self.search, log.extent, replay.stop)
+            await self.connections.decided()
+        return fetched, replay
+
+    def _planned(self) -> tuple[OpenLog, Manifest]:
+        if self.log is None or self.manifest is None:
+            raise ValueError("the recovery has to be planned before the files are placed")
+        return self.log, self.manifest
+
+    def _feed(self, request: RecoveryRequest, plan: Plan, destination: Destination) -> WalFeed | None:
+        def on_obstacle(statement: str, at: Lsn) -> None:
+            if isinstance(plan.target, Time) or plan.end - at <= window_bytes(plan.snapshot.segment_size):
+                return
+            self.progress_log.note(
+                f"the log has {statement} at {at}: all of it after that is fetched before its replay"
+            )
+            destination.check_room({destination.wal or destination.into: plan.end - at})
+
+        if not (self.may_overlap and request.start):
+            return None
+        return WalFeed(destination.into / "pg_wal", plan, account(request.start.run_as), on_obstacle)
+
+    async def _restore(self, request: RecoveryRequest, destination: Destination, wal: BackgroundWal) -> int:
+        with self.progress_log.phase("restore"):
+            return await restore(
+                self.vault,
+                self._planned()[1],
+                destination,
+                self.progress_log,
+                resumed=self.resumed,
+                wal_bytes=self._wal_room(wal.plan, request),
+                release=False,
+                on_prepared=wal.start,
+            )
+
+    async def _create_placeholders(self, destination: Destination) -> None:
+        if self.selected:
+            await asyncio.to_thread(self.selected.part.create_placeholders, destination)
+
+    async def _begin_early(
+        self, request: RecoveryRequest, destination: Destination, wal: BackgroundWal, feed: WalFeed
+    ) -> Replay:
+        """Prepare a replay that begins while most of the log is still to be fetched."""
+        await self._create_placeholders(destination)
+        early = await prepare_early_replay(destination, wal.plan)
+        await self._decide_settings(wal.plan, early.stop)
+        await self.connections.decided()
+        # A drill counts the commits in the replayed segments.
+        self.rest = RestOfLog(feed, partial(self._fetch_rest, request, early, wal, feed), keeps_segments=request.drill)
+        return early
+
+    async def _fetch_rest(
+        self, request: RecoveryRequest, early: Replay, wal: BackgroundWal, feed: WalFeed
+    ) -> tuple[Replay, IndexRebuild | None]:
+        """End the WAL at the target, during the replay. Raises StartOver if the replay began with a wrong guess."""
+        log, progress = self._planned()[0], self.progress_log
+        try:
+            with disk_errors(self.into):
+                found, plan = await wal.rest(), wal.plan
+                replay = await end_at_target(
+                    early.destination, plan, log, found, progress, early.highest_limits, horizon=feed.horizon
+                )
+        except (Damaged, NotFound) as error:
+            raise await self.search.with_newest_point(error, self.into) from error
+        if replay.stop.timeline != early.stop.timeline:
+            raise StartOver("the target is on an earlier timeline")
+        # Only for an LSN do the settings depend on the last replayed commit.
+        if (
+            isinstance(plan.target, Position)
+            and await self._settings_at(replay.stop, plan, NoProgress()) != self.record
+        ):
+            raise StartOver("the settings changed just before the target")
+        await note_guard(self.search, log.extent, replay.stop)
+        return replay, await self.index_rebuild(request, plan, replay)
+
+    async def _decide_settings(self, plan: Plan, stop: StopPoint) -> None:
+        self.record = await self._settings_at(stop, plan, self.progress_log)
+        if self.machine and self.record and self.record.replaces_files:
+            await self.machine.admit(self.record)
+
+    async def _settings_at(self, stop: StopPoint, plan: Plan, progress: Progress) -> ServerRecord | None:
+        log, manifest = self._planned()
+        history = parse_history(plan.timeline, log.extent.history_files.get(plan.timeline))
+        at = self.search.point_at or stop.last_commit
+        target = self.search.target
+        return await record_at(self.vault, manifest, progress, history=history, target=target, end=stop.end, at=at)
+
+    def moment(self, plan: Plan, stop: StopPoint) -> Moment:
+        """The moment that selects the files which belong to the recovered database."""
+        return moment_of(plan, stop, self._planned()[0].extent, self.search.point_at)
+
+    def end(self) -> None:
+        """Stop the checks that run in the background."""
+        self.connections.end()
+        if self.machine:
+            self.machine.end()
+
+    def server_files(self, plan: Plan, replay: Replay, start: ServerOptions | None) -> ServerFiles:
+        known = self.log.extent.history_files.keys() if self.log else ()
+        return ServerFiles(
+            replay.destination.into,
+            self.progress_log,
+            restore_command(snapshot=plan.snapshot.timeline, wanted=replay.stop.timeline, known=known),
+            start.chosen if start else {},
+            self.connections,
+            highest_limits=replay.highest_limits,
+            last_limits=replay.last_limits,
+            chosen_end=not isinstance(self.search.target, Latest),
+            for_patroni=start is not None and start.for_patroni,
+        )
+
+    async def _admit(self, request: RecoveryRequest, binaries: Binaries | None) -> None:
+        """Check this machine against the snapshot's record, before anything is fetched."""
+        start, check = request.start, None
+        if start and binaries:
+            await asyncio.to_thread(check_chosen, binaries, start.settings)
+        if binaries:
+            check = MachineCheck(binaries, self.progress_log, start.run_as if start else None)
+            check.tolerates = request.open_anyway or start is None
+            check.way_out = "" if request.drill else "or go on without it: threefold recover --open-anyway"
+        self.machine = RecoveryMachine(check, self.progress_log, starts=start is not None, only=request.databases)
+        await self.machine.admit(self.record)
+
+    async def index_rebuild(self, request: RecoveryRequest, plan: Plan, replay: Replay) -> IndexRebuild | None:
+        """What makes the replayed databases right for this machine; None if they are known to be right."""
+        if self.machine is None or (check := self.machine.check) is None:
+            return None
+        # On a later timeline, another machine may have rebuilt the indexes before its settings were recorded.
+        other_timeline = bool(check.recorded) and replay.stop.timeline != plan.snapshot.timeline
+        if not await self.machine.needs_inspection(log_adds_needs=replay.creates_database or other_timeline):
+            return None
+        way_out = "" if request.drill else "run `threefold recover` with --open-anyway"
+        return IndexRebuild(check, self.progress_log, request.open_anyway, way_out, shows_values=not request.drill)
+
+
+def _keeps_its_timeline(plan: Plan) -> bool:
+    """Whether the timeline of the target is known before the log is fetched. PostgreSQL chooses it at its start."""
+    return not isinstance(plan.target, Time) or plan.timeline == plan.snapshot.timeline
+
+
+def _installed(request: RecoveryRequest, plan: Plan) -> Binaries | None:
+    """Without a start, the programs are optional: the folder may be meant for another machine."""
+    find_binaries = None if request.for_other_machine else request.find_binaries
+    try:
+        return find_binaries(plan.snapshot.major) if find_binaries else None
+    except (NotFound, BadInput):
+        return None
+
+
+def marker_record(plan: Plan) -> dict[str, Any]:
+    """What the marker in the folder says about this recovery (folder/destination.py)."""
+    return {
+        "what": "created by threefold recover; run the same command again to continue an unfinished recovery",
+        "snapshot": plan.snapshot.id,
+        "system_identifier": plan.snapshot.system_identifier,
+        "target": str(plan.target),
+        "timeline": plan.timeline,
+        "wal_end": str(plan.end),
+    }

@@ -1,0 +1,59 @@
+"""Gives a long replay settings of its own, and writes its result to the disk afterwards.
+
+These settings are on the command line of a private server (private_replay.py), so no later start has them. Without
+fsync, a power failure can damage the folder. It is therefore reserved (folder/reservation.py) until `sync_data_folder`
+has returned, and a recovery that continues it compares every file with the snapshot again.
+
+Settings that change what PostgreSQL writes at the promotion, such as wal_level, remain the server's own.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+import psutil
+
+from threefold.engine.recover.settings.machine import memory_bytes
+from threefold.engine.recover.snapshot.file_writer import sync_paths
+
+LONG_LOG_BYTES: Final = 64 * 2**20  # for a shorter log, the restart would cost more than the settings save
+_MB: Final = 2**20
+_MIN_BUFFERS_BYTES: Final = 16 * _MB
+_MEMORY_SHARE: Final = 4  # a quarter of the free memory
+_ALWAYS: Final = {
+    "fsync": "off",
+    "hot_standby": "off",  # no client reads, so the replay need not track transactions and locks
+    "huge_pages": "try",
+    "recovery_prefetch": "try",
+    "wal_recycle": "off",  # a recycled segment would be written to the disk
+}
+# A restartpoint writes all changed pages. Its only use here is to delete segments.
+_NO_RESTARTPOINTS: Final = {"max_wal_size": "1000000GB", "checkpoint_timeout": "1d"}
+
+
+def replay_settings(data_bytes: int, chosen: Mapping[str, str], *, restartpoints: bool) -> dict[str, str]:
+    """Choose the settings for a replay. ``data_bytes``: of the snapshot and the log. ``chosen``: these stay."""
+    free = min(memory_bytes(), int(psutil.virtual_memory().available))
+    buffers = max(min(data_bytes, free // _MEMORY_SHARE), _MIN_BUFFERS_BYTES)
+    settings = {**_ALWAYS, "shared_buffers": f"{buffers // _MB}MB", **({} if restartpoints else _NO_RESTARTPOINTS)}
+    kept = {name.lower() for name in chosen} - {"hot_standby"}
+    return {name: value for name, value in settings.items() if name not in kept}
+
+
+def sync_data_folder(data_dir: Path) -> None:
+    """Write all files and folders of a stopped server to the disk, with its tablespaces and WAL. Raises OSError."""
+    files: list[Path] = []
+    folders = list(data_dir.glob("pg_tblspc/*"))
+    for root in (data_dir, data_dir / "pg_wal", *data_dir.glob("pg_tblspc/*/PG_*")):  # these can be behind links
+        for folder, below, names in os.walk(root, onerror=_raise):
+            below[:] = [name for name in below if name != "lost+found"]
+            folders.append(Path(folder))
+            files += (path for name in names if (path := Path(folder, name)).is_file())
+    sync_paths(files, folders)
+
+
+def _raise(error: OSError) -> None:
+    raise error

@@ -1,0 +1,85 @@
+"""Lets PostgreSQL replay a long log while the rest of it is being fetched.
+
+PostgreSQL runs its restore_command before it opens a segment in ``pg_wal``, and ends the replay if the segment is
+missing. Here the command first sends the segment's name to this process, over the server's standard input, and waits
+for an answer. If this process dies, the command exits with a code above 125. PostgreSQL then stops with an error
+instead of taking that for the end of the log (xlogarchive.c, RestoreArchivedFile).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import subprocess
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import asynccontextmanager
+from typing import Any, Final
+
+from threefold.engine.recover.replay.start import Promoted, ended_early
+from threefold.engine.recover.wal.feed import WalFeed
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.tasks import cancel_and_wait
+from threefold.postgres.server.process import Server
+from threefold.postgres.wal.layout import parse_segment_name
+
+ASK: Final = "echo %f >&0 && read -r answer || exit 255"  # the beginning of the restore_command
+
+
+class StartOver(Exception):
+    """The end of the log has shown that the replay began with wrong settings. The message says what was found."""
+
+
+async def replay_while_fetching(
+    server: Server,
+    feed: WalFeed,
+    replay: Callable[[], Coroutine[Any, Any, Promoted]],
+    fetch_rest: Callable[[], Awaitable[None]],
+    segment_size: int,
+) -> Promoted:
+    """Run ``replay``, which starts the server, beside ``fetch_rest``, which ends the WAL at the target.
+
+    Raises what either does. ``replay`` is cancelled then, and has to kill the server.
+    """
+
+    async def complete() -> None:
+        await fetch_rest()
+        await feed.complete()
+
+    async with _connected(server) as (reader, writer):
+        replaying, fetching = asyncio.create_task(replay()), asyncio.create_task(complete())
+        tasks: set[asyncio.Task[Any]] = {replaying, fetching}
+        tasks.add(asyncio.create_task(_answer(reader, writer, feed, segment_size)))
+        try:
+            while not replaying.done():
+                done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+                for task in done:
+                    task.result()
+                tasks -= done
+            if not fetching.done():
+                raise ended_early(server, replaying.result())
+            return replaying.result()
+        finally:
+            await cancel_and_wait(*tasks)
+
+
+@asynccontextmanager
+async def _connected(server: Server) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
+    """In the block, the server starts with a socket as its standard input. Yields the other end."""
+    ours, theirs = socket.socketpair()
+    with theirs:
+        reader, writer = await asyncio.open_connection(sock=ours)
+        server.stdin = theirs.fileno()
+        try:
+            yield reader, writer
+        finally:
+            server.stdin = subprocess.DEVNULL
+            writer.close()
+
+
+async def _answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, feed: WalFeed, segment_size: int) -> None:
+    async for line in reader:
+        name = line.decode().strip()
+        if not name.endswith(".history"):
+            await feed.wanted(Lsn(parse_segment_name(name, segment_size)[1] * segment_size))
+        writer.write(b"\n")
+        await feed.delete_replayed()

@@ -1,0 +1,109 @@
+"""Describes what a caller asks of a recovery, and what it gets back."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from threefold.engine.health.manager import Tool
+from threefold.engine.recover.plan.replay_plan import Plan
+from threefold.engine.recover.plan.targets import Target
+from threefold.engine.recover.point.protected_server import ProtectedServer
+from threefold.engine.recover.replay.indexes import IndexRebuild
+from threefold.engine.recover.replay.start import Promoted
+from threefold.engine.recover.settings.connections import Connections
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.binaries import Binaries
+from threefold.postgres.server.process import Server
+from threefold.storage.files.choice import Moment
+from threefold.storage.vault.server_record import LogicalSlot
+
+
+@dataclass(frozen=True, slots=True)
+class ServerOptions:
+    """How to start PostgreSQL on the restored files. ``settings`` permanently override the settings in all files."""
+
+    find_binaries: Callable[[int], Binaries]
+    port: int
+    host: str = "127.0.0.1"
+    socket_dir: Path | None = None  # None: the old server's socket folders, or a default one
+    run_as: str | None = None
+    settings: Mapping[str, str] = field(default_factory=dict)
+    before_exec: Callable[[], None] | None = None  # see Server
+    for_patroni: bool = False  # stop the server after its promotion, and keep its addresses out of the files
+
+    @property
+    def listening(self) -> Mapping[str, str]:
+        """The port, addresses and socket folders on which PostgreSQL will listen."""
+        sockets = str(self.socket_dir) if self.socket_dir else ""
+        own = {"port": str(self.port), "listen_addresses": self.host, "unix_socket_directories": sockets}
+        return own if self.for_patroni else {**own, **self.settings}
+
+    @property
+    def chosen(self) -> Mapping[str, str]:
+        """The settings that the caller has chosen."""
+        sockets = {"unix_socket_directories": str(self.socket_dir)} if self.socket_dir and not self.for_patroni else {}
+        return {**sockets, **self.settings}
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryRequest:
+    """What to recover, and where to."""
+
+    target: Target
+    into: Path  # a new folder, or that of an interrupted recovery, which is continued
+    only: str | None = None  # read only this store; a note says what that cannot prove
+    databases: Sequence[str] = ()  # recover only these; requires ``start`` and ``isolated``
+    snapshot: str | None = None
+    lock_folder: Callable[[], None] = lambda: None  # of `sole_recovery`
+    tablespaces: Mapping[int, Path] = field(default_factory=dict)
+    wal_dir: Path | None = None
+    reuse: bool = False  # ``into`` may be the folder of a stopped server, whose database is replaced
+    accept_loss: bool = False  # even if that folder has commits that the stores lack
+    start: ServerOptions | None = None  # also start the server and promote it
+    # Without ``start``: the programs to which the settings are adapted.
+    find_binaries: Callable[[int], Binaries] | None = None
+    # How to reach the original server. While that works, the result is an isolated copy (settings/connections.py),
+    # unless ``production`` is set. With ``isolated``, and for a ``drill``, it always is.
+    protected: ProtectedServer | None = None
+    production: bool = False
+    isolated: bool = False
+    drill: bool = False
+    open_anyway: bool = False  # also without an extension, or with indexes that cannot be rebuilt (replay/indexes.py)
+    for_other_machine: bool = False  # without ``start``: this machine's programs are neither checked nor used
+    # Raises to leave the folder unfinished. Called after the restore, and again before a client can reach the server.
+    last_check: Callable[[], Awaitable[None]] | None = None
+    files: bool = False  # the caller restores the files next: the marker keeps their moment (files/file_sets.py)
+    before_successor: Callable[[int], None] = lambda _: None  # gets the replayed timeline before a successor can start
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryResult:
+    """The result of a recovery."""
+
+    snapshot: str
+    target: str
+    into: Path
+    system_identifier: int
+    major: int
+    timeline: int  # of the replayed WAL; the server writes on `promoted.timeline`
+    wal_start: Lsn
+    wal_end: Lsn  # the end of the WAL that PostgreSQL was given
+    promoted: Promoted | None  # None: not started
+    bytes_needed: int  # of the snapshot's files
+    bytes_fetched: int  # of these, uncompressed; fewer with shared chunks or after an interrupted recovery
+    bytes_from: Mapping[str, int]  # store → bytes of packs and manifests read
+    seconds: Mapping[str, float]  # phase → duration
+    notes: Sequence[str]
+    connections: Connections
+    last_commit: str = ""  # in PostgreSQL's time format; "": none was replayed
+    slots: Sequence[LogicalSlot] = ()  # of the old server, which PostgreSQL does not recover
+    server: Server | None = None
+    plan: Plan | None = None
+    owner: str = ""  # of the files
+    tablespaces: Mapping[int, Path] = field(default_factory=dict)
+    moment: Moment | None = None  # selects the files that belong to this database
+    manager: Tool | None = None  # of the old server, or Patroni for its bootstrap
+    databases_left_out: Sequence[str] = ()
+    indexes: IndexRebuild | None = None  # None: this machine is like the old one

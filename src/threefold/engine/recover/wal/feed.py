@@ -1,0 +1,105 @@
+"""Keeps the fetch of a long log a little ahead of its replay, and deletes the segments that were replayed.
+
+The fetch reports what it has placed in ``pg_wal``, and waits while it is more than a window ahead. PostgreSQL asks for
+each segment before it reads it (replay/overlap.py), and waits until that segment is before the horizon (horizon.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final
+
+from threefold.engine.recover.plan.replay_plan import Plan
+from threefold.engine.recover.wal.horizon import HorizonSearch, obstacle
+from threefold.engine.recover.wal.pg_wal import delete_before
+from threefold.engine.recover.wal.restored_wal import Horizon
+from threefold.kernel.errors import Damaged
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.binaries import Account
+from threefold.postgres.wal.record_search import WholeRecord
+
+_WINDOW_SEGMENTS: Final = 16
+_MAX_WINDOW_BYTES: Final = 256 * 2**20
+_STEPS_IN_A_WINDOW: Final = 8
+
+
+def window_bytes(segment_size: int) -> int:
+    """How far the fetch may be ahead of the replay. A shorter log is fetched completely before the replay begins."""
+    return max(min(_WINDOW_SEGMENTS * segment_size, _MAX_WINDOW_BYTES), segment_size)
+
+
+def room_needed(plan: Plan) -> int:
+    """The disk space for the WAL of a replay that deletes its segments. The snapshot's own log stays for a while."""
+    size = plan.snapshot.segment_size
+    return min(plan.min_wal_room, plan.snapshot.stop - plan.start + window_bytes(size) * 3 // 2 + 4 * size)
+
+
+class WalFeed:
+    """Stands between the fetch and the replay. ``owner``: the user of the server that reads the segments.
+
+    ``on_obstacle`` gets the statement and the position from which on the log has to be fetched completely.
+    """
+
+    def __init__(self, pg_wal: Path, plan: Plan, owner: Account, on_obstacle: Callable[[str, Lsn], None]) -> None:
+        self.owner = owner
+        self.deletes = False
+        self.is_full = asyncio.Event()  # the fetch has waited for the replay, which may therefore begin
+        self._pg_wal, self._plan, self._on_obstacle = pg_wal, plan, on_obstacle
+        self._size = plan.snapshot.segment_size
+        self._search = HorizonSearch(pg_wal, plan)
+        self._horizons: deque[Lsn] = deque()  # those that the replay has not passed yet
+        self._released = self._asked = self._deleted = plan.start
+        self._is_complete = False
+        self._changed = asyncio.Condition()
+
+    @property
+    def horizon(self) -> Horizon:
+        return self._search.horizon
+
+    async def placed(self, end: Lsn, found: Sequence[WholeRecord]) -> None:
+        """Report the WAL up to ``end`` as written. Returns when the fetch may go on."""
+        window, whole = window_bytes(self._size), Lsn(end - end % self._size)
+        if self._search.obstacle or whole - self._search.searched < window // _STEPS_IN_A_WINDOW:
+            return
+        await asyncio.to_thread(self._search.advance, whole, found)
+        if stopped_by := self._search.obstacle:
+            self._on_obstacle(obstacle(stopped_by), stopped_by.record.start)
+        async with self._changed:
+            self._released = self.horizon.until
+            self._horizons.append(self._released)
+            self._changed.notify_all()
+            while self._released - self._asked > window:
+                self.is_full.set()
+                await self._changed.wait()
+
+    async def complete(self) -> None:
+        """Let the replay read everything. Call this when the WAL ends at the target."""
+        async with self._changed:
+            self._is_complete = True
+            self._changed.notify_all()
+
+    async def wanted(self, segment: Lsn) -> None:
+        """Return when PostgreSQL may look for the segment that begins here. A missing file then ends its replay."""
+        if segment < self._deleted:
+            raise Damaged(f"PostgreSQL asks again for the WAL at {segment}, which was deleted", hint="report this")
+        async with self._changed:
+            self._asked = segment
+            self._changed.notify_all()
+            await self._changed.wait_for(lambda: self._is_complete or segment < self._released)
+
+    async def delete_replayed(self) -> None:
+        """Delete the segments that PostgreSQL cannot need again.
+
+        It first reads the snapshot's checkpoint, and goes back from there. After the snapshot's end, it goes back only
+        to the start of a record. A record that begins before a horizon ends in the segment after it.
+        """
+        before = self._deleted
+        if not self.deletes or self._asked <= self._plan.snapshot.stop + self._size:
+            return
+        while self._horizons and self._horizons[0] + self._size < self._asked:
+            self._deleted = self._horizons.popleft()
+        if self._deleted > before:
+            await asyncio.to_thread(delete_before, self._pg_wal, self._deleted, self._size)
