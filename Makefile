@@ -54,6 +54,7 @@ test: $(STAMP)  ## run the quick tests, in minutes; PYTEST="tests/kernel" select
 
 test-all: compile patroni  ## run every test, as root, in parts; it resumes; PART=3 runs one, ARGS=--list shows them
 	@$(BIN)/python -m tools.suite all $(if $(PART),--part $(PART)) $(ARGS)
+	@$(if $(PART)$(findstring --list,$(ARGS))$(findstring --part,$(ARGS)),,$(BIN)/python -m bench.quick)
 
 test-turn: compile patroni  ## run the part of the extra tests that CI runs for this commit
 	@$(BIN)/python -m tools.suite turn $(ARGS)

@@ -142,7 +142,9 @@ class _Trial:
 
     def _ours(self) -> None:
         sockets = f"unix_socket_directories={self._rig.conninfo['host']}"
-        self._recover("--start", "--no-service", "--port", str(self._port), "--set", sockets, "--set", "archive_mode=off")
+        self._recover(
+            "--start", "--no-service", "--port", str(self._port), "--set", sockets, "--set", "archive_mode=off"
+        )
 
     def _recover(self, *options: str) -> float:
         os.sync()

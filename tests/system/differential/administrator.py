@@ -16,6 +16,8 @@ from tests.system.differential.state import State, read_state
 # These pauses are part of the history. A quiet second keeps a time that is rounded to the second on the same state.
 _QUIET_S = 1.1
 _IDLE_S = 6.0  # after the last mark: the stores learn from the leader's reports that nothing was committed
+_LONG_LOG_SEGMENTS = 24
+_EMPTY_COMMIT = "SELECT pg_logical_emit_message(true, 'test', '')"
 
 
 @dataclass(frozen=True)
@@ -37,7 +39,9 @@ class Administrator:
     async def perform(self, number: int, step: Step) -> None:
         match step.kind:
             case kind if kind in MARKS:
+                await self._fill_segments(3)
                 self.marks[number] = await self._marked(number, step)
+                await self._fill_segments(_LONG_LOG_SEGMENTS if kind in SNAPSHOTS else 0)
             case Kind.ALTER_SYSTEM | Kind.EDIT_SETTINGS | Kind.EDIT_ACCESS | Kind.LIMIT:
                 await self._configure(step)
             case Kind.RESTART | Kind.CRASH:
@@ -121,6 +125,11 @@ class Administrator:
         async with self._site.new_settings():
             await self._site.start_primary()
 
+    async def _fill_segments(self, count: int) -> None:
+        """With small segments, the log becomes so long that a recovery replays it while it is fetched."""
+        if count and self._site.history.segment_mib == 1:
+            await self._primary.sql(*("SELECT pg_switch_wal()", _EMPTY_COMMIT) * count)
+
     async def _commit(self) -> None:
         """A commit that waits for the stores and leaves the dump as it is."""
-        await self._primary.sql("SELECT pg_logical_emit_message(true, 'test', '')")
+        await self._primary.sql(_EMPTY_COMMIT)

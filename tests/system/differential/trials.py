@@ -147,7 +147,7 @@ class Trials:
         for oid in mark.tablespaces if trial.mapped else ():
             command += ["--tablespace", f"{oid}={server.data.parent}/mapped/{oid}"]
         if trial.kill is None:
-            await self._site.output(*command)
+            self.counts["long replays"] += '"replay-sync"' in await self._site.output(*command)
         elif await self._killed(command, trial.kill, server):
             # A kill in the last instants leaves a folder that is complete. Any other that starts has a wrong state.
             if await starts.outcome(server, starts.spawn(server)) != "ended":

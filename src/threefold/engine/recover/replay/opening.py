@@ -112,7 +112,9 @@ class Opening:
         async with privately(server) if private else nullcontext():
             promoted = await (self._promote_fast() if is_long else self._promote())
             if promoted.at < self.replay.stop.quiet_from:
-                raise ended_early(server, promoted)
+                error = ended_early(server, promoted)
+                self.replay.destination.withhold()
+                raise error
             if self.files.chosen_end:
                 mark_chosen_end(server, promoted)
             self.files.put_final_files()
