@@ -94,6 +94,12 @@ def test_latency_does_not_limit_the_throughput(relay: _Relay) -> None:
         assert _round_trip(client, 64 * _MEGABYTE) < 5
 
 
+def test_a_rate_limits_the_throughput(relay: _Relay) -> None:
+    relay.configure(rate=10 * len(_MEGABYTE))
+    with relay.connect() as client:
+        assert _round_trip(client, 2 * _MEGABYTE) >= 0.2
+
+
 def test_a_black_hole_accepts_data_and_never_answers(relay: _Relay) -> None:
     with relay.connect() as before:
         _round_trip(before, b"hello")

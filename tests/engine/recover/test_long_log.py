@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+import psutil
 import psycopg
 import pytest
 
@@ -35,7 +36,7 @@ from threefold.engine.recover.plan.targets import Latest, Position, Time
 from threefold.engine.recover.replay import fast_replay
 from threefold.engine.recover.request import RecoveryRequest, ServerOptions
 from threefold.engine.recover.run import recover
-from threefold.kernel.errors import Damaged, Unavailable
+from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import find_binaries
 from threefold.postgres.server.postmaster import postmaster_of
@@ -239,17 +240,29 @@ async def test_an_invalid_record_does_not_pass_for_the_end_of_the_log():
 
 @pytest.mark.extra
 async def test_a_new_tablespace_and_an_uncommitted_drop_wait_for_the_end_of_the_log():
+    def links():
+        return [(log.into / name).lstat().st_mtime_ns for name in ("pg_wal", f"pg_tblspc/{old}")]
+
+    async def note_links(_, data):
+        if postmaster_of(log.into) and (log.into / "postmaster.opts").exists():
+            first.append(links())
+        return data
+
     async with site(all_databases=True) as made:
         await made.primary.sql("CREATE DATABASE other")
+        old = await new_tablespace(made.primary, "old")
+        await snapshot(made.primary, made.stores)
         await made.write(30)
+        await made.primary.sql("INSERT INTO in_old VALUES (0)")
         oid = await new_tablespace(made.primary, "fast")
         await made.write(30)
         moment = await made.value("clock_timestamp()")
         await made.primary.sql("DROP DATABASE other")
         await made.write(30)
-        log, progress = await made.log(), RecordedProgress()
-        async with made.recover(log, progress=progress) as (done, sql):
-            assert await sql("SELECT count(*) FROM in_fast") == [(100,)]
+        log, progress, first = await made.log(fault=note_links), RecordedProgress(), []
+        async with made.recover(log, progress=progress, wal_dir=made.home / "wal") as (done, sql):
+            assert await sql("SELECT (SELECT count(*) FROM in_old), count(*) FROM in_fast") == [(101, 100)]
+            assert links() == first[0]  # the server was using them
             assert list(done.tablespaces[oid].glob("PG_*/*/*"))
             assert log.overlapped
             assert any("the log has CREATE TABLESPACE at" in note for note in progress.output)
@@ -304,3 +317,24 @@ async def test_a_long_log_is_followed_across_a_promotion():
         async with made.recover(log) as (done, sql):
             assert (await sql(ROWS), done.promoted.timeline) == ([(50,)], 3)
         assert log.overlapped
+
+
+@pytest.mark.extra
+async def test_a_crash_inside_postgresql_ends_the_replay():
+    async def crash(at, data):
+        if at > late and not killed:
+            children = psutil.Process(postmaster_of(log.into).pid).children()
+            killed.extend(each for each in children if "checkpointer" in " ".join(each.cmdline()))
+            killed[0].kill()
+            await until(lambda: postmaster_of(log.into) is None, "end of the server")
+        return data
+
+    async with site(restart_after_crash="on") as made:
+        late, killed = Lsn.parse(await made.write(40)), []
+        await made.write(10)
+        with pytest.raises(ThreefoldError, match="PostgreSQL"):
+            async with made.recover(log := await made.log(fault=crash)):
+                pass
+        assert not can_start(log.into)
+        async with made.recover(await made.log()) as (_, sql):
+            assert await sql(ROWS) == [(50,)]

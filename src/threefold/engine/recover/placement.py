@@ -18,7 +18,7 @@ from threefold.engine.recover.machine.for_recovery import RecoveryMachine
 from threefold.engine.recover.machine.offer import check_chosen
 from threefold.engine.recover.plan.log import OpenLog
 from threefold.engine.recover.plan.replay_plan import Plan
-from threefold.engine.recover.plan.targets import Latest, Position, Time
+from threefold.engine.recover.plan.targets import Immediate, Latest, Position, Time
 from threefold.engine.recover.point.after_upgrade import programs_for
 from threefold.engine.recover.point.doubts import note_guard, single_store_note
 from threefold.engine.recover.point.point_search import PointSearch
@@ -30,7 +30,7 @@ from threefold.engine.recover.replay.completion import (
     prepare_replay,
 )
 from threefold.engine.recover.replay.indexes import IndexRebuild
-from threefold.engine.recover.replay.opening import RestOfLog
+from threefold.engine.recover.replay.opening import MAX_PREPARED, RestOfLog
 from threefold.engine.recover.replay.overlap import StartOver
 from threefold.engine.recover.replay.selected_databases import SelectedDatabases
 from threefold.engine.recover.request import RecoveryRequest, ServerOptions
@@ -123,7 +123,10 @@ class Placement:
             self.progress_log.note(f"{self.into} contains an unfinished recovery: continuing it")
 
     def _wal_room(self, plan: Plan, request: RecoveryRequest) -> int:
-        return room_needed(plan) if self.may_overlap and not request.drill else plan.min_wal_room
+        """The disk space to check for. A replay keeps its segments in a drill, and for prepared transactions."""
+        record = self._planned()[1].server
+        prepares = record is None or any(each.name == MAX_PREPARED and each.value != "0" for each in record.settings)
+        return room_needed(plan) if self.may_overlap and not (request.drill or prepares) else plan.min_wal_room
 
     async def _destination(
         self, plan: Plan, log: OpenLog, mapping: Mapping[int, Path], wal_dir: Path | None
@@ -206,8 +209,7 @@ class Placement:
         early = await prepare_early_replay(destination, wal.plan)
         await self._decide_settings(wal.plan, early.stop)
         await self.connections.decided()
-        # A drill counts the commits in the replayed segments.
-        self.rest = RestOfLog(feed, partial(self._fetch_rest, request, early, wal, feed), keeps_segments=request.drill)
+        self.rest = RestOfLog(feed, partial(self._fetch_rest, request, early, wal, feed))
         return early
 
     async def _fetch_rest(
@@ -225,13 +227,15 @@ class Placement:
             raise await self.search.with_newest_point(error, self.into) from error
         if replay.stop.timeline != early.stop.timeline:
             raise StartOver("the target is on an earlier timeline")
-        # Only for an LSN do the settings depend on the last replayed commit.
+        # For these targets, the settings depend on the time of the last replayed commit.
         if (
-            isinstance(plan.target, Position)
+            isinstance(plan.target, Position | Immediate)
             and await self._settings_at(replay.stop, plan, NoProgress()) != self.record
         ):
             raise StartOver("the settings changed just before the target")
         await note_guard(self.search, log.extent, replay.stop)
+        if not self.connections.isolated:
+            request.before_successor(replay.stop.timeline)
         return replay, await self.index_rebuild(request, plan, replay)
 
     async def _decide_settings(self, plan: Plan, stop: StopPoint) -> None:

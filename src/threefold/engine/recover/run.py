@@ -96,11 +96,21 @@ async def _recover(
     server = _server(start, binaries, destination, clock) if start and binaries else None
     files = work.server_files(plan, replay, start)
     try:
-        if not connections.isolated:
+        if not (connections.isolated or work.rest):  # the rest of the log may still fail
             request.before_successor(replay.stop.timeline)
         if server:
             opening = Opening(
-                server, plan, replay, files, connections, clock, progress_log, indexes, work.selected, work.rest
+                server,
+                plan,
+                replay,
+                files,
+                connections,
+                clock,
+                progress_log,
+                indexes,
+                work.selected,
+                work.rest,
+                request.drill,
             )
             with progress_log.phase("replay"):
                 promoted = await opening.run(work.record)

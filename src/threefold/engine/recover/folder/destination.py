@@ -111,8 +111,11 @@ class Destination:
         return spaces | ({self.into / "pg_wal": self.wal} if self.wal else {})
 
     def link(self) -> None:
-        """Create the `links`, durably."""
+        """Create the `links`, durably. One that is right stays untouched, because a replay may be using it."""
         for link, folder in self.links().items():
+            if link.is_symlink() and link.readlink() == folder:
+                sync_folder(link.parent)
+                continue
             if link.is_dir() and not link.is_symlink():  # of an earlier attempt without this link
                 shutil.rmtree(link)
             link.unlink(missing_ok=True)

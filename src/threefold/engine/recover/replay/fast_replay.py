@@ -23,9 +23,12 @@ LONG_LOG_BYTES: Final = 64 * 2**20  # for a shorter log, the restart would cost 
 _MB: Final = 2**20
 _MIN_BUFFERS_BYTES: Final = 16 * _MB
 _MEMORY_SHARE: Final = 4  # a quarter of the free memory
-_ALWAYS: Final = {
-    "fsync": "off",
+_REQUIRED: Final = {
     "hot_standby": "off",  # no client reads, so the replay need not track transactions and locks
+    "restart_after_crash": "off",  # a second attempt would need the deleted segments
+}
+_FASTER: Final = {
+    "fsync": "off",
     "huge_pages": "try",
     "recovery_prefetch": "try",
     "wal_recycle": "off",  # a recycled segment would be written to the disk
@@ -34,13 +37,17 @@ _ALWAYS: Final = {
 _NO_RESTARTPOINTS: Final = {"max_wal_size": "1000000GB", "checkpoint_timeout": "1d"}
 
 
-def replay_settings(data_bytes: int, chosen: Mapping[str, str], *, restartpoints: bool) -> dict[str, str]:
-    """Choose the settings for a replay. ``data_bytes``: of the snapshot and the log. ``chosen``: these stay."""
-    free = min(memory_bytes(), int(psutil.virtual_memory().available))
-    buffers = max(min(data_bytes, free // _MEMORY_SHARE), _MIN_BUFFERS_BYTES)
-    settings = {**_ALWAYS, "shared_buffers": f"{buffers // _MB}MB", **({} if restartpoints else _NO_RESTARTPOINTS)}
-    kept = {name.lower() for name in chosen} - {"hot_standby"}
-    return {name: value for name, value in settings.items() if name not in kept}
+def replay_settings(data_bytes: int | None, chosen: Mapping[str, str], *, restartpoints: bool) -> dict[str, str]:
+    """Choose the settings for a replay. ``chosen``: the user's settings, which stay.
+
+    ``data_bytes``: the size of the snapshot and the log, which bounds the buffers. None: the server's own buffers.
+    """
+    settings = _FASTER | ({} if restartpoints else _NO_RESTARTPOINTS)
+    if data_bytes is not None:
+        free = min(memory_bytes(), int(psutil.virtual_memory().available))
+        settings["shared_buffers"] = f"{max(min(data_bytes, free // _MEMORY_SHARE), _MIN_BUFFERS_BYTES) // _MB}MB"
+    kept = {name.lower() for name in chosen}
+    return {name: value for name, value in settings.items() if name not in kept} | _REQUIRED
 
 
 def sync_data_folder(data_dir: Path) -> None:

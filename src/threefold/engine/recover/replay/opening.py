@@ -20,6 +20,7 @@ from threefold.engine.recover.conf_files.settings_files import effective
 from threefold.engine.recover.folder.destination import disk_errors
 from threefold.engine.recover.folder.reservation import end_reservation, reserve
 from threefold.engine.recover.plan.replay_plan import Plan
+from threefold.engine.recover.plan.targets import Time
 from threefold.engine.recover.replay.completion import Replay, unlock
 from threefold.engine.recover.replay.fast_replay import LONG_LOG_BYTES, replay_settings, sync_data_folder
 from threefold.engine.recover.replay.indexes import IndexRebuild
@@ -38,7 +39,7 @@ from threefold.postgres.server.control import read_control
 from threefold.postgres.server.process import Server
 from threefold.storage.vault.server_record import ServerRecord
 
-_MAX_PREPARED: Final = "max_prepared_transactions"
+MAX_PREPARED: Final = "max_prepared_transactions"
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +51,6 @@ class RestOfLog:
 
     feed: WalFeed
     fetch: Callable[[], Awaitable[tuple[Replay, IndexRebuild | None]]]
-    keeps_segments: bool = False
 
 
 @dataclass
@@ -71,6 +71,7 @@ class Opening:
     indexes: IndexRebuild | None = None
     selected: SelectedDatabases | None = None
     rest: RestOfLog | None = None
+    drill: bool = False
 
     async def run(self, record: ServerRecord | None) -> Promoted:
         """Leave a server that accepts writes; for Patroni, a stopped one. ``record``: of the old server."""
@@ -128,7 +129,8 @@ class Opening:
 
     async def _promote(self) -> Promoted:
         snapshot = self.plan.snapshot
-        total = self.replay.stop.end - snapshot.start
+        unknown = self.rest is not None and isinstance(self.plan.target, Time)
+        total = None if unknown else self.replay.stop.end - snapshot.start
         return await start_and_promote(
             self.server, self.clock, self.progress, segment_size=snapshot.segment_size, total=total
         )
@@ -138,15 +140,16 @@ class Opening:
         server, rest, snapshot = self.server, self.rest, self.plan.snapshot
         running = effective(server.data_dir)
         # PostgreSQL reads a prepared transaction from its segment until a restartpoint, which then deletes the segment.
-        prepares = running.get(_MAX_PREPARED, "0") != "0"
-        data_bytes = snapshot.size + self.replay.stop.end - snapshot.start
+        prepares = running.get(MAX_PREPARED, "0") != "0"
+        # A drill leaves the memory to production on the same machine, and counts the commits in the replayed segments.
+        data_bytes = None if self.drill else snapshot.size + self.replay.stop.end - snapshot.start
         server.settings = server.settings | replay_settings(data_bytes, self.files.chosen, restartpoints=prepares)
         if rest is None:
             return await self._promote()
-        rest.feed.deletes = not (prepares or rest.keeps_segments)
+        rest.feed.deletes = not (prepares or self.drill)
         server.settings["restore_command"] = f"{ASK}; {self.files.restore_command}"
         fetch_rest = partial(self._fetch_rest, rest, running)
-        return await replay_while_fetching(server, rest.feed, self._promote, fetch_rest, snapshot.segment_size)
+        return await replay_while_fetching(server, rest.feed, self.plan, self._promote, fetch_rest)
 
     async def _fetch_rest(self, rest: RestOfLog, running: Mapping[str, str]) -> None:
         """Wait for the end of the log, and adopt what it shows. ``running``: the settings of the replay."""
@@ -154,7 +157,7 @@ class Opening:
         self.replay, self.indexes = await rest.fetch()
         needed = self.replay.highest_limits
         # Without hot_standby, the limits matter only for prepared transactions and their locks.
-        if needed[_MAX_PREPARED] != "0" and (too_low := local_settings.limits(running, needed)):
+        if needed[MAX_PREPARED] != "0" and (too_low := local_settings.limits(running, needed)):
             raise StartOver(f"the log raises {', '.join(too_low)}")
         self.replay.destination.hand_over(self.server.account, done=known)
 

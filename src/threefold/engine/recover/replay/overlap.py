@@ -15,14 +15,17 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager
 from typing import Any, Final
 
+from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.replay.start import Promoted, ended_early
 from threefold.engine.recover.wal.feed import WalFeed
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.postgres.server.process import Server
 from threefold.postgres.wal.layout import parse_segment_name
+from threefold.postgres.wal.timeline import history_name
 
-ASK: Final = "echo %f >&0 && read -r answer || exit 255"  # the beginning of the restore_command
+# The beginning of the restore_command.
+ASK: Final = 'echo %f >&0 && read -r answer && test "$answer" = %f || exit 255'
 
 
 class StartOver(Exception):
@@ -32,9 +35,9 @@ class StartOver(Exception):
 async def replay_while_fetching(
     server: Server,
     feed: WalFeed,
+    plan: Plan,
     replay: Callable[[], Coroutine[Any, Any, Promoted]],
     fetch_rest: Callable[[], Awaitable[None]],
-    segment_size: int,
 ) -> Promoted:
     """Run ``replay``, which starts the server, beside ``fetch_rest``, which ends the WAL at the target.
 
@@ -47,19 +50,19 @@ async def replay_while_fetching(
 
     async with _connected(server) as (reader, writer):
         replaying, fetching = asyncio.create_task(replay()), asyncio.create_task(complete())
-        tasks: set[asyncio.Task[Any]] = {replaying, fetching}
-        tasks.add(asyncio.create_task(_answer(reader, writer, feed, segment_size)))
+        answering = asyncio.create_task(_answer(reader, writer, feed, plan, before_promotion=fetching.cancel))
+        tasks: set[asyncio.Task[Any]] = {replaying, fetching, answering}
         try:
             while not replaying.done():
-                done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+                done, tasks = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
                 for task in done:
-                    task.result()
-                tasks -= done
-            if not fetching.done():
-                raise ended_early(server, replaying.result())
-            return replaying.result()
+                    if not task.cancelled():
+                        task.result()
         finally:
             await cancel_and_wait(*tasks)
+    if fetching.cancelled():  # an invalid record has ended the replay before the log was complete
+        raise ended_early(server, replaying.result())
+    return replaying.result()
 
 
 @asynccontextmanager
@@ -76,10 +79,25 @@ async def _connected(server: Server) -> AsyncIterator[tuple[asyncio.StreamReader
             writer.close()
 
 
-async def _answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, feed: WalFeed, segment_size: int) -> None:
+async def _answer(
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+    feed: WalFeed,
+    plan: Plan,
+    *,
+    before_promotion: Callable[[], object],
+) -> None:
+    """Answer each request of the restore_command with the same name, when PostgreSQL may look for that file.
+
+    After the first segment, PostgreSQL asks for the next timeline's history only when its replay has ended.
+    """
+    size, has_begun = plan.snapshot.segment_size, False
     async for line in reader:
         name = line.decode().strip()
         if not name.endswith(".history"):
-            await feed.wanted(Lsn(parse_segment_name(name, segment_size)[1] * segment_size))
-        writer.write(b"\n")
+            has_begun = True
+            await feed.wanted(Lsn(parse_segment_name(name, size)[1] * size))
+        elif has_begun and name == history_name(plan.timeline + 1):
+            before_promotion()
+        writer.write(line)
         await feed.delete_replayed()

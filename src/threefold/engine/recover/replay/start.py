@@ -45,9 +45,9 @@ async def start_and_promote(
     progress: Progress,
     *,
     segment_size: int,
-    total: int,
+    total: int | None,
 ) -> Promoted:
-    """Start the server and wait for its promotion. ``total``: the bytes to replay.
+    """Start the server and wait for its promotion. ``total``: the bytes to replay, if they are known.
 
     Raises Damaged where the replay fails, Unavailable where the server was killed, and BadInput where it does not start
     on this machine. The server is stopped in these cases.
