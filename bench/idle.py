@@ -5,6 +5,9 @@
 - *trial*: all that `threefold up` runs for a trial: also the CRM and the plan.
 - *warm*: the DRaaS server, the agent of a warm standby, and a sentinel.
 
+``--commit-every 60`` adds one commit a minute, as an application's scheduler makes. The count then includes the WAL
+that PostgreSQL writes after a commit: a record of the running transactions, and a checkpoint every five minutes.
+
 The set-ups run at the same time. Listings count as writes, as providers bill them. Some work is done only every ten
 minutes or every hour: ``--seconds 3600`` includes it.
 """
@@ -19,6 +22,7 @@ import tempfile
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -31,6 +35,7 @@ from threefold.assembly.local.restarts import RestartCallbacks
 from threefold.assembly.local.stack import Stack
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.tasks import cancel_and_wait
 
 SETUPS: Final = ("cold", "existing", "trial", "warm")
 _USD_A_MILLION: Final = {"read": 0.4, "write": 5.0, "list": 5.0}  # AWS S3 Standard
@@ -38,6 +43,15 @@ _YEAR_S: Final = 365 * 86400
 _STORES: Final = 3
 _DATABASES: Final = "SELECT datname FROM pg_database WHERE datallowconn"
 Requests = Counter[tuple[str, str]]  # of all stores, by kind and key
+
+
+@dataclass(frozen=True, slots=True)
+class Timing:
+    """The seconds before the count, of the count, and between two commits. With 0 there are no commits."""
+
+    settle_s: float
+    count_s: float
+    commit_every_s: float
 
 
 class _CountedStack(Stack):
@@ -60,9 +74,9 @@ class _CountedStack(Stack):
         return child
 
 
-async def measure(folder: Path, setup: str, source: Path | None, settle_s: float, seconds: float) -> Requests:
+async def measure(folder: Path, setup: str, source: Path | None, timing: Timing) -> Requests:
     await asyncio.to_thread(create_home, folder, ports=random_ports(), standby="warm" if setup == "warm" else "cold")
-    stack, clock = _CountedStack(Home.at(folder), source), SystemClock()
+    stack = _CountedStack(Home.at(folder), source)
     reports = RestartCallbacks(print, print)
     try:
         await stack.start_stores()
@@ -81,17 +95,35 @@ async def measure(folder: Path, setup: str, source: Path | None, settle_s: float
         async with await psycopg.AsyncConnection.connect(stack.home.superuser_conninfo(), autocommit=True) as session:
             await session.execute("ALTER SYSTEM SET autovacuum = off")  # it would tidy up the set-up during the count
             await session.execute("SELECT pg_reload_conf()")
+            await session.execute("CREATE TABLE scheduler AS SELECT now() AS ran_at")
             await _snapshot(stack)
             for (name,) in await (await session.execute(_DATABASES)).fetchall():
                 await _vacuum(stack, name)
             await session.execute("CHECKPOINT")  # PostgreSQL skips the next ones while nothing is written
-        await clock.sleep(settle_s)
-        before = stack.requests.copy()
-        await clock.sleep(seconds)
-        return stack.requests - before
+            return await _count(stack, session, timing)
     finally:
         await stack.stop_process("sentinel")
         await stack.stop()
+
+
+async def _count(stack: _CountedStack, session: psycopg.AsyncConnection, timing: Timing) -> Requests:
+    clock = SystemClock()
+    commits = asyncio.create_task(_commit_regularly(session, timing.commit_every_s))
+    try:
+        await clock.sleep(timing.settle_s)
+        before = stack.requests.copy()
+        await clock.sleep(timing.count_s)
+        if commits.done():
+            commits.result()  # a count without its commits would be too low
+        return stack.requests - before
+    finally:
+        await cancel_and_wait(commits)
+
+
+async def _commit_regularly(session: psycopg.AsyncConnection, every_s: float) -> None:
+    while every_s:
+        await session.execute("UPDATE scheduler SET ran_at = now()")
+        await SystemClock().sleep(every_s)
 
 
 async def _vacuum(stack: Stack, database: str) -> None:
@@ -121,11 +153,10 @@ def _show(name: str, requests: Requests, seconds: float, *, keys: bool) -> None:
 
 
 async def _run(options: argparse.Namespace, base: Path, builds: Mapping[str, Path | None]) -> None:
+    timing = Timing(options.settle, options.seconds, options.commit_every)
     async with asyncio.TaskGroup() as group:
         runs = {
-            (setup, build): group.create_task(
-                measure(base / f"{setup}{number}", setup, source, options.settle, options.seconds)
-            )
+            (setup, build): group.create_task(measure(base / f"{setup}{number}", setup, source, timing))
             for setup in options.setups
             for number, (build, source) in enumerate(builds.items())
         }
@@ -140,6 +171,7 @@ def main() -> None:
     parser.add_argument("--setups", nargs="+", choices=SETUPS, default=SETUPS)
     parser.add_argument("--settle", type=float, default=75, help="seconds before the count begins")
     parser.add_argument("--seconds", type=float, default=120, help="duration of the count")
+    parser.add_argument("--commit-every", type=float, default=0, metavar="SECONDS", help="commit at this interval")
     parser.add_argument("--against", metavar="COMMIT", help="also count the build of this commit")
     parser.add_argument("--keys", action="store_true", help="show the requests by key")
     options = parser.parse_args()
