@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 
 import pytest
 
 from tests.support.monitoring.simulation import KEYRING, NAMES, WAITING, Node, World, world
+from tests.support.storage.memory import MemoryStore
+from tests.support.waiting import outlast
 from threefold.engine.failover.agent_beacon import AgentStatus, write_agent
 from threefold.engine.health.beacon import LEADER
 from threefold.engine.health.commit_wait import CommitWaitProblem, Effect
 from threefold.kernel.clock import SystemClock
+from threefold.operations.monitoring import slow_facts
 from threefold.operations.monitoring.site_faults import Archiver, SiteFaults
 from threefold.operations.monitoring.source_fault import SourceFault
+from threefold.operations.monitoring.stored_facts import StoreAccess
 from threefold.operations.upkeep.scrub_record import ScrubRecord, write_record
+from threefold.storage.stores.health import HealthBook
 
 __all__ = ["world"]  # a fixture
 
@@ -122,6 +128,24 @@ async def test_an_idle_leader_sends_few_requests_and_a_scrape_none(world: World)
         await world.after(1)
         assert leader.value("protected")
     assert leader.links["S1"].requests <= 15
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_an_idle_leader_reads_the_drills_at_each_refresh(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A drill can end long after it has woken the leader, and the alert for a failed one depends on this read."""
+    reads: list[object] = []
+
+    async def read_drills(access: object) -> object:
+        reads.append(access)
+        return object()
+
+    monkeypatch.setattr(slow_facts, "read_drills", read_drills)
+    stores, clock = {name: MemoryStore(name) for name in NAMES}, SystemClock()
+    facts, access = slow_facts.SlowFacts(clock), StoreAccess(stores, KEYRING, HealthBook(NAMES), clock)
+    for _ in range(2):
+        await facts.refresh(access, lambda: asyncio.sleep(0), 300, idle_since=0)
+        await outlast(300)
+    assert len(reads) == 2
 
 
 async def test_one_outdated_store_does_not_prove_that_the_leader_is_dead(world: World) -> None:

@@ -101,7 +101,7 @@ class SlowFacts:
             ),
             self._notice.refresh(lambda: read_upgrade(access), interval_s, force=bool(self.upgrade)),
             self._scrub.refresh(lambda: read_scrub_time(access), interval_s),
-            self.drills.refresh(lambda: read_drills(access), interval_s, idle_since=idle_since),
+            self.drills.refresh(lambda: read_drills(access), interval_s),  # a drill's end does not wake the leader
             self.damage.refresh(lambda: read_damage(access.stores, access.keyring), interval_s, idle_since=idle_since),
         )
 
