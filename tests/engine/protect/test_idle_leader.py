@@ -49,12 +49,14 @@ from threefold.storage.quorum import object_keys
 from threefold.storage.stores.store import Unknown
 
 _NAMES = ("S1", "S2", "S3")
+_SEGMENT_BYTES = 16 << 20
 _LINES = tuple(StoreLine(name, "voting", 0, 0, 0, 0, "") for name in _NAMES)
 _WELL = leader_status(settled=Lsn(8), received=Lsn(8), stores=_LINES, commits=CommitReport(answered_s=0.5))
 _IDLE = replace(_WELL, idle_s=IDLE_PERIOD_S)
 _SOON_IDLE = """
 from threefold.engine.health import beacon
-from threefold.engine.protect import idleness
+from threefold.engine.protect import idleness, voters
+voters._IDLE_MEMORY_PERIOD_S = 6
 idleness.QUIET_S = idleness._REFUSED_FOR_S = beacon.WAKE_POLL_S = beacon.PERIOD_S = 0.5
 """
 
@@ -63,8 +65,8 @@ idleness.QUIET_S = idleness._REFUSED_FOR_S = beacon.WAKE_POLL_S = beacon.PERIOD_
     "change",
     [
         {},
-        {"settled": Lsn(9), "received": Lsn(9)},
-        {"settled": Lsn(7)},
+        {"settled": Lsn(_SEGMENT_BYTES), "received": Lsn(_SEGMENT_BYTES)},
+        {"settled": Lsn(7), "rpo_seconds": 1.5},
         {"state": "waiting-for-primary"},
         {"snapshot_pending": True},
         {"commits": CommitReport(answered_s=1, error="no answer")},
@@ -72,14 +74,14 @@ idleness.QUIET_S = idleness._REFUSED_FOR_S = beacon.WAKE_POLL_S = beacon.PERIOD_
     ],
 )
 def test_a_change_or_a_fault_ends_the_quiet(change: dict[str, Any]) -> None:
-    idleness = Idleness(0)
+    idleness = Idleness(0, _SEGMENT_BYTES)
     idleness.observe(_WELL, 0)
     idleness.observe(replace(_WELL, **change), QUIET_S)
     assert idleness.is_quiet(QUIET_S) == (not change)
 
 
 def test_registry_is_read_again_after_a_process_has_asked() -> None:
-    idleness = Idleness(0)
+    idleness = Idleness(0, _SEGMENT_BYTES)
     idleness.record_permission(QUIET_S, permitted=True)
     assert not idleness.needs_permission(3 * QUIET_S)
     idleness.wake(2 * QUIET_S)
@@ -212,11 +214,17 @@ async def test_watcher_of_an_idle_leader_asks_only_the_primary_until_there_is_ne
     async with site(settings={"autovacuum": "off"}) as env, env.parts() as parts:
         _protect(env)
         await _idle(env)
-        primary = PrimaryEnd(lambda: asyncio.sleep(0, LiveDatabase(env.primary.dsn())))
-        follower = LogFollower(parts.stores, parts.keyring, parts.clock, primary)
+        look_ups = []
 
-        def requests() -> int:
-            return sum(each.requests for store in parts.stores.values() for each in store.traffic())
+        async def live() -> LiveDatabase:
+            look_ups.append(env.primary.dsn())
+            return LiveDatabase(env.primary.dsn())
+
+        follower = LogFollower(parts.stores, parts.keyring, parts.clock, PrimaryEnd(live))
+
+        def requests(purpose: str = "") -> list[int]:
+            traffic = (store.traffic() for store in parts.stores.values())
+            return [sum(each.requests for each in of if purpose in {"", each.purpose}) for of in traffic]
 
         async def needs_no_request() -> bool:
             before = requests()
@@ -224,8 +232,14 @@ async def test_watcher_of_an_idle_leader_asks_only_the_primary_until_there_is_ne
             return requests() == before
 
         await until(needs_no_request, "a check without a request")
-        await env.primary.sql("CREATE TABLE t ()")
-        assert not await needs_no_request()
+        before, end = requests("log"), (await follower.newest()).extent.end
+        await env.primary.sql("SELECT pg_logical_emit_message(true, 'a', 'lone commit')")
+        async for _ in Polls("the commit in the log"):
+            if (await follower.newest()).extent.end > end:
+                break
+        assert sum(now != then for now, then in zip(requests("log"), before, strict=True)) == 1
+        await until(needs_no_request, "a check without a request")
+        assert len(look_ups) == 1
 
 
 @pytest.mark.extra
@@ -251,5 +265,4 @@ async def test_snapshot_second_server_and_emptied_store_with_an_idle_leader() ->
 
         await _idle(env)
         await parts.stores["S3"].delete([object_keys.FORMAT])
-        await env.primary.sql("CREATE TABLE t ()")
         await leader.wait_for_output("store lost")

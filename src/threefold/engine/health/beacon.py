@@ -1,7 +1,7 @@
 """The leader's beacon: a status object that the leader overwrites in every store.
 
 It is written every two seconds, and sooner when a WAL segment is settled, but at most once a second. An idle
-leader writes it every two minutes, and on request (wake_up.py).
+leader writes it every two minutes, after new WAL, and on request (wake_up.py).
 
 It serves liveness only (invariant 2). A waiting server observes with its own clock whether the beacon *changes*. Only
 seals decide whether the leader may still write. The beacon is encrypted like every object in a store.

@@ -1,11 +1,16 @@
 """Decides when the leader is idle, and so sends few requests to the stores. Pure: the time is an argument.
 
-The leader is idle when its status has been free of faults and unchanged for `QUIET_S`, no process has asked for it,
-and the registry permits it. Idleness affects how soon other processes learn of a failure, never what is confirmed.
+The leader is idle when, for `QUIET_S`, its status has been free of faults, the primary has sent little WAL, and no
+process has asked for it. The registry must permit it too. Idleness affects how soon other processes learn of a failure,
+never what is confirmed.
+
+Lone commits, such as those of an application's scheduler, leave the leader idle. Frequent WAL ends the idleness. So
+does the end of a WAL segment: each snapshot causes one, and the monitoring then reads the list of snapshots again.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from math import inf
 from typing import Final
 
@@ -14,22 +19,37 @@ from threefold.engine.health.commit_wait import Effect
 from threefold.engine.health.store_writes import STALE_S
 
 QUIET_S: Final = 30.0
+# So many statuses within `QUIET_S` may show new WAL. PostgreSQL follows a commit with a record of the running
+# transactions, and a checkpoint adds three bursts.
+MAX_BURSTS: Final = 6
+_MAX_UNSETTLED_S: Final = 1.0  # WAL that waits longer for the stores is a fault
 _PERMITTED_FOR_S: Final = 1800.0
 _REFUSED_FOR_S: Final = 300.0
 
 
 class Idleness:
-    def __init__(self, now: float) -> None:
+    def __init__(self, now: float, wal_segment_bytes: int) -> None:
         self.permitted = False
+        self._wal_segment_bytes = wal_segment_bytes
+        self._received: int | None = None
+        self._bursts: deque[float] = deque(maxlen=MAX_BURSTS + 1)  # when the last statuses with new WAL were observed
         self._permission_ends = -inf
         self._content: object = None
         self._needed_at = now
 
     def observe(self, status: LeaderStatus, now: float) -> None:
         report = status.commits
-        content = status.received, report and (report.problems, report.agents)
+        content = status.received // self._wal_segment_bytes, report and (report.problems, report.agents)
         if content != self._content or not is_well(status):
             self._content, self._needed_at = content, now
+        if status.received != self._received:
+            self._received = status.received
+            self._count_burst(now)
+
+    def _count_burst(self, now: float) -> None:
+        self._bursts.append(now)
+        if len(self._bursts) > MAX_BURSTS and now - self._bursts[0] < QUIET_S:
+            self._needed_at = now
 
     def wake(self, now: float) -> None:
         """A process has asked, or a store has failed. The process may be new in the registry."""
@@ -53,7 +73,7 @@ def is_well(status: LeaderStatus) -> bool:
         return False
     return (
         status.state == "streaming"
-        and status.settled == status.received
+        and status.rpo_seconds <= _MAX_UNSETTLED_S
         and not (status.snapshot_pending or status.spool_bytes)
         and all(line.state == "voting" for line in status.stores)
         and all(each.effect is not Effect.UNKNOWN for each in report.problems)  # the role may not see who asks

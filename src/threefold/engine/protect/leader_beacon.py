@@ -1,4 +1,8 @@
-"""Publishes the leader's status as its beacon, and looks for the beacon of a newer leader before each write."""
+"""Publishes the leader's status as its beacon, and looks for the beacon of a newer leader before each write.
+
+An idle leader writes one beacon after each burst of WAL. So its beacon names the end of the log as promptly as that of
+a busy leader, and no reader has to know whether commits leave a leader idle.
+"""
 
 from __future__ import annotations
 
@@ -23,6 +27,7 @@ from threefold.engine.protect.part_snapshot import PartSnapshot
 from threefold.engine.protect.primary_watch import PrimaryWatch
 from threefold.engine.protect.voters import Voters
 from threefold.kernel.errors import BadInput
+from threefold.kernel.lsn import Lsn
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.quorum.parts import part_of
 from threefold.storage.stores.fan_out import answers_before_deadline
@@ -30,6 +35,7 @@ from threefold.storage.stores.store import ABSENT, Unknown
 
 _MIN_BEACON_INTERVAL_S = 1.0  # Google Cloud Storage accepts one overwrite of an object a second
 _IDLE_CHECK_S = 1.0
+_JUST_SETTLED_S = 1.5 * _IDLE_CHECK_S
 _IDLE_READ_TIMEOUT_S = 3.0  # the connection may have to be opened again
 _REGISTRY_TIMEOUT_S = 2.0
 
@@ -48,7 +54,7 @@ class LeaderBeacon:
         self._process = psutil.Process(os.getpid())
         self._writes = StoreWrites(deps.clock.monotonic())
         self._commit_wait = StepMean(deps.feed.commit_wait)
-        self._idleness = Idleness(deps.clock.monotonic())
+        self._idleness = Idleness(deps.clock.monotonic(), epoch.wal_segment_bytes)
         self._asked = watch.asked if watch else asyncio.Event()
         self._first_idle: LeaderStatus | None = None  # the beacon with which the leader became idle
         self._paused_at: float | None = None  # the time of the last beacon, if it was an idle one
@@ -82,7 +88,7 @@ class LeaderBeacon:
             answers = await beacon.write_leader(self._deps.stores, status, self._deps.keyring, self._deps.clock)
             self._record(status, answers)
             if self._first_idle is not None:
-                await self._while_idle(self._first_idle)
+                await self._while_idle(self._first_idle, status.settled)
                 due = self._deps.clock.monotonic()
                 continue
             # A store that hangs delays a round by a second. Subtract that: waiting servers measure beacon intervals.
@@ -93,12 +99,18 @@ class LeaderBeacon:
     async def _look_for_newer(self) -> None:
         """While all is well, one store is enough: a newer leader writes to all, and seals end this epoch anyway."""
         last = self._deps.feed.status
+        if last is not None and last.idle_s and self._all_took_an_entry():
+            return
         if last is not None and is_well(last) and self._accepted_by_all and self._first_idle is None:
             with suppress(BadInput):
                 found = await beacon.read_leader(dict([next(self._turns)]), self._deps.keyring)
                 if found is not None and found.epoch == self._epoch.number:
                     return
         await self._epoch.look_for_newer()
+
+    def _all_took_an_entry(self) -> bool:
+        """Whether every store has just accepted an entry. A newer leader would have sealed its slot first."""
+        return self._epoch.appender.idle and self._epoch.stream.since_settled_s() < _JUST_SETTLED_S
 
     async def _ask_registry(self) -> None:
         now, permitted = self._deps.clock.monotonic(), False
@@ -116,14 +128,17 @@ class LeaderBeacon:
             self._idleness.wake(now)
         self._first_idle, self._paused_at = (self._first_idle or status, now) if status.idle_s else (None, None)
 
-    async def _while_idle(self, first: LeaderStatus) -> None:
-        """Return when the next beacon is due or needed. The monitoring of this process still receives each status."""
+    async def _while_idle(self, first: LeaderStatus, reported: Lsn) -> None:
+        """Return when the next beacon is due or needed, or the log has grown beyond ``reported``.
+
+        The monitoring of this process still receives each status.
+        """
         clock = self._deps.clock
         until = clock.monotonic() + beacon.IDLE_PERIOD_S
         polls = asyncio.create_task(self._poll_stores(first))
         try:
             await clock.sleep(_MIN_BEACON_INTERVAL_S)
-            while self.status().idle_s and clock.monotonic() < until:
+            while (status := self.status()).idle_s and status.settled == reported and clock.monotonic() < until:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(_IDLE_CHECK_S):
                         await self._asked.wait()
@@ -134,11 +149,12 @@ class LeaderBeacon:
         """Read the stores in turn, until one fails or holds a request to wake up."""
         while True:
             await self._deps.clock.sleep(max(self._polled_at + beacon.WAKE_POLL_S - self._deps.clock.monotonic(), 0))
-            self._polled_at = self._deps.clock.monotonic()
+            began = self._deps.clock.monotonic()
             name, store = next(self._turns)
             answers = await answers_before_deadline(
                 {name: store}, lambda each: each.read(wake_up.KEY), _IDLE_READ_TIMEOUT_S
             )
+            self._polled_at = began  # a read that a beacon has cancelled does not count
             body = answers.get(name)
             if wake_up.is_requested(body, self._deps.keyring, first) if isinstance(body, bytes) else body is not ABSENT:
                 self._asked.set()

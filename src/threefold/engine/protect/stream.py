@@ -120,7 +120,11 @@ class Stream:
 
     def moving(self) -> bool:
         """Whether an entry settled recently."""
-        return self._clock.monotonic() - self._moved < _RECENTLY_S
+        return self.since_settled_s() < _RECENTLY_S
+
+    def since_settled_s(self) -> float:
+        """The seconds since an entry last settled."""
+        return self._clock.monotonic() - self._moved
 
     @property
     def stalled(self) -> bool:

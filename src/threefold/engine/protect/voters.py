@@ -52,7 +52,6 @@ class Voters:
     async def drop_emptied(self) -> None:
         """Remove a store that lost its data from the voters: what it accepts proves nothing (store_status.py)."""
         while True:
-            received = self._appender.received
             for name in list(self._appender.queues):
                 answer = await self._deps.stores[name].read(object_keys.FORMAT)
                 why = ""
@@ -70,14 +69,18 @@ class Voters:
                     self._appender.drop(name)
                     self._lost[name] = why
                     self._deps.report("store lost", level="error", store=name, reason=why)
-            await self._until_check_is_due(received)
+            await self._until_check_is_due()
 
-    async def _until_check_is_due(self, received: int) -> None:
-        """An idle leader checks rarely. No store counts for new WAL for more than `_MEMORY_PERIOD_S` unchecked."""
+    async def _until_check_is_due(self) -> None:
+        """Wait for the next check. An idle leader checks rarely while every store has every entry.
+
+        The other two stores then are a quorum without an emptied one. When a store lacks an entry, the votes of the
+        others matter, and none of them counts for more than `_MEMORY_PERIOD_S` unchecked.
+        """
         clock = self._deps.clock
         until = clock.monotonic() + _IDLE_MEMORY_PERIOD_S
         await clock.sleep(_MEMORY_PERIOD_S)
-        while self._is_idle() and self._appender.received == received and clock.monotonic() < until:
+        while self._is_idle() and self._appender.idle and clock.monotonic() < until:
             await clock.sleep(1.0)
 
     def _is_idle(self) -> bool:

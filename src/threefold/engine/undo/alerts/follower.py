@@ -2,12 +2,13 @@
 
 Opening the log reads all entries after the newest segment, which takes hundreds of requests. The follower does that
 once for each segment and epoch. In between, the leader's beacon says whether there are new entries, and it reads only
-those. While the leader is idle, the primary says so.
+those. While the leader is idle, the primary says so, and one store is read at a time.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import cycle
 from typing import Final
@@ -16,9 +17,11 @@ from threefold.engine.health.beacon import SILENCE_S, LeaderStatus, read_leader,
 from threefold.engine.recover.plan.log import OpenLog
 from threefold.engine.undo.alerts.primary_end import PrimaryEnd
 from threefold.kernel.clock import Clock
+from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.bundles import read_bundles
+from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.objects import Codec, LogObject
 from threefold.storage.quorum.recovery_reader import Extent, read_extent, read_wal
@@ -27,6 +30,7 @@ from threefold.storage.quorum.slot_view import Scope, read_slots
 from threefold.storage.stores.store import ObjectStore
 
 _TIMEOUT_S: Final = 20.0
+_ONE_STORE_TIMEOUT_S: Final = 2.0
 _MAX_SLOTS_AT_ONCE: Final = 16
 _MIN_BUNDLED_BYTES: Final = 8192  # less new WAL has so few entries that a request for their bundle does not pay
 
@@ -80,7 +84,7 @@ class LogFollower:
     async def _is_unchanged(self, extent: Extent) -> bool:
         """Each idle beacon is still read, because the leader may turn to another primary."""
         is_due = self._clock.monotonic() >= self._read_at + self.idle_s
-        return not is_due and self._primary is not None and await self._primary.is_at(extent.end)
+        return not is_due and self._primary is not None and await self._primary.is_at(extent.epoch, extent.end)
 
     async def _read_leader(self) -> LeaderStatus | None:
         """While the leader is idle, the stores take turns."""
@@ -109,18 +113,31 @@ class LogFollower:
             return extent
         if not found.recent or leader.settled // size != extent.end // size:
             return None
-        scope = Scope(extent.stores, Codec(self._keyring, extent.format.log), self._clock.new_id())
-        procedure = _entries_after(scope, found.recent[-1], leader.settled)
-        entries = await Driver(self._stores, self._clock).run(procedure, timeout_s=_TIMEOUT_S)
+        entries = await self._read_from_one(extent, leader.settled) if leader.idle_s else []
+        entries = entries or await self._read_entries(extent, leader.settled, extent.stores, _TIMEOUT_S)
         if not entries:
             return None
         return replace(extent, found=replace(found, recent=(*found.recent, *entries), tail=(*found.tail, *entries)))
+
+    async def _read_from_one(self, extent: Extent, settled: Lsn) -> list[LogObject]:
+        """Read new entries from one store; empty if it fails. One authentic copy of a settled entry is enough."""
+        with suppress(ThreefoldError):
+            return await self._read_entries(extent, settled, (next(self._turns)[0],), _ONE_STORE_TIMEOUT_S)
+        return []
+
+    async def _read_entries(
+        self, extent: Extent, settled: Lsn, stores: tuple[str, ...], timeout_s: float
+    ) -> list[LogObject]:
+        codec, decisive = Codec(self._keyring, extent.format.log), min(len(stores), QUORUM)
+        scope = Scope(stores, codec, self._clock.new_id(), decisive)
+        procedure = _entries_after(scope, extent.found.recent[-1], settled)
+        return await Driver(self._stores, self._clock).run(procedure, timeout_s=timeout_s)
 
 
 def _entries_after(scope: Scope, last: LogObject, end: Lsn) -> Procedure[list[LogObject]]:
     """The entries of the same epoch up to ``end``. Empty if one is missing or does not continue the previous one."""
     entries: list[LogObject] = []
-    stride, tried_bundle = 1, -1
+    tried_bundle = -1
     while last.header.end < end:
         epoch, slot = last.header.epoch, last.header.slot + 1
         bundle = slot // scope.bundle_slots
@@ -130,9 +147,9 @@ def _entries_after(scope: Scope, last: LogObject, end: Lsn) -> Procedure[list[Lo
             bundles = yield from read_bundles(scope, epoch, [bundle])
             found = [entry for entry in bundles.get(bundle, ()) if entry.header.slot >= slot]
         if not found:
+            stride = min(max(len(entries), 1), _MAX_SLOTS_AT_ONCE)
             views = yield from read_slots(scope, epoch, range(slot, slot + stride))
             found = [view.entry for view in views if view.entry is not None and view.entry.header.start < end]
-            stride = min(2 * stride, _MAX_SLOTS_AT_ONCE)
         if not found:
             return []
         for entry in found:

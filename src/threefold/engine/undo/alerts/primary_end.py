@@ -19,18 +19,31 @@ _QUERY: Final = "SELECT (pg_current_wal_flush_lsn() - '0/0')::int8 AS flushed"
 class PrimaryEnd:
     def __init__(self, live: Callable[[], Awaitable[LiveDatabase]]) -> None:
         self._live = live
-        self._end: Lsn | None = None
-        self._dsn = ""
+        self._epoch = 0
+        self._dsn = ""  # the primary of that epoch. Finding it takes requests to the stores.
+        self._not_at: tuple[int, Lsn] | None = None
 
-    async def is_at(self, end: Lsn) -> bool:
-        """False also if it is unknown. After that, the primary is asked again only for another position."""
-        dsn, self._dsn = self._dsn, ""
+    async def is_at(self, epoch: int, end: Lsn) -> bool:
+        """Whether the primary's WAL ends where the log does. False also if it is unknown.
+
+        After a False, the primary is asked again only for another position.
+        """
+        if (epoch, end) == self._not_at:
+            return False
+        if await self._flushed(epoch) == end:
+            return True
+        self._not_at = epoch, end
+        return False
+
+    async def _flushed(self, epoch: int) -> int | None:
+        """The end of the primary's WAL. After an error or in a new epoch, the primary is looked up again."""
+        dsn, self._dsn = self._dsn if epoch == self._epoch else "", ""
         with suppress(ThreefoldError, TimeoutError):
-            if end != self._end:
-                self._end = end
+            if not dsn:
                 async with asyncio.timeout(_TIMEOUT_S):
                     dsn = (await self._live()).conninfo
-            if dsn:
-                async with read_only_session(dsn, application_name="threefold records", timeout_s=_TIMEOUT_S) as link:
-                    self._dsn = dsn if await link.rows(_QUERY) == [{"flushed": end}] else ""
-        return bool(self._dsn)
+            async with read_only_session(dsn, application_name="threefold records", timeout_s=_TIMEOUT_S) as link:
+                (row,) = await link.rows(_QUERY)
+            self._epoch, self._dsn = epoch, dsn
+            return int(row["flushed"])
+        return None
