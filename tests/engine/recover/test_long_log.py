@@ -33,9 +33,11 @@ from tests.support.sites.recovery import (
 )
 from tests.support.waiting import until
 from threefold.engine.recover.plan.targets import Latest, Position, Time
+from threefold.engine.recover.point.protected_server import LeaderReport, ProtectedServer
 from threefold.engine.recover.replay import fast_replay
 from threefold.engine.recover.request import RecoveryRequest, ServerOptions
 from threefold.engine.recover.run import recover
+from threefold.engine.recover.settings import original_server
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import find_binaries
@@ -338,3 +340,21 @@ async def test_a_crash_inside_postgresql_ends_the_replay():
         assert not can_start(log.into)
         async with made.recover(await made.log()) as (_, sql):
             assert await sql(ROWS) == [(50,)]
+
+
+@pytest.mark.extra
+async def test_the_result_is_a_copy_if_the_original_returns_during_the_replay(monkeypatch):
+    async def last_report():
+        return LeaderReport((1, 1), CLOCK.now(), streaming=True)
+
+    async def answering():
+        return "db1:5432" if log.overlapped else ""
+
+    monkeypatch.setattr(original_server, "SILENCE_S", 0)
+    async with site(all_databases=True) as made:
+        await made.write(40)
+        log = await made.log()
+        async with made.recover(log, protected=ProtectedServer(last_report, answering)) as (done, sql):
+            assert done.connections.isolated
+            assert "the protected server is back: the replay begins again" in "".join(done.notes)
+            assert await sql(ROWS) == [(40,)]

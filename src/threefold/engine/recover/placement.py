@@ -233,6 +233,8 @@ class Placement:
             and await self._settings_at(replay.stop, plan, NoProgress()) != self.record
         ):
             raise StartOver("the settings changed just before the target")
+        if await self.connections.original_is_back():
+            raise StartOver("the protected server is back")
         await note_guard(self.search, log.extent, replay.stop)
         if not self.connections.isolated:
             request.before_successor(replay.stop.timeline)

@@ -86,6 +86,12 @@ class Connections:
         if earlier:
             self.decision = await decide_again(self.decision, self._protected)
 
+    async def original_is_back(self) -> bool:
+        """Check again, long after `decided`, whether an original that counted as lost shows a sign of life."""
+        if self._protected is None or self.decision is None or self.isolated:
+            return False
+        return (await decide_again(self.decision, self._protected)).isolated
+
     def start_overrides(
         self, severed: Mapping[str, str], before: Mapping[str, str], *, started: bool, advice: str = ""
     ) -> dict[str, str]:
