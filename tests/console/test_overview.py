@@ -42,7 +42,7 @@ def _overview(
 ) -> str:
     setup = tuple(SetupItem("", "A goal", each, "A fact.", "threefold something", "a.md") for each in done)
     given = overview.FromSettings(("north", "south"), True, setup)
-    context = overview.context_of(status, given, overview_facts.UNKNOWN, watcher)
+    context = overview.context_of(status, given, None, watcher)
     return _html("overview_live.html", context, operator=operator)
 
 

@@ -49,6 +49,10 @@ async def test_the_command_gets_the_recovered_files_and_leaves_productions_alone
     ]
     assert "files" in [phase["name"] for phase in result["phases"]]
     assert result["cost"]["disk_bytes"] < result["estimate"]["disk_bytes"]
+    for sizes in (result["timing"]["sizes"], result["timing"]["measured_sizes"]):
+        assert (sizes["files"], sizes["file_bytes"]) == (3, checked["size_bytes"] + key["size_bytes"])
+    status = await here.status_when(lambda found: (found["recovery_estimate"] or {}).get("sizes", {}).get("files") == 3)
+    assert status["recovery_estimate"]["sizes"]["file_bytes"] == sizes["file_bytes"]
     assert "The files have 3." in result["estimate"]["basis"][-1]
     report = report_of(result)
     assert "2 references checked, none failed" in report[".html"]

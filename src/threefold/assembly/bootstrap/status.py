@@ -54,9 +54,11 @@ from threefold.operations.monitoring.faults import Finding, damage_reasons, reas
 from threefold.operations.monitoring.site_faults import ask_archiver, of_standbys
 from threefold.operations.monitoring.stored_facts import StoreAccess, read_drills
 from threefold.operations.monitoring.writable_servers import ask_hosts
+from threefold.operations.recovery_time.outlook import StoredFiles, stored_files
 from threefold.operations.status.drills import DrillStatus, drill_status
 from threefold.operations.status.prompt_answers import GRACE_S, prompt_answers
 from threefold.operations.status.recent import RecentAnswers
+from threefold.operations.status.recovery_outlook import outlook_by_log
 from threefold.operations.status.recovery_points import RecoveryPoints, read_recovery_points
 from threefold.operations.status.seen import commits_seen, leader_seen, stores_seen
 from threefold.operations.status.system_status import ProtectionStatus, Sites, SystemStatus
@@ -108,7 +110,9 @@ async def read_status(
     status = await queries.run(note, recognises=True)
     early(status)
     points = await queries.recovery_points(extend_deadline=all(store.answers for store in status.stores))
-    return SystemStatus(status, points, watcher_of(await queries.watcher(), status.at))
+    limit_s = parts.settings.snapshot.max_replay_s
+    outlook = outlook_by_log(status, points, limit_s) if isinstance(points, RecoveryPoints) else None
+    return SystemStatus(status, points, watcher_of(await queries.watcher(), status.at), outlook)
 
 
 async def read_protection(parts: Components, *, used_s: float = 0.0) -> ProtectionStatus:
@@ -226,7 +230,7 @@ class _Queries:
         damaged, now = await self._before_deadline(damage, None), self._clock.now()
         faults = damage_reasons(damaged, now) + self._site_reasons(sites, archiver)
         faults += filter(None, (await self._before_deadline(forecast, _NO_FORECAST)).values())
-        files = await self._assess_files(await self._before_deadline(agents, _NO_BEACONS), commits, leader, now)
+        files, sizes = await self._assess_files(await self._before_deadline(agents, _NO_BEACONS), commits, leader, now)
         stored = await self._before_deadline(sets, None) if sets else None
         found, lost = await applications, await self._before_deadline(losses, None)
         left_out = (*self._coverage.forgotten_sets(stored or ()), *found.gaps)
@@ -235,7 +239,7 @@ class _Queries:
         status = ProtectionStatus(
             system.name, system.site, now, health.whole, sites, stores, leader, seen, copy, drilled
         )
-        status = replace(status, damage=damaged, files=files, database=health.database)
+        status = replace(status, damage=damaged, files=files, database=health.database, stored_files=sizes)
         known = lacking_files(found.applications, self._coverage.sets) if recognises else ()
         status = replace(status, left_out=left_out, stored_sets=stored, applications=known, files_notes=found.notes)
         return replace(status, commits=commits, losses=lost, hosts=await hosts, manager=commits.manager)
@@ -350,11 +354,13 @@ class _Queries:
 
     async def _assess_files(
         self, beacons: Mapping[str, BeaconSeen], commits: Commits, leader: LeaderStatus | None, now: datetime
-    ) -> tuple[SetCondition, ...]:
-        files = assess_files(wanted_sets(self._settings), beacons, commits, now)
-        if leader is None or not any(each.runs is False for each in files):
-            return files
-        return await self._before_deadline(asyncio.to_thread(with_holds, self._settings, files, leader.timeline), files)
+    ) -> tuple[tuple[SetCondition, ...], StoredFiles]:
+        sets = wanted_sets(self._settings)
+        files = assess_files(sets, beacons, commits, now)
+        if leader is not None and any(each.runs is False for each in files):
+            holds = asyncio.to_thread(with_holds, self._settings, files, leader.timeline)
+            files = await self._before_deadline(holds, files)
+        return files, stored_files(sets, beacons)
 
     async def _recognise(self, dsn: str, is_wanted: bool) -> ApplicationsSeen:
         if not is_wanted:

@@ -1,16 +1,18 @@
-"""The section [snapshot]: how much of the uplink and of the server's disk a snapshot may use."""
+"""The section [snapshot]: how much of the uplink and the server's disk a snapshot may use, and when one is added."""
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Annotated, Final
 
 from pydantic import BeforeValidator, Field
 
-from threefold.assembly.settings.values import Section, clean
+from threefold.assembly.settings.values import Section, clean, duration
 from threefold.kernel.errors import BadInput
 from threefold.kernel.rate_limit import rate_of
 
 _MIN_RATE: Final = 32_000  # a lower one usually lacks its unit, and the snapshot would never end
+_MIN_REPLAY: Final = timedelta(seconds=1)
 
 
 def snapshot_rate(text: str) -> float | None:
@@ -30,12 +32,35 @@ def _validated(value: object) -> float | None:
         raise ValueError(f"{error.message}; {error.hint}") from None
 
 
+def _replay_limit(value: object) -> timedelta | None:
+    """Read the limit on the time to replay the log; None for "off". Raises ValueError."""
+    if value is None or str(clean(value)).lower() == "off":
+        return None
+    try:
+        limit = duration(value)
+    except ValueError:
+        raise ValueError(f'not a duration: {value!r}; write a number and a unit, such as 5m, or "off"') from None
+    if limit < _MIN_REPLAY:
+        raise ValueError('it must be at least 1s; write "off" for no limit')
+    return limit
+
+
 _Rate = Annotated[float | None, BeforeValidator(_validated)]
+_ReplayLimit = Annotated[timedelta | None, BeforeValidator(_replay_limit)]
 
 
 class Snapshot(Section):
-    """The limits of every snapshot, whichever process starts it."""
+    """The limits of every snapshot, whichever process starts it, and the limit on the log between two of them."""
 
     rate: _Rate = Field(default=None, description="The maximum rate to each store, such as 20MB/s. Absent: no limit.")
     read_rate: _Rate = Field(default=None, description="The maximum rate from PostgreSQL. Absent: no limit.")
     commits_first: bool = Field(default=True, description="Slow down while the uplink to the stores is full.")
+    max_replay: _ReplayLimit = Field(
+        default=timedelta(minutes=5),
+        description="The DRaaS server takes a snapshot when the log since the last one would take longer to replay: a "
+        'duration, or "off".',
+    )
+
+    @property
+    def max_replay_s(self) -> float | None:
+        return None if self.max_replay is None else self.max_replay.total_seconds()

@@ -93,6 +93,7 @@ async def _estimate(setup: DrillSetup, output: Output) -> None:
     result = await Drill(setup, NoProgress(), lambda _: None).estimate()
     if (estimate := result.estimate) is not None:
         facts = {"dry_run": True, "estimate": asdict(estimate), "criteria": asdict(result.criteria)}
+        facts["timing"] = result.timing and asdict(result.timing)
         output.result(facts, needs(estimate), *estimate.basis, f"The copy would be in {setup.workspace.path.parent}.")
 
 

@@ -23,6 +23,8 @@ from threefold.assembly.bootstrap.failover import overdue_of
 from threefold.assembly.bootstrap.guard_upkeep import GuardUpkeep
 from threefold.assembly.bootstrap.keys import wrapped_key_if_needed
 from threefold.assembly.bootstrap.last_alert import LastAlert
+from threefold.assembly.bootstrap.log_bound import LogBound
+from threefold.assembly.bootstrap.log_bound_access import SnapshotAccess
 from threefold.assembly.bootstrap.monitoring import Monitors
 from threefold.assembly.bootstrap.settings_keeper import SettingsKeeper
 from threefold.assembly.bootstrap.upkeep import renewal_of
@@ -50,7 +52,8 @@ def protect(given: ProtectOptions) -> None:
     return_large_blocks()
     if given.all_systems and given.take_over:
         raise BadInput("--take-over applies to one system", hint="run: threefold protect --system NAME --take-over")
-    work = partial(_protect, take_over=given.take_over, waits=given.wait, stays=given.all_systems)
+    snapshot_turn = asyncio.Lock()
+    work = partial(_protect, snapshot_turn, take_over=given.take_over, waits=given.wait, stays=given.all_systems)
     serve_systems("protect", work, given)
     given.output.result({"stopped": True}, "stopped")
 
@@ -75,10 +78,18 @@ def spool_of(found: Settings) -> SpoolLocation | None:
     return SpoolLocation(found.path(limits.spool_dir) / f"{found.system.name}.spool", limits.spool_max_mib * 2**20)
 
 
-def snapshot_command(config: Path) -> tuple[str, ...]:
+def snapshot_command(config: Path, source: str = "primary") -> tuple[str, ...]:
     """`threefold snapshot` with the same settings. Reads the primary: a standby may still hold an earlier log part."""
-    options = ("--config", str(config.resolve()), "--from", "primary", "--json", "--quiet")
+    options = ("--config", str(config.resolve()), "--from", source, "--json", "--quiet")
     return sys.executable, "-m", "threefold", "snapshot", *options
+
+
+def _log_bound(parts: Components, feed: LeaderFeed, config: Path, turn: asyncio.Lock) -> dict[str, StartTask]:
+    """Create the task for [snapshot] max_replay, unless that is off. Like a daily snapshot, it may read a standby."""
+    if (limit_s := parts.settings.snapshot.max_replay_s) is None:
+        return {}
+    access = SnapshotAccess(parts, snapshot_command(config, "auto"))
+    return {"the bound on the log": LogBound(limit_s, feed, access, turn, parts.clock, log_event).run}
 
 
 def _deployment(
@@ -108,7 +119,15 @@ def _deployment(
 
 
 async def _protect(
-    monitors: Monitors, found: Settings, config: Path, stop: asyncio.Event, *, take_over: bool, waits: bool, stays: bool
+    snapshot_turn: asyncio.Lock,
+    monitors: Monitors,
+    found: Settings,
+    config: Path,
+    stop: asyncio.Event,
+    *,
+    take_over: bool,
+    waits: bool,
+    stays: bool,
 ) -> None:
     """Protect one system until ``stop`` is set."""
     agent, snapshot = agent_of(found, config), snapshot_command(config)
@@ -127,6 +146,7 @@ async def _protect(
                     )
                     tasks["the guard's records"] = guard.run
                     tasks["the stored settings"] = SettingsKeeper(parts, feed, config).run
+                    tasks |= _log_bound(parts, feed, config, snapshot_turn)
                     if renewal:
                         tasks["the locks"] = partial(keep_locked, renewal, parts.clock, report, found.locks.period)
                     deployment = _deployment(found, parts, feed, lag, snapshot)

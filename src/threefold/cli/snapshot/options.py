@@ -25,6 +25,7 @@ class SnapshotOptions(KeyOptions, work="run:snapshot"):
     have is not sent again. `threefold protect` must be running, because a recovery also needs the log.
     From PostgreSQL 17 on, with summarize_wal, only the blocks that changed since the last snapshot are read.
     It slows down while the uplink to the stores is full, so that commits go first.
+    `threefold protect` runs this itself when the log would take longer to replay than max_replay in the settings.
 
     [bold]Example:[/] threefold snapshot
     """

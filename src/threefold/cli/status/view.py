@@ -18,10 +18,13 @@ from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.protection import Assessment, LeaderSeen, StoreSeen
 from threefold.engine.undo.alerts.beacon import Alert
 from threefold.kernel.words import duration, size
+from threefold.operations.recovery_time.outlook import Outlook
+from threefold.operations.recovery_time.words import about
 from threefold.operations.status import wording
+from threefold.operations.status.recovery_outlook import LONG_LOG_HINT, basis, long_log
 from threefold.operations.status.system_status import ProtectionStatus, SystemStatus
 from threefold.operations.status.watcher import Watcher
-from threefold.operations.status.wording import Line
+from threefold.operations.status.wording import Line, Tone
 from threefold.postgres.host_choice import HostState, Role
 
 _MAX_ALERTS: Final = 3
@@ -48,8 +51,18 @@ def protection_lines(status: ProtectionStatus, stopped_folder: Path | None) -> l
 def other_lines(whole: SystemStatus) -> list[RenderableType]:
     status = whole.protection
     drills = wording.drill_lines(status.drills) if status.drills else []
-    lines = _markup([wording.snapshot_line(whole.points), *drills])
+    lines = [*_markup([wording.snapshot_line(whole.points)]), *_outlook_lines(whole.outlook), *_markup(drills)]
     return [*lines, *sites_lines(status.sites), *_watcher_lines(whole.watcher)]
+
+
+def _outlook_lines(outlook: Outlook | None) -> list[str]:
+    if outlook is None:
+        return []
+    lines = [f"A recovery from the stores would take {about(outlook.seconds.total)}:"]
+    lines += [f"  {escape(each)}" for each in basis(outlook)]
+    if outlook.log_too_long:
+        lines += _markup([Line(Tone.WARNING, lead=long_log(outlook), hint=LONG_LOG_HINT)])
+    return lines
 
 
 def _markup(lines: list[Line]) -> list[str]:

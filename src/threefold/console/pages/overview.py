@@ -18,6 +18,7 @@ from threefold.console.systems import System
 from threefold.console.visit import SYSTEM, Visit, route
 from threefold.console.words import uncommon_terms
 from threefold.kernel.errors import ThreefoldError
+from threefold.operations.monitoring.stored_facts import Snapshots
 from threefold.operations.status import site_words, wording
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.operations.status.watcher import Watcher, watcher_of
@@ -34,6 +35,7 @@ class FromSettings:
     site_names: tuple[str, ...] = ()
     guard_allowed: bool = False
     setup: tuple[SetupItem, ...] = ()
+    max_replay_s: float | None = None
 
 
 async def _overview(visit: Visit) -> Response:
@@ -58,17 +60,18 @@ async def _context(system: System, wait_s: float | None) -> dict[str, Any]:
     with suppress(ThreefoldError):  # the status reports it
         settings = system.settings
         setup = tuple(setup_list(settings, status, system.config.absolute()))
-        given = FromSettings(tuple(each.name for each in settings.sites()), not settings.needs_unlimited_wait, setup)
-    return context_of(status, given, facts.last_snapshot(system.snapshots.value, status), system.watcher.value)
+        sites = tuple(each.name for each in settings.sites())
+        given = FromSettings(sites, not settings.needs_unlimited_wait, setup, settings.snapshot.max_replay_s)
+    return context_of(status, given, system.snapshots.value, system.watcher.value)
 
 
 def context_of(
     status: ProtectionStatus,
     given: FromSettings,
-    snapshot: facts.Fact,
+    snapshots: Snapshots | ThreefoldError | None,
     watcher: Watcher | ThreefoldError | None,
 ) -> dict[str, Any]:
-    """``watcher`` is None until it is read."""
+    """Collect what the overview shows. ``snapshots`` and ``watcher`` are None until they are read."""
     watcher = watcher_of(watcher, status.at) if isinstance(watcher, ThreefoldError) else watcher
     history, sites, headline = status.leader and status.leader.history, status.sites, wording.headline(status)
     decisions = [line for agent in site_words.reporting(sites).values() for line in site_words.decision_lines(agent)]
@@ -86,7 +89,8 @@ def context_of(
         "since": [_start(status.at, each.since_s) for each in status.assessment.reasons],
         "picture": picture_of(status, given.site_names) if status.stores else None,
         "rpo": facts.rpo(status),
-        "snapshot": snapshot,
+        "snapshot": facts.last_snapshot(snapshots, status),
+        "recovery": facts.recovery_time(snapshots, status, given.max_replay_s),
         "drill": facts.last_drill(status),
         "charts": charts_of(history, status.at.timestamp()) if history else (),
         "changes": [(each, _around(each.at)) for each in watcher.alerts[:_MAX_CHANGES]] if watcher else [],

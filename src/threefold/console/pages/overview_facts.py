@@ -1,4 +1,4 @@
-"""The data at risk, the last snapshot and the last drill, as the overview and the list of systems show them."""
+"""The data at risk, the last snapshot, the time to recover and the last drill, as the console's pages show them."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ from typing import Final
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.words import duration
 from threefold.operations.monitoring.stored_facts import Snapshots
+from threefold.operations.recovery_time.words import about
 from threefold.operations.status import wording
+from threefold.operations.status.recovery_outlook import basis, long_log, outlook_by_leader
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.operations.status.wording import Tone
 
@@ -50,6 +52,18 @@ def last_snapshot(snapshots: Snapshots | ThreefoldError | None, status: Protecti
         return Fact("none", Tone.WARNING, "no recovery is possible without one")
     at = datetime.fromtimestamp(max(snapshots.times), UTC)
     return Fact(_ago(at, status.at), Tone.GOOD, at=at)
+
+
+def recovery_time(
+    snapshots: Snapshots | ThreefoldError | None, status: ProtectionStatus, max_replay_s: float | None
+) -> Fact:
+    """Estimate a recovery from the stores. The note has the sizes and the rates."""
+    if not isinstance(snapshots, Snapshots):
+        return UNKNOWN
+    if (outlook := outlook_by_leader(status, snapshots.summaries, max_replay_s)) is None:
+        return Fact("unknown", Tone.UNKNOWN, "an estimate needs a snapshot and a report of the DRaaS server")
+    note = " ".join(filter(None, [long_log(outlook), *basis(outlook)]))
+    return Fact(about(outlook.seconds.total), Tone.WARNING if outlook.log_too_long else Tone.GOOD, note)
 
 
 def last_drill(status: ProtectionStatus) -> Fact:

@@ -8,17 +8,16 @@ from typing import Final
 
 from threefold.kernel.words import size
 from threefold.operations.cost.prices import Prices, Provider
-from threefold.operations.cost.traffic import Recovered
-from threefold.operations.drill.result import Cost, Estimate, StoreUse
+from threefold.operations.drill.result import Cost, Estimate, StoreUse, Timing
+from threefold.operations.recovery_time.words import about, rates_sentences
 from threefold.storage.stores.health import StoreOperation
 from threefold.storage.stores.traffic import Traffic
 
 _GB: Final = 10**9
 _MILLION: Final = 10**6
-_START_S: Final = 15.0  # for the starts of PostgreSQL and of the application
+_START_S: Final = 10.0  # for the start of the application
 _CHECKS_S: Final = 5.0
-_ASSUMED_BYTES_S: Final = 50e6  # for the stores, if nothing was measured, and for the checks
-_READS_AT_ONCE: Final = 4
+_ASSUMED_BYTES_S: Final = 50e6  # for the checks
 _BYTES_PER_READ: Final = 2**20
 _WATCH_READS_S: Final = 22  # disaster.py
 _MARGIN_BYTES: Final = 128 * 2**20
@@ -40,34 +39,36 @@ class Tariff:
 
 @dataclass(frozen=True, slots=True)
 class FileLoad:
-    """The sets of files. ``paths``: files, folders and links. ``stored_bytes``: of all their versions in a store."""
+    """The sets of files. ``paths``: files, folders and links. ``stored_bytes``: of all their versions in a store.
+
+    ``files`` and ``file_bytes`` count the regular files as a recovery does: with the holes of sparse ones.
+    """
 
     paths: int = 0
     size_bytes: int = 0
     stored_bytes: int = 0
+    files: int = 0
+    file_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """``stored_bytes``: of the snapshot's chunks in a store. ``read_bytes_s``: of one connection; 0: not measured."""
+    """``stored_bytes``: of the snapshot's chunks in a store."""
 
     database_bytes: int
     stored_bytes: int
     wal_bytes: int
     segment_bytes: int
-    last_drill: Recovered | None = None
-    last_recovery: Recovered | None = None
-    read_bytes_s: float = 0.0
     files: FileLoad = FileLoad()
 
 
-def estimate(work: Workload, tariff: Tariff, free_bytes: int) -> Estimate:
+def estimate(work: Workload, timing: Timing, tariff: Tariff, free_bytes: int) -> Estimate:
     files = work.files
     download = work.stored_bytes + work.wal_bytes + files.stored_bytes
     further = files.size_bytes + files.paths * _BLOCK_BYTES + _MARGIN_BYTES
     of_files = [f"The files have {size(files.size_bytes)}, without the holes of sparse files."] if files.paths else []
-    recovery_s, basis = _recovery_time(work, download)
-    seconds = recovery_s + _CHECKS_S + (2 * work.database_bytes + files.size_bytes) / _ASSUMED_BYTES_S
+    recovery_s, rates = timing.estimated.total, " ".join(rates_sentences(timing.rates, timing.sizes))
+    seconds = recovery_s + _START_S + _CHECKS_S + (2 * work.database_bytes + files.size_bytes) / _ASSUMED_BYTES_S
     reads = download / _BYTES_PER_READ + seconds * _WATCH_READS_S
     money = max(download / _GB * each.egress + reads / _MILLION * each.get for each in tariff.providers.values())
     return Estimate(
@@ -80,29 +81,11 @@ def estimate(work: Workload, tariff: Tariff, free_bytes: int) -> Estimate:
         currency=tariff.prices.currency,
         basis=(
             f"The newest snapshot has {size(work.database_bytes)}, and {size(work.wal_bytes)} of log follow it.",
-            f"{basis} The checks are assumed to read the data twice at {size(_ASSUMED_BYTES_S)}/s.",
+            f"The recovery takes {about(recovery_s)}. {rates}",
+            f"The checks are assumed to read the data twice at {size(_ASSUMED_BYTES_S)}/s.",
             f"The cost is that of reading everything from the most expensive store. {tariff.basis}",
             *of_files,
         ),
-    )
-
-
-def _recovery_time(work: Workload, download: int) -> tuple[float, str]:
-    for what, earlier in (("drill", work.last_drill), ("recovery", work.last_recovery)):
-        if earlier is not None and earlier.bytes:
-            growth = (work.database_bytes + work.wal_bytes) / earlier.bytes
-            return (
-                earlier.seconds * growth,
-                (
-                    f"The time is scaled from the {what} of {earlier.at[:10]}, which recovered "
-                    f"{size(earlier.bytes)} in {earlier.seconds:.1f} s."
-                ),
-            )
-    speed = work.read_bytes_s * _READS_AT_ONCE or _ASSUMED_BYTES_S
-    how = "measured" if work.read_bytes_s else "assumed"
-    return _START_S + download / speed + work.wal_bytes / _ASSUMED_BYTES_S, (
-        f"No drill or recovery was measured yet: the time rests on the stores' {how} {size(speed)}/s, and on "
-        f"{_START_S:.0f} s for starting the copy and the application."
     )
 
 

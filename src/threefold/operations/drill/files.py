@@ -25,7 +25,7 @@ from threefold.operations.drill.result import Check, FileSetResult
 from threefold.operations.drill.step_log import StepLog
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import Moment
-from threefold.storage.files.version import shown
+from threefold.storage.files.version import Kind, shown
 
 RECOVERY_HINT: Final = (
     "`threefold status` shows whether the agent stores them; `threefold verify --deep` checks the stores"
@@ -49,18 +49,20 @@ FROM pg_database d WHERE datname = current_database()"""
 
 async def load_of(sets: Sequence[ReferencedSet]) -> FileLoad:
     """The size of the newest state. A set that is not stored fails the drill later."""
-    count = total = stored = 0
+    count = total = stored = files = file_bytes = 0
     for each in sets:
         try:
             async with open_catalogue(each.stores) as catalogue:
                 stored += sum(catalogue.objects().values())
                 chosen, namer = iter(catalogue.select(catalogue.moment_at(None))), FileNamer(each.stores.keyring)
-                while sizes := [space_of(one.version, namer) for one in islice(chosen, _VERSIONS_AT_ONCE)]:
-                    count, total = count + len(sizes), total + sum(sizes)
+                while versions := [one.version for one in islice(chosen, _VERSIONS_AT_ONCE)]:
+                    count, total = count + len(versions), total + sum(space_of(one, namer) for one in versions)
+                    sizes = [one.size for one in versions if one.kind is Kind.FILE]
+                    files, file_bytes = files + len(sizes), file_bytes + sum(sizes)
                     await each.stores.clock.sleep(0)  # the drill keeps watching for a disaster
         except NotFound:
             continue
-    return FileLoad(count, total, stored)
+    return FileLoad(count, total, stored, files, file_bytes)
 
 
 @dataclass

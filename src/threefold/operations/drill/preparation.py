@@ -16,16 +16,16 @@ from threefold.engine.recover.plan.replay_plan import choose
 from threefold.engine.recover.plan.targets import Latest
 from threefold.engine.recover.settings.recorded_settings import record_at
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import Refused
+from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.progress import NoProgress
 from threefold.kernel.words import size
-from threefold.operations.cost.measurements import bandwidth, last_recovery
-from threefold.operations.cost.traffic_recorder import read_record
 from threefold.operations.drill.costs import FileLoad, Tariff, Workload, estimate
 from threefold.operations.drill.recovery_point import LogAtStart, doubt_about
-from threefold.operations.drill.result import Estimate
+from threefold.operations.drill.reports.stored import StoredReports
+from threefold.operations.drill.result import Estimate, Timing
 from threefold.operations.drill.workspace import WORK_DIR_HINT
+from threefold.operations.recovery_time import estimate as recovery_time
 from threefold.postgres.binaries import Binaries
 from threefold.postgres.wal.timeline import parse_history
 from threefold.storage.stores.store import ObjectStore
@@ -47,6 +47,7 @@ class Preparation:
     start: LogAtStart
     binaries: Binaries
     estimate: Estimate
+    timing: Timing
     record: ServerRecord  # the primary's newest settings; empty if the stores have none
 
     def check_room(self, folder: Path) -> None:
@@ -92,16 +93,23 @@ async def prepare(
     manifest = await vault.restorable(plan.snapshot.id)
     history = parse_history(plan.timeline, log.extent.history_files.get(plan.timeline))
     record = await record_at(vault, manifest, NoProgress(), history=history, target=Latest(), end=plan.end)
-    records = await asyncio.gather(*(read_record(stores, verb, keyring) for verb in ("drill", "recover", "snapshot")))
+    sizes = recovery_time.Sizes(plan.snapshot.size, plan.wal_bytes, files.files, files.file_bytes)
+    rates = await _earlier_rates(StoredReports(stores, keyring, clock))
+    timing = Timing(sizes, rates, recovery_time.estimate(sizes, rates))
     work = Workload(
         database_bytes=plan.snapshot.size,
         stored_bytes=sum(place.stored for place in manifest.places),
         wal_bytes=plan.wal_bytes,
         segment_bytes=plan.snapshot.segment_size,
-        last_drill=last_recovery(records[:1]),
-        last_recovery=last_recovery(records[1:]),
-        read_bytes_s=bandwidth(records[1:]),
         files=files,
     )
     free = shutil.disk_usage(existing_parent(folder)).free
-    return Preparation(LogAtStart(log, doubt), binaries, estimate(work, tariff, free), record or ServerRecord())
+    needs = estimate(work, timing, tariff, free)
+    return Preparation(LogAtStart(log, doubt), binaries, needs, timing, record or ServerRecord())
+
+
+async def _earlier_rates(reports: StoredReports) -> recovery_time.Rates:
+    try:
+        return (await reports.history()).rates
+    except Unavailable:  # a drill does not fail for its estimate
+        return recovery_time.DEFAULT_RATES

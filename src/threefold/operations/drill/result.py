@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from threefold.kernel.words import plural, size
+from threefold.operations.recovery_time.estimate import Rates, Sizes, Times
 
 Outcome = Literal["passed", "failed", "stopped"]  # stopped: it gave way to a real disaster
 StepOutcome = Literal["passed", "failed", "stopped", "skipped"]  # skipped: its subject was not checked
@@ -102,6 +103,22 @@ class Phase:
     name: str  # stable: plan, restore, wal, replay, files, application
     title: str
     seconds: float
+
+
+@dataclass(frozen=True, slots=True)
+class Timing:
+    """Content 5: the time to recover the database and the files, as estimated before the drill and as measured.
+
+    ``estimated`` follows from ``sizes`` and the ``rates`` of earlier drills. ``next_rates``: for later estimates, if
+    this drill passes.
+    """
+
+    sizes: Sizes
+    rates: Rates
+    estimated: Times
+    measured_sizes: Sizes | None = None
+    measured: Times | None = None
+    next_rates: Rates | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -306,3 +323,4 @@ class DrillResult:
     new_machine: tuple[Check, ...] = ()
     recovery_notes: tuple[str, ...] = ()
     not_checked: tuple[str, ...] = ()
+    timing: Timing | None = None

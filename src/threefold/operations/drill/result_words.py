@@ -5,6 +5,7 @@ from __future__ import annotations
 from threefold.kernel.words import duration, plural, size
 from threefold.operations.drill.reports.wording import money
 from threefold.operations.drill.result import DrillResult, Estimate, Step
+from threefold.operations.drill.timing import comparison
 
 
 def needs(estimate: Estimate) -> str:
@@ -29,6 +30,7 @@ def step_verdict(result: DrillResult, step: Step) -> str:
 def summary(result: DrillResult) -> list[tuple[str, str]]:
     """Titles and texts. A text without a title continues the one before it."""
     rows = [(each.name, f"{each.result} (objective: {each.target})") for each in result.objectives]
+    rows += [("Estimate", comparison(result.timing))] if result.timing and result.timing.measured else []
     rows += [("Started from", result.scope.from_stores)] if result.scope.from_stores else []
     rows += [("Files", f"{files.name}: {files.summary}") for files in result.files.sets]
     rows += [row for row in (("Command", result.criteria.command), ("Test instance", result.criteria.url)) if row[1]]

@@ -24,6 +24,7 @@ from threefold.operations.drill.recovery_point import recovery_point
 from threefold.operations.drill.result import Check, DrillResult, Estimate, FileResults, Phase
 from threefold.operations.drill.setup import CrmPart, DrillSetup, PlanExport
 from threefold.operations.drill.step_log import StepLog
+from threefold.operations.drill.timing import with_measurement
 from threefold.operations.drill.workspace import WORK_DIR_HINT
 from threefold.postgres.server.process import Server
 from threefold.storage.files.choice import Moment
@@ -100,6 +101,8 @@ class Steps:
         if self._setup.file_sets:
             with self._step("files"):
                 await self._check_files(copy, recovered.moment)
+        log_bytes = recovered.wal_end - recovered.wal_start
+        self._add(timing=with_measurement(prepared.timing, self.result, recovered.bytes_needed, log_bytes))
         crm = self._setup.crm if self._setup.crm and self._setup.crm.database in copy.databases else None
         with self._step("application"):
             await self._use(copy, crm)
@@ -134,6 +137,7 @@ class Steps:
                 note=self._log.note,
             )
             self._add(estimate=prepared.estimate, scope=replace(self.result.scope, postgresql=prepared.binaries.major))
+            self._add(timing=prepared.timing)
             self._announce(prepared.estimate)
             for sentence in prepared.estimate.basis:
                 self._log.note(sentence)

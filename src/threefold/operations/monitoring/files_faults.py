@@ -16,6 +16,7 @@ from threefold.kernel.words import exact_duration
 from threefold.operations.monitoring.faults import Finding
 from threefold.operations.monitoring.slow_facts import Cached
 from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.operations.recovery_time.outlook import StoredFiles, stored_files
 
 _MAX_INTERVAL_S: Final = 20.0
 _OPEN_S: Final = 60.0  # a slow upload also stays open for a while
@@ -99,13 +100,18 @@ class FilesFaults:
                 yield FAULT.of(reason is not None, set=name, kind=str(kind))
 
     def conditions(self, commits: Commits) -> tuple[SetCondition, ...]:
-        beacons = {name: seen for name, cached in self._beacons.items() if (seen := cached.value)}
-        conditions, now = assess_files(self.sets, beacons, commits, self._clock.now()), self._clock.monotonic()
+        conditions, now = assess_files(self.sets, self._seen(), commits, self._clock.now()), self._clock.monotonic()
         starting = (each.wanted.name for each in conditions if Cause.STARTING in each.faults)
         self._starting_since = {name: self._starting_since.get(name, now) for name in starting}
         with_open = (each.wanted.name for each in conditions if FilesProblemKind.OPEN_FILE in each.faults)
         self._open_since = {name: self._open_since.get(name, now) for name in with_open}
         return conditions
+
+    def stored(self) -> StoredFiles:
+        return stored_files(self.sets, self._seen())
+
+    def _seen(self) -> dict[str, BeaconSeen]:
+        return {name: seen for name, cached in self._beacons.items() if (seen := cached.value)}
 
     def _faults(self, condition: SetCondition) -> dict[str, Reason | None]:
         """By kind. None: the set does not have it. Without the agent's report, only what is present is known."""

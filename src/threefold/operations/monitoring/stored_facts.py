@@ -22,6 +22,7 @@ from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.store import ObjectStore, Unknown, list_pages
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import PREFIX as SNAPSHOTS
+from threefold.storage.vault.manifest import Summary
 
 NEVER: Final = -inf  # as a Unix time
 _TIMEOUT_S: Final = 5.0
@@ -43,6 +44,7 @@ class Snapshots:
 
     keys: frozenset[str] | None
     times: tuple[float, ...]
+    summaries: tuple[Summary, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +77,8 @@ async def read_snapshots(access: StoreAccess, before: Snapshots | None) -> Snaps
         return before
     found = await Vault({name: access.stores[name] for name in listings}, access.keyring, access.clock).catalogue()
     complete = not found.damaged and not found.notes
-    return Snapshots(keys if complete else None, tuple(each.stopped.timestamp() for each in found.summaries))
+    times = tuple(each.stopped.timestamp() for each in found.summaries)
+    return Snapshots(keys if complete else None, times, found.summaries)
 
 
 async def _list_manifests(store: ObjectStore) -> set[str] | None:

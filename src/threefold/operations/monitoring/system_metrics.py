@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.health.protection import Protection
 from threefold.kernel.metrics import Metric, Sample
 from threefold.operations.monitoring.condition import Condition
 from threefold.operations.monitoring.slow_facts import SlowFacts
 from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.operations.recovery_time.outlook import StoredFiles, outlook_of, snapshots_of
 
 _TASKS = {"snapshot": "snapshot", "scrub": "scrub", "drill": "passed drill or `threefold recover --start`"}
 
@@ -28,6 +30,7 @@ STORE_WRITE = Metric("threefold_store_write_seconds", "Duration of successful wr
 STORE_ERRORS = Metric("threefold_store_errors_total", "Requests of this process that failed.", "counter")
 SLOT = Metric("threefold_slot_retained_bytes", "WAL that the primary keeps for the replication slot.")
 OLDEST = Metric("threefold_oldest_recoverable_timestamp_seconds", "Unix time of the oldest snapshot.")
+RECOVERY = Metric("threefold_recovery_estimate_seconds", "Estimated time of a recovery from the stores.")
 AGES = {
     task: Metric(f"threefold_{task}_age_seconds", f"Age of the newest {what}; +Inf: none.")
     for task, what in _TASKS.items()
@@ -63,6 +66,14 @@ def of_leader(feed: LeaderFeed, access: StoreAccess | None, now: float) -> Itera
         yield STORE_BEHIND.of(feed.behind_bytes.get(name), store=name)
         yield STORE_WRITE.of(access.health.write_seconds(name), store=name)
         yield STORE_ERRORS.of(access.health.failures(name), store=name)
+
+
+def of_recovery(leader: LeaderStatus, facts: SlowFacts, files: StoredFiles) -> Iterator[Sample]:
+    """Estimate a recovery. A number cannot say what it leaves out, so it is absent while a part is unknown."""
+    snapshots, drills = facts.snapshots.value, facts.drills.value
+    if snapshots and drills and not files.unknown:
+        outlook = outlook_of(snapshots_of(leader, snapshots.summaries), leader.settled, files, drills.history.rates)
+        yield RECOVERY.of(outlook.seconds.total if outlook else None)
 
 
 def of_slow_facts(facts: SlowFacts, max_ages_s: Mapping[str, float]) -> Iterator[Sample]:

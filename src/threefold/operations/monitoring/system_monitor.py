@@ -141,6 +141,7 @@ class SystemMonitor:
         yield from system_metrics.of_slow_facts(self._facts, self._max_ages_s())
         if self.feed.status and self.feed.leads(self._clock.monotonic()):
             yield from self.files.samples(commits_of(self.feed.status))
+            yield from system_metrics.of_recovery(self.feed.status, self._facts, self.files.stored())
         yield from self._losses.samples(self.feed.status)
         yield from self._servers.samples()
         failing = len(self.notifier.failures.keys() & self.notifier.channels)

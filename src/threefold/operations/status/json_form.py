@@ -45,6 +45,7 @@ def status_json(whole: SystemStatus) -> dict[str, Any]:
         },
         "alerts": [asdict(each) for each in watcher.alerts],
         "drills": status.drills and _drill_facts(status.drills),
+        "recovery_estimate": whole.outlook and asdict(whole.outlook),
         "damaged_pages": status.damage and _damage_facts(status.damage),
         "applications_without_files": [
             {"name": each.preset.name, "database": each.database} for each in status.applications

@@ -19,6 +19,7 @@ from threefold.engine.health.protection import Assessment, Commits, LeaderSeen, 
 from threefold.engine.snapshot.damaged_pages import KnownDamage
 from threefold.kernel.errors import ThreefoldError
 from threefold.operations.monitoring.faults import Finding
+from threefold.operations.recovery_time.outlook import NO_FILES, Outlook, StoredFiles
 from threefold.operations.status.drills import DrillStatus
 from threefold.operations.status.recovery_points import RecoveryPoints
 from threefold.operations.status.watcher import Watcher
@@ -78,6 +79,7 @@ class ProtectionStatus:
     left_out: tuple[LeftOut, ...] = ()
     stored_sets: tuple[str, ...] | None = None
     files_notes: tuple[str, ...] = ()
+    stored_files: StoredFiles = NO_FILES
 
     @property
     def leaves_out_files(self) -> bool:
@@ -95,8 +97,9 @@ class ProtectionStatus:
 
 @dataclass(frozen=True, slots=True)
 class SystemStatus:
-    """``points``: the recovery points, or the reason why they are unknown."""
+    """``points``: the recovery points, or the reason why they are unknown. ``outlook``: None without one."""
 
     protection: ProtectionStatus
     points: RecoveryPoints | ThreefoldError
     watcher: Watcher
+    outlook: Outlook | None = None

@@ -10,7 +10,9 @@ from threefold.kernel.words import size
 from threefold.operations.drill.criteria import CRITERIA
 from threefold.operations.drill.reports.summary import Link, Summary
 from threefold.operations.drill.reports.wording import UNKNOWN, moment, money, number, seconds, trend
-from threefold.operations.drill.result import Check, DrillResult, Write
+from threefold.operations.drill.result import Check, DrillResult, Timing, Write
+from threefold.operations.drill.timing import comparison
+from threefold.operations.recovery_time.words import rates_sentences, sizes_text
 from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Section, Subheading, Table
 
 _MAX_ROWS: Final = 200
@@ -135,6 +137,7 @@ def _recovery(result: DrillResult) -> Iterator[Block]:
     yield from _table(
         ("Phase", "Duration"), rows and [*rows, ("Total", seconds(result.recovery_seconds))], _NOT_REACHED
     )
+    yield from _timing(result.timing) if result.timing else ()
     yield Subheading("Recovery point")
     if (point := result.recovery_point) is None:
         yield Paragraph(_NOT_REACHED)
@@ -151,6 +154,23 @@ def _recovery(result: DrillResult) -> Iterator[Block]:
     )
     yield from _writes("Lost writes", point.lost, point.lost_count)
     yield from _writes("Replayed writes", point.replayed[-_MAX_WRITES:], point.replayed_count)
+
+
+def _timing(timing: Timing) -> Iterator[Block]:
+    parts = {"fixed": "Fixed time", "snapshot": "Snapshot", "log": "Log", "files": "Files", "total": "Total"}
+    rows = [
+        (title, seconds(getattr(timing.estimated, name)), seconds(timing.measured and getattr(timing.measured, name)))
+        for name, title in parts.items()
+    ]
+    yield Subheading("Estimate and measurement, without the application's checks")
+    yield from _table(("Part", "Estimated before the drill", "Measured"), rows)
+    later = rates_sentences(timing.next_rates, timing.sizes) if timing.next_rates else ()
+    yield _facts(
+        ("Estimate", comparison(timing)),
+        ("Estimated for", sizes_text(timing.sizes)),
+        ("Estimated with", _bullets(rates_sentences(timing.rates, timing.sizes))),
+        ("Rates after this drill, if it passed", _bullets(later)),
+    )
 
 
 def _writes(title: str, writes: Sequence[Write], count: int | None) -> Iterator[Block]:

@@ -25,7 +25,7 @@ JSON, HTML, PDF, SUMS, SIGNATURE = "report.json", "report.html", "report.pdf", "
 CONTENTS: Final = (HTML, JSON, PDF)
 FILE_NAMES: Final = (*CONTENTS, SUMS, SIGNATURE)
 _MAX_KEYS: Final = 200
-_INVALID: Final = (ValueError, LookupError, TypeError, RecursionError)
+_INVALID: Final = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
 
 Files = Mapping[str, bytes]
 

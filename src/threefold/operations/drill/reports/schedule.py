@@ -8,6 +8,7 @@ from datetime import UTC, date, datetime, time, timedelta
 from typing import Final
 
 from threefold.operations.drill.reports.summary import Summary
+from threefold.operations.recovery_time.estimate import DEFAULT_RATES, Rates
 
 _MAX_EARLY: Final = timedelta(hours=1)  # a daily timer does not fire at the same second each day
 _MAX_GRACE: Final = timedelta(days=2)  # for the daily timer, and for the drill itself
@@ -30,6 +31,11 @@ class History:
     @property
     def passed_at(self) -> datetime | None:
         return self.passed.began if self.passed else None
+
+    @property
+    def rates(self) -> Rates:
+        """The rates for estimating a recovery. Each passed drill hands on those that it could not measure itself."""
+        return self.passed.rates if self.passed else DEFAULT_RATES
 
     @property
     def failed(self) -> Summary | None:

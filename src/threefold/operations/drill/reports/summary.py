@@ -13,6 +13,7 @@ from datetime import datetime
 from typing import Any, Final
 
 from threefold.kernel.errors import Damaged
+from threefold.operations.recovery_time.estimate import DEFAULT_RATES, Rates, rates_from
 
 _NAME: Final = re.compile(r"([0-9]{4,9})-([0-9]{8}T[0-9]{6}Z[A-Za-z0-9_-]*)")
 
@@ -27,7 +28,10 @@ class Link:
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """``previous``: empty for the first report, and several after a fork. ``key``: the signing key's fingerprint."""
+    """``previous``: empty for the first report, and several after a fork. ``key``: the signing key's fingerprint.
+
+    ``rates``: for estimates after this drill; the defaults if an earlier build wrote the report or its summary.
+    """
 
     name: str
     sha256: str
@@ -42,6 +46,7 @@ class Summary:
     lost_seconds: float | None
     deviations: int
     failure: str
+    rates: Rates = DEFAULT_RATES
 
     @property
     def number(self) -> int:
@@ -70,6 +75,7 @@ class Summary:
             lost_seconds=point["lost_seconds"] if point else None,
             deviations=len(drill["deviations"]),
             failure=f"{failure['step']}: {failure['reason'][:300]}" if failure else "",
+            rates=rates_from((drill.get("timing") or {}).get("next_rates")),
         )
 
     def encode(self) -> bytes:
@@ -81,6 +87,7 @@ class Summary:
         try:
             record = json.loads(body)
             record["previous"] = tuple(Link(each["name"], each["sha256"]) for each in record["previous"])
+            record["rates"] = rates_from(record.get("rates"))
             return cls(**{each.name: record[each.name] for each in fields(cls)})
         except (ValueError, KeyError, TypeError):
             raise Damaged("the summary of a drill report is invalid") from None

@@ -1,0 +1,116 @@
+"""Estimates the time of a recovery from sizes and rates, and derives the rates from what a drill has measured. Pure.
+
+    time = fixed time + snapshot / its rate + log / its rate + number of files / their rate + their size / its rate
+
+The time ends when the database accepts writes and the files are restored. No safety decision uses it.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, Final
+
+# The defaults describe a small machine near its stores.
+FIXED_S: Final = 3.0  # for finding the recovery point, and for the start and the promotion of PostgreSQL
+DEFAULT_SNAPSHOT_BYTES_S: Final = 150e6  # uncompressed
+DEFAULT_LOG_BYTES_S: Final = 80e6
+DEFAULT_FILES_S: Final = 1500.0
+DEFAULT_FILE_BYTES_S: Final = 80e6
+MIN_WORK_S: Final = 3.0  # data that takes less at the default rate is too small to give a rate
+
+
+@dataclass(frozen=True, slots=True)
+class Sizes:
+    """What a recovery restores. All sizes are uncompressed."""
+
+    snapshot_bytes: int
+    log_bytes: int
+    files: int = 0
+    file_bytes: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Rate:
+    """An amount for each second. The drill that began at ``drill_at`` measured it on ``machine``; empty: a default."""
+
+    per_second: float
+    drill_at: str = ""
+    machine: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Rates:
+    """The rate for each field of `Sizes`."""
+
+    snapshot_bytes: Rate = Rate(DEFAULT_SNAPSHOT_BYTES_S)
+    log_bytes: Rate = Rate(DEFAULT_LOG_BYTES_S)
+    files: Rate = Rate(DEFAULT_FILES_S)
+    file_bytes: Rate = Rate(DEFAULT_FILE_BYTES_S)
+
+
+DEFAULT_RATES: Final = Rates()
+
+
+@dataclass(frozen=True, slots=True)
+class Times:
+    """The seconds of a recovery, estimated or measured. ``total`` is the sum of the others."""
+
+    total: float
+    fixed: float
+    snapshot: float
+    log: float
+    files: float
+
+
+def estimate(sizes: Sizes, rates: Rates) -> Times:
+    """Estimate the time of a recovery."""
+    return _times(
+        FIXED_S,
+        sizes.snapshot_bytes / rates.snapshot_bytes.per_second,
+        sizes.log_bytes / rates.log_bytes.per_second,
+        sizes.files / rates.files.per_second + sizes.file_bytes / rates.file_bytes.per_second,
+    )
+
+
+def measured_times(total_s: float, snapshot_s: float, log_s: float, files_s: float) -> Times:
+    """Divide the measured time of a recovery as `estimate` does.
+
+    ``log_s`` includes the start and the promotion of PostgreSQL, so the fixed time is taken from it. At least half
+    remains for the log: a machine that starts faster than assumed must not get a rate far above its real one.
+    """
+    log_s = max(log_s - FIXED_S, log_s / 2)
+    return _times(total_s - snapshot_s - log_s - files_s, snapshot_s, log_s, files_s)
+
+
+def rates_after(earlier: Rates, sizes: Sizes, measured: Times, drill_at: str, machine: str) -> Rates:
+    """Derive the rates from a drill. A part with too little data keeps its ``earlier`` rate.
+
+    One time cannot separate the number of files from their size, so both default rates change by the same factor.
+    """
+    by_default = estimate(sizes, DEFAULT_RATES)
+
+    def scaled(default: float, default_s: float, measured_s: float, kept: Rate) -> Rate:
+        if default_s < MIN_WORK_S or measured_s <= 0:
+            return kept
+        return Rate(round(default * default_s / measured_s, 3), drill_at, machine)
+
+    return Rates(
+        scaled(DEFAULT_SNAPSHOT_BYTES_S, by_default.snapshot, measured.snapshot, earlier.snapshot_bytes),
+        scaled(DEFAULT_LOG_BYTES_S, by_default.log, measured.log, earlier.log_bytes),
+        scaled(DEFAULT_FILES_S, by_default.files, measured.files, earlier.files),
+        scaled(DEFAULT_FILE_BYTES_S, by_default.files, measured.files, earlier.file_bytes),
+    )
+
+
+def rates_from(record: Any) -> Rates:
+    """Read rates from JSON, without the fields of later versions. Absent or invalid ones are the defaults."""
+    try:
+        found = [record[name] for name in ("snapshot_bytes", "log_bytes", "files", "file_bytes")]
+        rates = [Rate(float(each["per_second"]), str(each["drill_at"]), str(each["machine"])) for each in found]
+    except (LookupError, TypeError, ValueError):
+        return DEFAULT_RATES
+    return Rates(*rates) if all(each.per_second > 0 for each in rates) else DEFAULT_RATES
+
+
+def _times(*parts: float) -> Times:
+    return Times(round(sum(parts), 3), *(round(each, 3) for each in parts))
