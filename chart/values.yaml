@@ -19,7 +19,7 @@ protect:
   enabled: true
   replicas: 2
   spread: required  # one server on each node; "preferred" also starts them on a single node
-  resources:
+  resources:  # a limit needs room for a snapshot, which the leader takes for settings.snapshot.max_replay
     requests: {cpu: 250m, memory: 384Mi}
   # With settings.catch_up.token, each server has a Service for Patroni's hook: NAME-catch-up-0, NAME-catch-up-1.
   catchUpService:

@@ -116,7 +116,7 @@ async def _until_shown(here: Site, origin: str, metrics: str, seconds: float) ->
 
     async def has_tile() -> bool:
         text = (await running.get("/overview")).text
-        return bool(re.search(r"Time to recover from the stores ?about \d", text)) and origin in text
+        return bool(re.search(r"Time to recover ?about \d", text)) and origin in text
 
     await until(has_metric, "estimate in the metrics")
     async with console(here) as running:

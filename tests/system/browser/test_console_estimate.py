@@ -25,5 +25,6 @@ async def test_the_overview_estimates_a_recovery_with_its_files(browser: Browser
             tile = person.page.locator(".tile", has_text="Time to recover")
             await expect(tile).to_contain_text("1 file (2.0 kB). Default rates, not measured", timeout=HANG_S * 1000)
             await expect(tile.locator(".tile-value")).to_contain_text("about ")
+            await expect(tile).not_to_contain_text("..")
             await person.check_layout("console-estimate")
             await person.check_accessibility()

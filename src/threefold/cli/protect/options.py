@@ -16,6 +16,8 @@ class ProtectOptions(ServerOptions, work="run:protect"):
     the first one returns, it is fenced and exits with 4; with --wait it becomes the waiting one instead. After a
     fail-over, the new active site is protected. To see what the primary needs: threefold check.
 
+    It takes a snapshot when the log since the last one would take longer to replay than max_replay in the settings.
+
     With --all, one process protects every system of this host. A system that fails is restarted alone. SIGHUP applies
     new, changed and removed settings files.
 

@@ -62,7 +62,7 @@ def recovery_time(
         return UNKNOWN
     if (outlook := outlook_by_leader(status, snapshots.summaries, max_replay_s)) is None:
         return Fact("unknown", Tone.UNKNOWN, "an estimate needs a snapshot and a report of the DRaaS server")
-    note = " ".join(filter(None, [long_log(outlook), *basis(outlook)]))
+    note = " ".join(filter(None, [long_log(outlook), "From the stores:", *basis(outlook)])).removesuffix(".")
     return Fact(about(outlook.seconds.total), Tone.WARNING if outlook.log_too_long else Tone.GOOD, note)
 
 

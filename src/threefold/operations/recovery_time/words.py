@@ -19,7 +19,7 @@ def sizes_text(sizes: Sizes) -> str:
 
 
 def rates_sentences(rates: Rates, sizes: Sizes) -> list[str]:
-    """State the rates for these sizes: one sentence for each drill that measured some, and one for the defaults."""
+    """State the rates for these sizes, grouped by the drill that measured them. The defaults come last."""
     parts = [
         (rates.snapshot_bytes, f"snapshot {size(rates.snapshot_bytes.per_second)}/s"),
         (rates.log_bytes, f"log {size(rates.log_bytes.per_second)}/s"),

@@ -159,7 +159,7 @@ def _recovery(result: DrillResult) -> Iterator[Block]:
 def _timing(timing: Timing) -> Iterator[Block]:
     parts = {"fixed": "Fixed time", "snapshot": "Snapshot", "log": "Log", "files": "Files", "total": "Total"}
     rows = [
-        (title, seconds(getattr(timing.estimated, name)), seconds(timing.measured and getattr(timing.measured, name)))
+        (title, seconds(getattr(timing.estimated, name)), seconds(getattr(timing.measured, name, None)))
         for name, title in parts.items()
     ]
     yield Subheading("Estimate and measurement, without the application's checks")
