@@ -188,3 +188,25 @@ async def test_jobs_and_the_shared_service_with_its_watchdog() -> None:
         await faults.commit()
         assert protect.pid != pid
         assert "Fatal Python error: Aborted" in protect.log
+
+
+@pytest.mark.extra
+@pytest.mark.parametrize("unit", ["protect@crm", "protect-all"])
+async def test_the_service_of_the_leader_bounds_the_log_without_a_timer(unit: str) -> None:
+    """The units are written before the setting. The second case has one process for all systems."""
+    async with service_host() as host:
+        faults, settings = Faults(host), host.systems / "crm.toml"
+        await host.dns.start()
+        if unit == "protect-all":
+            host.install("install", "--all", "--role", "protect")
+            host.units["protect"].close()
+            host.load("protect", unit)
+        settings.write_text(settings.read_text() + '[snapshot]\nmax_replay = "1s"\n')
+        await faults.each("start", (*STORES, "protect"))
+        await host.wait(lambda: '"streaming"' in host.units["protect"].log, "stream")
+        await faults.run_job("snapshot", "snapshot 2")
+        for _ in range(5):
+            await host.primary.sql("SELECT pg_logical_emit_message(true, 'test', ''), pg_switch_wal()")
+        await host.wait(lambda: "snapshot taken for max_replay" in host.units["protect"].log, "further snapshot")
+        assert len((await host.command("list")).result["snapshots"]) == 2
+        faults.check_logs()

@@ -1,4 +1,4 @@
-"""The estimated time of a recovery, as `threefold status` and the console show it. Pure."""
+"""The estimated time of a recovery, as `threefold status` and the console show it."""
 
 from __future__ import annotations
 
