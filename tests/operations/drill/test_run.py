@@ -100,7 +100,7 @@ async def recoveries(here) -> int:
 async def test_a_drill_needs_no_preparation_and_lists_the_replayed_commits(here):
     here.configure()
     before = await answer(here, "--dry-run")
-    assert "Default rates, not measured: snapshot 150 MB/s, log 80.0 MB/s." in before["estimate"]["basis"][1]
+    assert "Default rates, not measured: snapshot 150 MB/s, log 80.0 MB/s, 3 s fixed." in before["estimate"]["basis"][1]
     assert not reports(here)
     for customer in range(1, 8):
         await here.primary.sql("INSERT INTO orders VALUES (%s)", (customer,))
@@ -130,7 +130,7 @@ async def test_a_drill_needs_no_preparation_and_lists_the_replayed_commits(here)
     assert not await here.primary.sql("SELECT FROM pg_largeobject_metadata")
 
     after = await answer(here, "--dry-run")
-    assert after["timing"]["rates"] == before["timing"]["rates"]  # so little data gives no rate
+    assert not after["timing"]["rates"]["log_bytes"]["drill_at"]  # so little log gives no rate
     assert result["timing"]["measured"]["total"] == pytest.approx(
         sum(e["seconds"] for e in result["phases"][:-1]), abs=0.01
     )

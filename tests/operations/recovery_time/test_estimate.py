@@ -58,10 +58,17 @@ def test_too_little_data_keeps_the_earlier_rate_and_the_words_name_each_origin()
     first = rates_after(DEFAULT_RATES, Sizes(10**6, 2 * 10**9, 9, 900), Times(54, 3, 0.5, 50, 0.5), JANUARY, "dr-1")
     second = rates_after(first, Sizes(3 * 10**9, 10**6, 9, 900), Times(14, 3, 10, 0.5, 0.5), JULY, "dr-2")
     assert rates_sentences(second, LARGE) == [
-        "Rates of the drill of 2027-07-06, on its machine dr-2: snapshot 300 MB/s.",
+        "Rates of the drill of 2027-07-06, on its machine dr-2: snapshot 300 MB/s, 4 s fixed.",
         "Rates of the drill of 2027-01-05, on its machine dr-1: log 40.0 MB/s.",
         "Default rates, not measured: 1,500 files/s and 80.0 MB/s.",
     ]
+
+
+def test_a_slow_drill_with_little_data_gives_the_fixed_time_and_a_fast_one_does_not_lower_it():
+    small = Sizes(150 * 10**6, 16 * 10**6)
+    slow = rates_after(DEFAULT_RATES, small, measured_times(16, 6, 9, 0), JANUARY, "dr-1")
+    assert (estimate(small, slow).total, slow.log_bytes) == (16, DEFAULT_RATES.log_bytes)
+    assert rates_after(slow, small, measured_times(2, 0.5, 1, 0), JULY, "dr-1") == DEFAULT_RATES
 
 
 @pytest.mark.parametrize("record", [None, {}, "fast", asdict(replace(DEFAULT_RATES, files=Rate(0)))])

@@ -82,7 +82,9 @@ async def test_a_drill_compares_the_estimate_and_its_rate_reaches_status_the_con
         assert before["seconds"]["total"] == pytest.approx(
             3 + snapshot["bytes"] / 150e6 + sizes["log_bytes"] / 80e6, abs=0.01
         )
-        assert "  Default rates, not measured: snapshot 150 MB/s, log 80.0 MB/s.\n" in await printed(here, "status")
+        assert "  Default rates, not measured: snapshot 150 MB/s, log 80.0 MB/s, 3 s fixed.\n" in await printed(
+            here, "status"
+        )
 
         output = await printed(here, "drill", "run")
         assert re.search(r"Estimate +about 7 s to recover; measured [\d. ]+", output), output
@@ -98,7 +100,8 @@ async def test_a_drill_compares_the_estimate_and_its_rate_reaches_status_the_con
 
         status = await here.status_when(lambda found: found["recovery_estimate"] and found["drills"])
         after = status["recovery_estimate"]
-        assert after["rates"] == before["rates"] | {"log_bytes": rate}  # the snapshot is too small to give a rate
+        assert after["rates"] == timing["next_rates"]
+        assert after["rates"]["snapshot_bytes"] == before["rates"]["snapshot_bytes"]  # too small to give a rate
         assert len(status["snapshots"]) == 1
         origin = f"Rates of the drill of {drill['began_at'][:10]}, on its machine {drill['scope']['machine']}: log"
         text = await printed(here, "status")

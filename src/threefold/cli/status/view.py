@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from pathlib import Path
 from shlex import quote
+from textwrap import fill
 from typing import Final
 
 from rich.console import RenderableType
@@ -28,6 +29,7 @@ from threefold.operations.status.wording import Line, Tone
 from threefold.postgres.host_choice import HostState, Role
 
 _MAX_ALERTS: Final = 3
+_WIDTH: Final = 80
 
 
 def protection_lines(status: ProtectionStatus, stopped_folder: Path | None) -> list[RenderableType]:
@@ -59,7 +61,10 @@ def _outlook_lines(outlook: Outlook | None) -> list[str]:
     if outlook is None:
         return []
     lines = [f"A recovery from the stores would take {about(outlook.seconds.total)}:"]
-    lines += [f"  {escape(each)}" for each in basis(outlook)]
+    lines += [
+        escape(fill(each, _WIDTH, initial_indent="  ", subsequent_indent="  ", break_on_hyphens=False))
+        for each in basis(outlook)
+    ]
     if outlook.log_too_long:
         lines += _markup([Line(Tone.WARNING, lead=long_log(outlook), hint=LONG_LOG_HINT)])
     return lines

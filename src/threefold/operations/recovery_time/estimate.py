@@ -7,7 +7,7 @@ The time ends when the database accepts writes and the files are restored. No sa
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 # The defaults describe a small machine near its stores.
@@ -39,13 +39,23 @@ class Rate:
 
 
 @dataclass(frozen=True, slots=True)
+class FixedTime:
+    """The time that does not depend on the sizes. ``drill_at`` and ``machine`` are as in `Rate`."""
+
+    seconds: float
+    drill_at: str = ""
+    machine: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Rates:
-    """The rate for each field of `Sizes`."""
+    """The rate for each field of `Sizes`, and the fixed time."""
 
     snapshot_bytes: Rate = Rate(DEFAULT_SNAPSHOT_BYTES_S)
     log_bytes: Rate = Rate(DEFAULT_LOG_BYTES_S)
     files: Rate = Rate(DEFAULT_FILES_S)
     file_bytes: Rate = Rate(DEFAULT_FILE_BYTES_S)
+    fixed: FixedTime = FixedTime(FIXED_S)
 
 
 DEFAULT_RATES: Final = Rates()
@@ -65,7 +75,7 @@ class Times:
 def estimate(sizes: Sizes, rates: Rates) -> Times:
     """Estimate the time of a recovery."""
     return _times(
-        FIXED_S,
+        rates.fixed.seconds,
         sizes.snapshot_bytes / rates.snapshot_bytes.per_second,
         sizes.log_bytes / rates.log_bytes.per_second,
         sizes.files / rates.files.per_second + sizes.file_bytes / rates.file_bytes.per_second,
@@ -85,7 +95,9 @@ def measured_times(total_s: float, snapshot_s: float, log_s: float, files_s: flo
 def rates_after(earlier: Rates, sizes: Sizes, measured: Times, drill_at: str, machine: str) -> Rates:
     """Derive the rates from a drill. A part with too little data keeps its ``earlier`` rate.
 
-    One time cannot separate the number of files from their size, so both default rates change by the same factor.
+    One time cannot separate the number of files from their size, so both default rates change by the same factor. The
+    time that the rates do not explain becomes the fixed time, if it exceeds the default. So a small system on a slow
+    machine also learns from its drill.
     """
     by_default = estimate(sizes, DEFAULT_RATES)
 
@@ -94,12 +106,14 @@ def rates_after(earlier: Rates, sizes: Sizes, measured: Times, drill_at: str, ma
             return kept
         return Rate(round(default * default_s / measured_s, 3), drill_at, machine)
 
-    return Rates(
+    rates = Rates(
         scaled(DEFAULT_SNAPSHOT_BYTES_S, by_default.snapshot, measured.snapshot, earlier.snapshot_bytes),
         scaled(DEFAULT_LOG_BYTES_S, by_default.log, measured.log, earlier.log_bytes),
         scaled(DEFAULT_FILES_S, by_default.files, measured.files, earlier.files),
         scaled(DEFAULT_FILE_BYTES_S, by_default.files, measured.files, earlier.file_bytes),
     )
+    fixed_s = round(FIXED_S + measured.total - estimate(sizes, rates).total, 3)
+    return replace(rates, fixed=FixedTime(fixed_s, drill_at, machine)) if fixed_s > FIXED_S else rates
 
 
 def rates_from(record: Any) -> Rates:
@@ -107,9 +121,13 @@ def rates_from(record: Any) -> Rates:
     try:
         found = [record[name] for name in ("snapshot_bytes", "log_bytes", "files", "file_bytes")]
         rates = [Rate(float(each["per_second"]), str(each["drill_at"]), str(each["machine"])) for each in found]
+        fixed = FixedTime(
+            float(record["fixed"]["seconds"]), str(record["fixed"]["drill_at"]), str(record["fixed"]["machine"])
+        )
     except (LookupError, TypeError, ValueError):
         return DEFAULT_RATES
-    return Rates(*rates) if all(each.per_second > 0 for each in rates) else DEFAULT_RATES
+    is_valid = fixed.seconds > 0 and all(each.per_second > 0 for each in rates)
+    return Rates(rates[0], rates[1], rates[2], rates[3], fixed) if is_valid else DEFAULT_RATES
 
 
 def _times(*parts: float) -> Times:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from threefold.kernel.words import duration, plural, size
-from threefold.operations.recovery_time.estimate import Rates, Sizes
+from threefold.operations.recovery_time.estimate import FixedTime, Rate, Rates, Sizes
 
 
 def about(seconds: float) -> str:
@@ -20,12 +20,13 @@ def sizes_text(sizes: Sizes) -> str:
 
 def rates_sentences(rates: Rates, sizes: Sizes) -> list[str]:
     """State the rates for these sizes, grouped by the drill that measured them. The defaults come last."""
-    parts = [
+    parts: list[tuple[Rate | FixedTime, str]] = [
         (rates.snapshot_bytes, f"snapshot {size(rates.snapshot_bytes.per_second)}/s"),
         (rates.log_bytes, f"log {size(rates.log_bytes.per_second)}/s"),
     ]
     if sizes.files:
         parts.append((rates.files, f"{rates.files.per_second:,.0f} files/s and {size(rates.file_bytes.per_second)}/s"))
+    parts.append((rates.fixed, f"{duration(rates.fixed.seconds)} fixed"))
     by_origin: dict[str, list[str]] = {}
     for rate, text in sorted(parts, key=lambda each: each[0].drill_at, reverse=True):
         of_drill = f"Rates of the drill of {rate.drill_at[:10]}, on its machine {rate.machine}".rstrip()
