@@ -1,4 +1,4 @@
-"""The event loop writes a single request on a fast disk. A thread writes larger batches, and after slow writes."""
+"""The event loop writes a single request on a fast disk. A thread writes larger batches, and after a slow write."""
 
 from __future__ import annotations
 
@@ -37,13 +37,12 @@ async def test_event_loop_writes_single_requests_unless_the_disk_is_slow(
     await put(engine, "alone", b"v")
     await asyncio.gather(put(engine, "one", b"v"), put(engine, "of", b"v"), put(engine, "three", b"v"))
     write_s = 2 * engine.journal.quick_s
-    for number in range(4):  # a busy machine, not the disk, may have delayed a few writes
-        await put(engine, f"slow {number}", b"v")
+    await put(engine, "slow", b"v")  # the first slow write cannot be predicted
     await put(engine, "wary", b"v")
     write_s = 0.0
     await put(engine, "still", b"v")
     await put(engine, "quick again", b"v")
-    assert writers == [True, False, *[True] * 4, False, False, True]
+    assert writers == [True, False, True, False, False, True]
     monkeypatch.undo()
     await engine.close()
 

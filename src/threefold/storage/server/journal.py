@@ -3,8 +3,7 @@
 `append` adds a record to the current batch and returns its future position. `durable` waits until that batch is on the
 disk. One thread writes a batch with one pwrite and one fdatasync, while the next batch is collected. If only one
 request waits and the disk is fast, the event loop writes the batch itself, because switching to the thread and back
-costs more processor time than the write. The fastest of the last writes decides that: on a busy machine some writes
-seem slow because the process waits for a processor, and the thread would make the machine busier.
+costs more processor time than the write.
 
 Invariants:
 - A request is answered only after its batch is durable. Batches become durable in order (journal_format.py).
@@ -22,7 +21,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
-from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future as ThreadFuture
 from concurrent.futures import ThreadPoolExecutor
@@ -45,7 +43,6 @@ from threefold.storage.server.journal_format import PAGE, SALT_BYTES, FileHeader
 # Called once: with None when the batch is durable, or with the error that stopped the journal.
 DurableCallback = Callable[[ThreefoldError | None], None]
 _QUICK_S = 0.002
-_RECENT_WRITES = 4
 _END_BYTES = record_bytes(8, 0)
 
 
@@ -81,7 +78,7 @@ class Journal:
         clock: Clock,
         quick_s: float = _QUICK_S,
     ) -> None:
-        """``quick_s``: the event loop writes a batch itself only if one of the last writes took no longer."""
+        """``quick_s``: the event loop writes a batch itself only if the last write took no longer than this."""
         self._folder = folder
         self._clock = clock
         self.quick_s = quick_s
@@ -95,7 +92,7 @@ class Journal:
         self._in_flight: list[_Batch] = []  # closed; the first of them is being written if `_writing`
         self._writing = False
         self.corked = False  # set by a caller that appends records and then calls `uncork`, without an await between
-        self._write_seconds = deque([0.0], maxlen=_RECENT_WRITES)  # how long the last writes took
+        self._write_seconds = 0.0  # seconds that the last write took
         self.durable_batch = state.batch
         self.failure: ThreefoldError | None = None
         self.on_failure: Callable[[], None] = lambda: None
@@ -200,7 +197,7 @@ class Journal:
             self._close_batch()
         self._writing = True
         batch = self._in_flight[0]
-        if len(batch.waiting) <= 1 and min(self._write_seconds) <= self.quick_s:
+        if len(batch.waiting) <= 1 and self._write_seconds <= self.quick_s:
             self._committed(batch, self._write(batch))
         else:
             self._queue.put(batch)
@@ -261,7 +258,7 @@ class Journal:
                 f"the journal could not be written: {error.strerror}",
                 hint="check the disk; nothing that was acknowledged is affected",
             )
-        self._write_seconds.append(self._clock.monotonic() - began)
+        self._write_seconds = self._clock.monotonic() - began
         return None
 
     def _committed(self, batch: _Batch, failure: ThreefoldError | None) -> None:
