@@ -12,7 +12,7 @@ from pydantic import ValidationError
 from tests.support.statuses import status_of
 from tests.support.storage.replay_inputs import MB16
 from tests.support.waiting import delay
-from threefold.assembly.bootstrap import log_bound
+from threefold.assembly.bootstrap import log_bound, log_bound_access
 from threefold.assembly.bootstrap.log_bound import LogBound
 from threefold.assembly.settings.snapshot import Snapshot
 from threefold.kernel.clock import SystemClock
@@ -121,7 +121,7 @@ async def test_the_rate_of_a_later_drill_applies():
 async def test_an_endless_import_gets_seven_attempts_a_day(fault):
     world = World(bytes_s=500e6, **fault).with_snapshot()
     await run_for(3 * DAY, world.bound())
-    assert len([at for at in world.attempts if at < DAY]) == 10
+    assert len([at for at in world.attempts if at < DAY]) == 11
     assert len([at for at in world.attempts if at >= 2 * DAY]) == 7
     assert world.reads < 3 * 40
     assert ("failure" in fault) == any("failed" in each for each in world.events)
@@ -131,7 +131,25 @@ async def test_a_restart_of_the_leader_does_not_end_the_pause():
     world = World(bytes_s=500e6).with_snapshot()
     for _ in range(24):
         await run_for(HOUR, world.bound())
-    assert len(world.attempts) <= 10
+    assert len(world.attempts) <= 11
+
+
+async def test_frequent_scheduled_snapshots_cause_no_pause():
+    world = World(bytes_s=1e4).with_snapshot()
+    for _ in range(12):
+        await world.take()
+        await delay(HOUR)
+    world.attempts.clear()
+    world.written = 500 * GB
+    await run_for(3 * LIMIT_S + 1, world.bound())
+    assert len(world.attempts) == 1
+
+
+async def test_no_snapshot_starts_beyond_the_memory_limit_of_a_container(monkeypatch, tmp_path):
+    monkeypatch.setattr(log_bound_access, "memory_bytes", lambda: 384 * 2**20)
+    reason = await log_bound_access.SnapshotAccess(None, ["touch", tmp_path / "started"]).take()
+    assert "it needs 400 MB of memory" in reason
+    assert not (tmp_path / "started").exists()
 
 
 async def test_slow_snapshots_run_for_a_fifth_of_the_time():

@@ -18,7 +18,7 @@ from threefold.engine.protect.continuity import (
     require_same_system,
 )
 from threefold.engine.protect.part_report import recoverable_range
-from threefold.engine.protect.part_snapshot import error_of
+from threefold.engine.protect.snapshot_process import error_of
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.slots import reason_of

@@ -24,12 +24,19 @@ from threefold.kernel.report import Report
 from threefold.kernel.start_order import after_starts
 from threefold.kernel.time_text import iso
 from threefold.kernel.words import size
-from threefold.operations.recovery_time.log_bound import Attempt, all_attempts, allowed_log_bytes, pause_end, recent
+from threefold.operations.recovery_time.log_bound import (
+    Attempt,
+    after_long_logs,
+    all_attempts,
+    allowed_log_bytes,
+    pause_end,
+    recent,
+)
 from threefold.operations.recovery_time.outlook import snapshots_of
 
 _MAX_POLL_S: Final = 30.0  # of the leader's status in memory
 _MAX_FIRST_WAIT_S: Final = 300.0  # a take-over or a switch finishes first
-_RETRY: Final = timedelta(minutes=5)  # after the stores have not answered
+_RETRY: Final = timedelta(minutes=5)  # after the stores have not answered, or another snapshot was running
 _REFRESH: Final = timedelta(hours=1)  # a drill may have measured another rate
 _REFRESH_BYTES: Final = 16 * 2**20  # a log that has grown less counts as idle
 
@@ -91,7 +98,11 @@ class LogBound:
 
     async def _look(self) -> None:
         """Read the stores, and take a snapshot or plan the next look."""
-        if await self._access.is_running() or (leader := self._leader()) is None:
+        is_running, leader = await self._access.is_running(), self._leader()
+        if leader is None:
+            return
+        if is_running:
+            self._plan(leader, leader.settled, self._clock.now() + min(_RETRY, timedelta(seconds=self._max_replay_s)))
             return
         try:
             summaries, rates = await self._access.read()
@@ -104,8 +115,9 @@ class LogBound:
             self._plan(leader, leader.settled + growth, now)
             return
         begin = segment_begin(snapshots[-1])
-        limit = begin + allowed_log_bytes(self._max_replay_s, rates, snapshots[-1])
-        earliest = pause_end(all_attempts(self._own, summaries, now), self._max_replay_s, now)
+        allowed = allowed_log_bytes(self._max_replay_s, rates, snapshots[-1])
+        limit, attempts = begin + allowed, all_attempts(self._own, after_long_logs(snapshots, allowed), now)
+        earliest = pause_end(attempts, self._max_replay_s, now)
         self._plan(leader, limit + 1, earliest)
         if leader.settled <= limit:
             return

@@ -109,7 +109,10 @@ class LeaderBeacon:
         await self._epoch.look_for_newer()
 
     def _all_took_an_entry(self) -> bool:
-        """Whether every store has just accepted an entry. A newer leader would have sealed its slot first."""
+        """Whether every store has just accepted an entry. A newer leader can then have begun only a moment ago.
+
+        This beacon may replace that leader's first one, which it writes again two seconds later.
+        """
         return self._epoch.appender.idle and self._epoch.stream.since_settled_s() < _JUST_SETTLED_S
 
     async def _ask_registry(self) -> None:

@@ -8,31 +8,24 @@ was started. A snapshot that an operator takes counts as well.
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
-import psutil
-
+from threefold.engine.protect.snapshot_process import run_snapshot, snapshot_is_running
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.report import Report
 from threefold.kernel.tasks import cancel_and_wait
-from threefold.postgres.sql import read_only_session
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
 
-APPLICATION_NAME: Final = "threefold snapshot"
 _POLL_S: Final = 2.0
 _CHECK_TIMEOUT_S: Final = 1.0
 _RETRY_S: Final = 5.0
 _MAX_RETRY_S: Final = 300.0
-_STOP_TIMEOUT_S: Final = 5.0
-_NICE: Final = 10
-_RUNNING = "SELECT count(*) AS running FROM pg_stat_replication WHERE application_name = %s"
 
 
 class PartSnapshot:
@@ -93,12 +86,12 @@ class PartSnapshot:
                 self._checked.set()
                 if not self.pending:
                     return
-                if not self._command or await self._snapshot_is_running():
+                if not self._command or await snapshot_is_running(self._dsn):
                     await self._clock.sleep(_POLL_S)
                     continue
                 self._report("taking the snapshot that the new part of the log needs", part=part)
-                reason = await self._run()
-            except (ThreefoldError, OSError) as error:
+                reason = await run_snapshot(self._command)
+            except ThreefoldError as error:
                 reason = str(error)
             if not reason:
                 self._report("snapshot taken: changes are recoverable again", part=part)
@@ -120,50 +113,3 @@ class PartSnapshot:
     async def _has_snapshot(self, part: int, begin: Lsn) -> bool:
         catalogue = await Vault(self._stores, self._keyring, self._clock).catalogue()
         return any(summary.part == part and summary.start >= begin for summary in catalogue.summaries)
-
-    async def _snapshot_is_running(self) -> bool:
-        """Whether a snapshot runs. False if the primary does not answer: the attempt then reports the error."""
-        try:
-            async with read_only_session(self._dsn, application_name="threefold look", timeout_s=5) as link:
-                (row,) = await link.rows(_RUNNING, APPLICATION_NAME)
-        except ThreefoldError:
-            return False
-        return bool(row["running"])
-
-    async def _run(self) -> str:
-        """Take a snapshot. Returns the reason if it failed, otherwise an empty string."""
-        process = await asyncio.create_subprocess_exec(
-            *self._command,
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.DEVNULL,
-        )
-        with suppress(psutil.Error):
-            psutil.Process(process.pid).nice(_NICE)
-        try:
-            output, _ = await process.communicate()
-        except asyncio.CancelledError:
-            await _end(process)
-            raise
-        return "" if process.returncode == 0 else error_of(output) or f"it ended with exit code {process.returncode}"
-
-
-def error_of(output: bytes) -> str:
-    """The error that a command reported with ``--json``; empty if there is none."""
-    for line in reversed(output.splitlines()):
-        with suppress(ValueError):
-            record = json.loads(line)
-            if isinstance(record, dict) and record.get("type") == "error":
-                return "; hint: ".join(str(record[name]) for name in ("error", "hint") if record.get(name))
-    return ""
-
-
-async def _end(process: asyncio.subprocess.Process) -> None:
-    with suppress(ProcessLookupError):
-        process.terminate()
-        try:
-            async with asyncio.timeout(_STOP_TIMEOUT_S):
-                await process.wait()
-        except TimeoutError:
-            process.kill()
-            await process.wait()

@@ -18,6 +18,7 @@ _MILLION: Final = 10**6
 _START_S: Final = 10.0  # for the start of the application
 _CHECKS_S: Final = 5.0
 _ASSUMED_BYTES_S: Final = 50e6  # for the checks
+_READS_AT_ONCE: Final = 4
 _BYTES_PER_READ: Final = 2**20
 _WATCH_READS_S: Final = 22  # disaster.py
 _MARGIN_BYTES: Final = 128 * 2**20
@@ -53,12 +54,13 @@ class FileLoad:
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """``stored_bytes``: of the snapshot's chunks in a store."""
+    """``stored_bytes``: of the snapshot's chunks in a store. ``read_bytes_s``: of one connection; 0: not measured."""
 
     database_bytes: int
     stored_bytes: int
     wal_bytes: int
     segment_bytes: int
+    read_bytes_s: float = 0.0
     files: FileLoad = FileLoad()
 
 
@@ -68,6 +70,9 @@ def estimate(work: Workload, timing: Timing, tariff: Tariff, free_bytes: int) ->
     further = files.size_bytes + files.paths * _BLOCK_BYTES + _MARGIN_BYTES
     of_files = [f"The files have {size(files.size_bytes)}, without the holes of sparse files."] if files.paths else []
     recovery_s, rates = timing.estimated.total, " ".join(rates_sentences(timing.rates, timing.sizes))
+    speed = work.read_bytes_s * _READS_AT_ONCE
+    if speed and download / speed > recovery_s and not timing.rates.snapshot_bytes.drill_at:
+        recovery_s, rates = download / speed, f"The stores' measured {size(speed)}/s limit it."
     seconds = recovery_s + _START_S + _CHECKS_S + (2 * work.database_bytes + files.size_bytes) / _ASSUMED_BYTES_S
     reads = download / _BYTES_PER_READ + seconds * _WATCH_READS_S
     money = max(download / _GB * each.egress + reads / _MILLION * each.get for each in tariff.providers.values())

@@ -20,6 +20,8 @@ from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.progress import NoProgress
 from threefold.kernel.words import size
+from threefold.operations.cost.measurements import bandwidth
+from threefold.operations.cost.traffic_recorder import read_record
 from threefold.operations.drill.costs import FileLoad, Tariff, Workload, estimate
 from threefold.operations.drill.recovery_point import LogAtStart, doubt_about
 from threefold.operations.drill.reports.stored import StoredReports
@@ -96,11 +98,13 @@ async def prepare(
     sizes = recovery_time.Sizes(plan.snapshot.size, plan.wal_bytes, files.files, files.file_bytes)
     rates = await _earlier_rates(StoredReports(stores, keyring, clock))
     timing = Timing(sizes, rates, recovery_time.estimate(sizes, rates))
+    records = await asyncio.gather(*(read_record(stores, verb, keyring) for verb in ("recover", "snapshot")))
     work = Workload(
         database_bytes=plan.snapshot.size,
         stored_bytes=sum(place.stored for place in manifest.places),
         wal_bytes=plan.wal_bytes,
         segment_bytes=plan.snapshot.segment_size,
+        read_bytes_s=bandwidth(records),
         files=files,
     )
     free = shutil.disk_usage(existing_parent(folder)).free

@@ -1,10 +1,11 @@
 """Decides when the log since the newest snapshot needs another snapshot, for [snapshot] max_replay. Pure.
 
 A snapshot is wanted when the replay of that log would take longer than the limit. A bulk import can write so much log
-again and again, also while the snapshot runs. So a pause follows each snapshot and each failed attempt:
+again and again, also while the snapshot runs. So a pause follows each snapshot that ends a log above the limit, and
+each failed attempt:
 
-- It is the limit itself, doubled for each further snapshot or attempt of the last day, up to four hours. With the
-  default limit, a load that never ends gets ten snapshots on its first day, and then seven a day.
+- It is the limit itself, doubled for each further one of the last day, up to four hours. With the default limit, a
+  load that never ends gets eleven snapshots on its first day, and then seven a day.
 - It is at least four times as long as that snapshot took, so these snapshots run for at most a fifth of the time.
 
 During a pause, the log grows beyond the limit. Only the time of a recovery depends on these decisions.
@@ -15,12 +16,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from itertools import pairwise
 from typing import Final
 
-from threefold.operations.recovery_time.estimate import Rates
+from threefold.engine.recover.plan.replay_plan import segment_begin
+from threefold.operations.recovery_time.estimate import DEFAULT_LOG_BYTES_S, Rates
 from threefold.storage.vault.manifest import Summary
 
 _MIN_SEGMENTS: Final = 3  # even the snapshot of an idle database needs a segment or two
+_MAX_LOG_BYTES_S: Final = 3 * DEFAULT_LOG_BYTES_S  # a drill can measure far more on segments that are mostly empty
 _COUNTED: Final = timedelta(days=1)
 _MAX_DOUBLED_PAUSE: Final = timedelta(hours=4)
 _MAX_DOUBLINGS: Final = 16
@@ -37,7 +41,13 @@ class Attempt:
 
 def allowed_log_bytes(max_replay_s: float, rates: Rates, snapshot: Summary) -> int:
     """Compute how much log may follow ``snapshot``."""
-    return max(int(max_replay_s * rates.log_bytes.per_second), _MIN_SEGMENTS * snapshot.segment_size)
+    rate = min(rates.log_bytes.per_second, _MAX_LOG_BYTES_S)
+    return max(int(max_replay_s * rate), _MIN_SEGMENTS * snapshot.segment_size)
+
+
+def after_long_logs(snapshots: Sequence[Summary], allowed_bytes: int) -> list[Summary]:
+    """Select the snapshots that followed more log than is allowed. A frequent schedule therefore causes no pause."""
+    return [later for before, later in pairwise(snapshots) if later.stop - segment_begin(before) > allowed_bytes]
 
 
 def all_attempts(own: Sequence[Attempt], snapshots: Iterable[Summary], now: datetime) -> list[Attempt]:

@@ -51,7 +51,8 @@ def outlook_of(
         return None
     snapshot = next((each for each in reversed(usable) if not each.damaged_pages), usable[-1])  # as `recover` does
     sizes = Sizes(snapshot.size, max(log_end - segment_begin(snapshot), 0), files.count, files.size_bytes)
-    too_long = max_replay_s is not None and sizes.log_bytes > allowed_log_bytes(max_replay_s, rates, snapshot)
+    newest_log = log_end - segment_begin(usable[-1])  # the leader counts from there: no snapshot repairs damaged pages
+    too_long = max_replay_s is not None and newest_log > allowed_log_bytes(max_replay_s, rates, snapshot)
     return Outlook(estimate(sizes, rates), sizes, rates, files.unknown, max_replay_s, too_long)
 
 

@@ -12,7 +12,7 @@ from threefold.operations.status.recovery_points import RecoveryPoints
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.storage.vault.manifest import Summary
 
-LONG_LOG_HINT: Final = "the leader takes a snapshot after a pause; or run `threefold snapshot`"
+LONG_LOG_HINT: Final = "run `threefold snapshot`; the leader's log says when it tries one"
 
 
 def outlook_by_log(status: ProtectionStatus, points: RecoveryPoints, max_replay_s: float | None) -> Outlook | None:

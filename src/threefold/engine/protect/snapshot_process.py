@@ -1,0 +1,65 @@
+"""Runs `threefold snapshot` as a child of the DRaaS server, at low priority so that it does not delay commits."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from asyncio.subprocess import DEVNULL, PIPE
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+import psutil
+
+from threefold.kernel.errors import ThreefoldError
+from threefold.postgres.sql import read_only_session
+
+APPLICATION_NAME: Final = "threefold snapshot"
+_STOP_TIMEOUT_S: Final = 5.0
+_NICE: Final = 10
+_RUNNING: Final = "SELECT pid FROM pg_stat_replication WHERE application_name = %s"
+
+
+async def snapshot_is_running(dsn: str) -> bool:
+    """Ask the primary whether any process takes a snapshot. Without an answer, an attempt has to report the error."""
+    with suppress(ThreefoldError):
+        async with read_only_session(dsn, application_name="threefold look", timeout_s=5) as link:
+            return bool(await link.rows(_RUNNING, APPLICATION_NAME))
+    return False
+
+
+async def run_snapshot(command: Sequence[str]) -> str:
+    """Run the command, and end it when cancelled. Returns why it failed, or an empty text."""
+    try:
+        process = await asyncio.create_subprocess_exec(*command, stdin=DEVNULL, stdout=PIPE, stderr=DEVNULL)
+    except OSError as error:
+        return f"cannot start it: {error.strerror}"
+    with suppress(psutil.Error):
+        psutil.Process(process.pid).nice(_NICE)
+    try:
+        output, _ = await process.communicate()
+    except asyncio.CancelledError:
+        await _end(process)
+        raise
+    return "" if process.returncode == 0 else error_of(output) or f"it ended with exit code {process.returncode}"
+
+
+def error_of(output: bytes) -> str:
+    """The error that a command reported with ``--json``; empty if there is none."""
+    for line in reversed(output.splitlines()):
+        with suppress(ValueError):
+            record = json.loads(line)
+            if isinstance(record, dict) and record.get("type") == "error":
+                return "; hint: ".join(str(record[name]) for name in ("error", "hint") if record.get(name))
+    return ""
+
+
+async def _end(process: asyncio.subprocess.Process) -> None:
+    with suppress(ProcessLookupError):
+        process.terminate()
+        try:
+            async with asyncio.timeout(_STOP_TIMEOUT_S):
+                await process.wait()
+        except TimeoutError:
+            process.kill()
+            await process.wait()
