@@ -3,6 +3,8 @@
 The target is compared first (restore_writer.py). Then the missing chunks are read in the order of the stores
 (restore_list.py), several ranges at a time, and verified before they are written. A chunk that cannot be read fails
 only the files that contain it. After an interruption, the same call continues, also within a large file.
+
+Threads verify and write the chunks. If there are many small files, child processes take those (restore_workers.py).
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from itertools import islice
+from operator import itemgetter
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -25,6 +28,7 @@ from threefold.engine.files.owners import OwnerRule, Owners, default_rule
 from threefold.engine.files.restore_disk import is_temporary, opened_parent, sync_file_system
 from threefold.engine.files.restore_list import Piece, Read, WorkList
 from threefold.engine.files.restore_result import FULL_HINT, Listing, Restored
+from threefold.engine.files.restore_workers import RestoreWorkers
 from threefold.engine.files.restore_writer import Existing, Writer
 from threefold.kernel.cores import compute_threads
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Unavailable
@@ -33,7 +37,7 @@ from threefold.kernel.threads import in_own_thread
 from threefold.kernel.words import plural
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import NO_LIMIT, Chosen, Why
-from threefold.storage.files.objects import Place
+from threefold.storage.files.chunk_opener import Content
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import Flag, Kind, Version, is_safe, shown
 
@@ -176,6 +180,7 @@ class _Restore:
         self._syncing: Future[None] | None = None
         self._stores, self._work, self._writer, self._progress = stores, work, writer, progress
         self._threads = ThreadPoolExecutor(compute_threads(), "restore")
+        self._workers = RestoreWorkers(writer.content.options, stores.keyring)
         self._unanswered: dict[str, str] = {}  # object → the error
         self._unanswered_in_a_row = 0
 
@@ -198,27 +203,28 @@ class _Restore:
             await asyncio.wrap_future(self._syncing)
 
     async def close(self) -> None:
-        """No thread uses the target afterwards, even if this is cancelled."""
+        """No thread and no process uses the target afterwards, even if this is cancelled."""
         try:
-            await asyncio.to_thread(self._threads.shutdown, cancel_futures=True)
+            await asyncio.to_thread(self._end_writers)
         finally:
-            self._threads.shutdown(cancel_futures=True)
+            self._end_writers()
+
+    def _end_writers(self) -> None:
+        self._threads.shutdown(cancel_futures=True)
+        self._workers.close()
 
     async def prepare(self, catalogue: Catalogue, versions: Iterator[tuple[bytes, Version]]) -> None:
         self._progress.step("files-compare", f"{self._stores.name}: finding the files to restore", unit="files")
         while batch := list(islice(versions, _VERSIONS_AT_ONCE)):
             pieces = await self.in_thread(self._writer.prepare, batch)
+            self._workers.expect(pieces)
             self._work.need(self._located(catalogue, pieces, "the stores have no record of its content"))
             self._progress.advance(len(batch))
 
-    def _located(self, catalogue: Catalogue, pieces: Iterable[Piece], otherwise: str) -> Read:
-        found: Read = []
-        for piece in pieces:
-            try:
-                found.append((catalogue.place(piece.name), piece))
-            except NotFound:
-                self._work.fail([piece], otherwise)
-        return found
+    def _located(self, catalogue: Catalogue, pieces: list[Piece], otherwise: str) -> Read:
+        places = catalogue.places([piece.name for piece in pieces])
+        self._work.fail((piece for piece in pieces if piece.name not in places), otherwise)
+        return [(places[piece.name], piece) for piece in pieces if piece.name in places]
 
     async def fetch(self, target: Path) -> None:
         mounted = [each for each in mounted_within(target) if target in each.parents]
@@ -251,18 +257,13 @@ class _Restore:
             self._progress.advance(sum(place.size for place, _ in read))
 
     async def _fetch(self, read: Read) -> None:
-        """One thread verifies and writes a chunk while it is in the processor's cache."""
+        """Fetch one range of a pack. One thread or process verifies and writes a chunk, while it is in its cache."""
         first, last = read[0][0], read[-1][0]
         reader, length = self._stores.reader, last.offset + last.stored - first.offset
         fetching = partial(reader.read, first.key, _unverified, start=first.base + first.offset, length=length)
         if (data := await self._answer(read, fetching)) is None:
             return
-
-        def content(place: Place, name: bytes) -> bytes:
-            start = place.offset - first.offset
-            return self._stores.open_chunk(name, place, data[start : start + place.stored])
-
-        if damaged := await self._write(read, content):
+        if damaged := await self._write(read, self._stores.opener.content_of(data, first.offset), data):
             await self._fetch_intact(damaged)
 
     async def _fetch_intact(self, read: Read) -> None:
@@ -281,9 +282,17 @@ class _Restore:
             plain = dict(zip(places, chunks, strict=True))
             await self._write(read, lambda _, name: plain[name])
 
-    async def _write(self, read: Read, content: Callable[[Place, bytes], bytes]) -> Read:
-        """Returns the pieces whose content is damaged."""
-        damaged, failed = await self.in_thread(self._writer.write, read, content)
+    async def _write(self, read: Read, content: Content, stored: bytes = b"") -> Read:
+        """Write a read, and return its damaged pieces. Workers can take a share if its ``stored`` bytes are given."""
+        damaged: Read = []
+        failed: list[tuple[Piece, str]] = []
+        left = read
+        if stored and self._writer.room.is_ample:
+            damaged, failed, left, counts = await self._workers.write(read, stored)
+            self._writer.content.add_counts(counts)
+        if left:
+            also_damaged, also_failed = await self.in_thread(self._writer.content.write, left, content)
+            damaged, failed = sorted(damaged + also_damaged, key=itemgetter(0)), failed + also_failed
         for piece, reason in failed:
             self._work.fail([piece], reason)
         self._writer.result.fetched += sum(place.size for place in {p for p, _ in read} - {p for p, _ in damaged})

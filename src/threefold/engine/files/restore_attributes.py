@@ -12,7 +12,7 @@ from typing import Final
 from threefold.engine.files import xattrs
 from threefold.engine.files.owners import Attributes
 from threefold.engine.files.restore_disk import NOT_ALLOWED
-from threefold.engine.files.restore_result import Restored
+from threefold.engine.files.restore_result import MAX_LISTED, Restored
 from threefold.storage.files import attributes
 from threefold.storage.files.version import shown
 
@@ -25,6 +25,15 @@ class AttributeWriter:
     def __init__(self, result: Restored) -> None:
         self._result = result
         self._lock = threading.Lock()
+
+    def add_counts(self, other: Restored) -> None:
+        """Add what the target has refused another process."""
+        with self._lock:
+            self._result.wrong_owners += other.wrong_owners
+            self._result.without_set_id += other.without_set_id
+            lacking = self._result.without_attributes
+            lacking.count += other.without_attributes.count
+            lacking.first += other.without_attributes.first[: MAX_LISTED - len(lacking.first)]
 
     def count_lost_bits(self, wanted: int, given: int) -> None:
         if wanted & ~given & _SET_ID:

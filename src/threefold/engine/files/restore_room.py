@@ -67,6 +67,11 @@ class Room:
         work.drop(left_out)
         self.given_up |= left_out
 
+    @property
+    def is_ample(self) -> bool:
+        """Whether no write has to check the free space, and no file was given up."""
+        return not self.given_up and all(each is None for each in (self._reserve, *self._mounted_reserves.values()))
+
     def is_short(self, descriptor: int, data: bytes) -> bool:
         """Whether writing this chunk would use the reserve. Raises OSError."""
         reserve = self._reserve

@@ -1,7 +1,7 @@
-"""The part of a restore that runs in threads: compares the target with the chosen versions, and writes to it.
+"""Compares the target of a restore with the chosen versions, and writes to it, outside the event loop.
 
-`Writer.prepare` creates folders, links and empty files, and returns the chunks that are needed. `Writer.write` writes
-those in any order. `Writer.finish` sets the folders' modes and times last, because writing changes or needs them.
+`Writer.prepare` creates folders, links and empty files, and returns the chunks that are needed. `ContentWriter`
+writes those in any order. `Writer.finish` sets the folders' modes and times last, because writing changes them.
 
 An error at one path fails that path, and a full disk the largest files (restore_room.py). An error of the device, or at
 the target itself, is raised as OSError.
@@ -13,8 +13,9 @@ import errno
 import os
 import stat
 import threading
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Container, Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from enum import Enum
 from functools import cached_property, partial
 from itertools import chain, zip_longest
@@ -32,7 +33,7 @@ from threefold.engine.files.restore_result import Restored
 from threefold.engine.files.restore_room import Room
 from threefold.kernel.errors import Damaged
 from threefold.storage.files.attributes import DEFAULT_ACL
-from threefold.storage.files.objects import Place
+from threefold.storage.files.chunk_opener import Content
 from threefold.storage.files.version import Flag, Kind, Version
 from threefold.storage.vault.chunker import CHUNK_BYTES
 
@@ -59,6 +60,25 @@ class Existing(Enum):
         return self in {Existing.ADOPT, Existing.REPLACE}
 
 
+@dataclass(frozen=True, slots=True)
+class WriteOptions:
+    """All that a `ContentWriter` knows of its restore. Worker processes get a pickled copy, and inherit ``top``."""
+
+    top: int
+    under: bytes
+    followed: Container[bytes]
+
+    def set_path(self, path: bytes) -> bytes:
+        """Return the path by which the result names an entry."""
+        inner = path.partition(b"/")[2]
+        return self.under + b"/" + inner if self.under and inner else self.under or inner or path
+
+
+def is_whole_file(piece: Piece) -> bool:
+    """Return whether one write of this piece creates and completes its file."""
+    return piece.length <= CHUNK_BYTES and piece.placing != Placing.IN_PLACE
+
+
 class Writer:
     """Paths begin with the target's name, and are relative to ``top``, its parent. ``under``: its path in the set."""
 
@@ -76,15 +96,13 @@ class Writer:
         followed: Container[bytes] = (),
     ) -> None:
         self._followed = followed
-        self.result, self.room = Restored(), Room()
+        self.content = ContentWriter(WriteOptions(top, under, followed))
+        self.result, self.room, self.set_path = self.content.result, self.content.room, self.content.set_path
         self._trusted_before_ns = trusted_before_ns if existing.adopts else 0
-        self._top, self._under, self._existing, self._namer, self._work = top, under, existing, namer, work
-        self._target, self._owners, self._attributes = target, owners, AttributeWriter(self.result)
+        self._top, self._existing, self._namer, self._work = top, existing, namer, work
+        self._target, self._owners, self._attributes = target, owners, self.content.attributes
         self._new_folder = b"\0"  # with a final slash: it was just created, so nothing below it exists
         self._failed_folder = b"\0", ""  # with a final slash, and the reason: it could not be created
-        self._lacking: dict[bytes, int] = {}  # the number of chunks, for each large file that is being written
-        self._inherits: dict[bytes, bool] = {}  # whether a folder may have a default ACL
-        self._lock = threading.Lock()
 
     def prepare(self, versions: Iterable[tuple[bytes, Version]]) -> list[Piece]:
         """``versions``: in tree order, each with its path in the target."""
@@ -111,10 +129,6 @@ class Writer:
             self.result.unwritable += 1
         self.result.failed.add(self.set_path(path), reason)
         _discard_partial(folders, path)
-
-    def set_path(self, path: bytes) -> bytes:
-        """The path by which the result names an entry."""
-        return b"/".join(filter(None, (self._under, path.partition(b"/")[2]))) or path
 
     def _prepare(self, folders: Folders, path: bytes, version: Version) -> list[Piece]:
         if version.kind is Kind.DELETED:
@@ -248,7 +262,7 @@ class Writer:
         )
         lacking = [number for number in numbers if chunks[number] not in self._namer.zero_names]
         if not lacking:
-            self._write(folders, Piece(path, b"", 0, 1, version.size, placing, *wanted), b"")
+            self.content.write_blank(folders, Piece(path, b"", 0, 1, version.size, placing, *wanted))
         return [Piece(path, chunks[n], n * CHUNK_BYTES, len(lacking), version.size, placing, *wanted) for n in lacking]
 
     def _begin(self, folders: Folders, path: bytes, version: Version) -> Iterable[int]:
@@ -268,7 +282,47 @@ class Writer:
         os.close(disk.create_partial(folder, unfinished))
         return range(len(version.chunks))
 
-    def write(self, read: Read, content: Callable[[Place, bytes], bytes]) -> tuple[Read, list[tuple[Piece, str]]]:
+    def finish(self) -> None:
+        """Delete the partial files of those that have failed, and set the folders' attributes."""
+        result, given_up = self.result, self.room.given_up
+        with Folders(self._top, self._followed) as folders:
+            others = (each for each in self._work.failed_files() if each[0] not in given_up)
+            for path, reason in chain(given_up.items(), others):
+                result.failed.add(self.set_path(path), reason)
+                result.unwritable += reason.startswith(_REFUSED)
+                _discard_partial(folders, path)
+            for path, wanted in self._work.folders():
+                try:
+                    self._attributes.apply(folders.open(path), wanted, self.set_path(path))
+                except OSError as error:
+                    result.failed.add(self.set_path(path), _reason(error))
+                    result.unwritable += 1
+        result.no_room += len(given_up)
+        result.unknown_owners, result.renumbered = sorted(self._owners.unknown), self._owners.renumbered
+
+
+class ContentWriter:
+    """Writes pieces, and completes their files. Thread-safe. Each worker process has its own (restore_workers.py)."""
+
+    def __init__(self, options: WriteOptions) -> None:
+        self.options, self.result, self.room = options, Restored(), Room()
+        self.attributes = self._attributes = AttributeWriter(self.result)
+        self._top, self._followed, self.set_path = options.top, options.followed, options.set_path
+        self._lacking: dict[bytes, int] = {}  # the number of chunks, for each large file that is being written
+        self._inherits: dict[bytes, bool] = {}  # whether a folder may have a default ACL
+        self._lock = threading.Lock()
+
+    def add_counts(self, other: Restored) -> None:
+        """Add the result of another process's writer to this one."""
+        self._attributes.add_counts(other)
+        with self._lock:
+            self.result.written += other.written
+
+    def write_blank(self, folders: Folders, piece: Piece) -> None:
+        """Complete a file that needs no chunk from the stores."""
+        self._write(folders, piece, b"")
+
+    def write(self, read: Read, content: Content) -> tuple[Read, list[tuple[Piece, str]]]:
         """Returns the pieces for which ``content`` raises Damaged, and failed ones with the reason. Thread-safe."""
         damaged, failed, last, data = [], [], None, b""
         with Folders(self._top, self._followed) as folders:
@@ -299,7 +353,7 @@ class Writer:
         folder, name = folders.entry(piece.path)
         in_place = piece.placing == Placing.IN_PLACE
         written = name if in_place else disk.partial_name(name)
-        if piece.length <= CHUNK_BYTES and not in_place:
+        if is_whole_file(piece):
             descriptor = disk.create_partial(folder, written)
             try:
                 if self._write_data(descriptor, piece, data) < piece.length:
@@ -343,24 +397,6 @@ class Writer:
         with self._lock:
             lacking = self._lacking[piece.path] = self._lacking.get(piece.path, piece.pieces) - 1
         return lacking <= 0
-
-    def finish(self) -> None:
-        """Delete the partial files of those that have failed, and set the folders' attributes."""
-        result, given_up = self.result, self.room.given_up
-        with Folders(self._top, self._followed) as folders:
-            others = (each for each in self._work.failed_files() if each[0] not in given_up)
-            for path, reason in chain(given_up.items(), others):
-                result.failed.add(self.set_path(path), reason)
-                result.unwritable += reason.startswith(_REFUSED)
-                _discard_partial(folders, path)
-            for path, wanted in self._work.folders():
-                try:
-                    self._attributes.apply(folders.open(path), wanted, self.set_path(path))
-                except OSError as error:
-                    result.failed.add(self.set_path(path), _reason(error))
-                    result.unwritable += 1
-        result.no_room += len(given_up)
-        result.unknown_owners, result.renumbered = sorted(self._owners.unknown), self._owners.renumbered
 
 
 def _discard_partial(folders: Folders, path: bytes) -> None:

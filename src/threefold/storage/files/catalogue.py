@@ -30,6 +30,8 @@ from threefold.storage.stores.store import Unknown, Unreadable
 
 _PIECES_AT_ONCE: Final = 4
 _CHANGED_MAX: Final = 100_000
+_NAMES_AT_ONCE: Final = 100
+_PLACES: Final = f"SELECT * FROM chunks WHERE name IN (?{',?' * (_NAMES_AT_ONCE - 1)})"  # noqa: S608
 
 
 class Catalogue:
@@ -139,6 +141,15 @@ class Catalogue:
         if not rows:
             raise NotFound(f"the stores have lost a chunk of {self.stores.name}")
         return objects.place_of(self.containers, *rows[0])
+
+    def places(self, names: Sequence[bytes]) -> dict[bytes, Place]:
+        """Look up many chunks at a time. The result lacks those that the stores have lost."""
+        found = {}
+        for first in range(0, len(names), _NAMES_AT_ONCE):
+            wanted = names[first : first + _NAMES_AT_ONCE]
+            rows = self.table.query(_PLACES, *wanted, *[None] * (_NAMES_AT_ONCE - len(wanted)))
+            found |= {row[0]: objects.place_of(self.containers, *row[1:]) for row in rows}
+        return found
 
     def objects(self) -> dict[str, int]:
         """The objects with content or with pieces of the manifest, and their sizes."""

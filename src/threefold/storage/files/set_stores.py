@@ -19,13 +19,12 @@ from threefold.kernel.majority import QUORUM
 from threefold.kernel.sealed_document import nonce_from
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.files import object_keys, objects
+from threefold.storage.files.chunk_opener import ChunkOpener
 from threefold.storage.files.objects import Place
 from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
 from threefold.storage.stores.reads import Reader
 from threefold.storage.stores.store import Gone, ObjectStore, Unknown, hangs, list_keys
-from threefold.storage.vault.chunker import ChunkNamer
-from threefold.storage.vault.pack import PackOpener
 
 T = TypeVar("T")
 
@@ -79,10 +78,9 @@ class SetStores:
         self.note = note
         self.still_members = still_members
         self.reader = Reader(stores, clock, note)
+        self.opener = ChunkOpener(keyring)
         self.decisive = min(QUORUM, len(stores))
         self._newest: dict[str, int] = {}
-        self._opener = PackOpener(keyring)
-        self._namer = ChunkNamer(keyring)
         self._third_copies: dict[asyncio.Task[Stored | KeyTaken], int] = {}  # with their bytes
 
     def another(self) -> SetStores:
@@ -189,11 +187,8 @@ class SetStores:
         first, last = wanted[0][1], wanted[-1][1]
 
         def opened(data: bytes) -> list[bytes]:
-            view = memoryview(data)
-            return [
-                self.open_chunk(name, place, bytes(view[place.offset - first.offset :][: place.stored]))
-                for name, place in wanted
-            ]
+            content = self.opener.content_of(data, first.offset)
+            return [content(place, name) for name, place in wanted]
 
         length = last.offset + last.stored - first.offset
         try:
@@ -208,10 +203,7 @@ class SetStores:
 
     def open_chunk(self, name: bytes, place: Place, stored: bytes) -> bytes:
         """Decrypt and decompress a chunk, and check it against its name. Thread-safe. Raises Damaged."""
-        plain = self._opener.chunk(name, place.location, stored)
-        if not self._namer.is_named(plain, name):
-            raise Damaged(f"the content of a chunk in {place.key} does not match its name")
-        return plain
+        return self.opener.open(name, place, stored)
 
     # --- writing ---
 
