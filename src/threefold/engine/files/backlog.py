@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterable, Sequence
+from itertools import chain, islice
 from typing import Any, Final
 
 from threefold.engine.files.changes import Change, Stamp
 from threefold.storage.files.version_table import Scratch
 
+_ADDED_AT_ONCE: Final = 50
 # Deletions come last, so that the chunks of a file that has moved need no upload.
 _SCHEMA: Final = """
 CREATE TABLE changes (gone, path BLOB, after, at, watched, since, size, ctime, PRIMARY KEY (gone, path)) WITHOUT ROWID;
@@ -26,12 +28,24 @@ class Backlog(Scratch):
 
     def add(self, changes: Iterable[Change]) -> None:
         """A path that is there already keeps its stamp."""
-        for change in changes:
+        rest = iter(changes)
+        while some := list(islice(rest, _ADDED_AT_ONCE)):
             with self._counting:
-                values = change.size < 0, change.path, *change.stamp, change.size, change.ctime_ns
-                if self.write("INSERT OR IGNORE INTO changes VALUES (?, ?, ?, ?, ?, ?, ?, ?)", [values]):
-                    self.files, self.size = self.files + 1, self.size + max(change.size, 0)
-                    self.earliest = min(change.stamp, self.earliest or change.stamp)
+                self._insert({(each.size < 0, each.path): each for each in reversed(some)})
+
+    def _insert(self, new: dict[tuple[bool, bytes], Change]) -> None:
+        """Insert the changes whose keys are new, in one statement, because a scan can find thousands."""
+        known = f"SELECT gone, path FROM changes WHERE gone IN (0, 1) AND path IN (?{',?' * (len(new) - 1)})"  # noqa: S608
+        for key in self.query(known, *(path for _, path in new)):
+            new.pop(key, None)
+        if not new:
+            return
+        values = chain.from_iterable((*key, *each.stamp, each.size, each.ctime_ns) for key, each in new.items())
+        self.query("INSERT INTO changes VALUES " + ",".join(["(?,?,?,?,?,?,?,?)"] * len(new)), *values)  # noqa: S608
+        self.files += len(new)
+        self.size += sum(each.size for each in new.values() if each.size > 0)
+        earliest = min(each.stamp for each in new.values())
+        self.earliest = min(earliest, self.earliest or earliest)
 
     def first_paths(self, count: int) -> list[bytes]:
         """Of the files that are not taken yet."""

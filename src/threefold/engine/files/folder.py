@@ -11,16 +11,18 @@ import pwd
 import stat as modes
 import time
 import zlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import lru_cache
+from itertools import chain, groupby, islice
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 from threefold.engine.files import xattrs
 from threefold.engine.files.holes import chunks_of
 from threefold.engine.files.links import OutwardLinks, is_below
 from threefold.engine.files.mounts import mounts_of, remote_file_system
+from threefold.engine.files.plain_files import Found, Listed, PlainFiles, with_status
 from threefold.engine.files.source import Opened, Stat, excluding
 from threefold.engine.files.unstored import HAS_KEY, MAX_NAMED, SPECIAL, WITHHELD
 from threefold.engine.files.volumes import is_volume
@@ -36,6 +38,8 @@ _NEW_NS: Final = 600 * 10**9  # a file that was linked or changed this recently 
 _NS_MAX: Final = 2**63 - 1
 _ATTRIBUTES_READ: Final = Flag.ATTRIBUTES_READ
 _OWNER_FLAGS: Final = {"name": Flag.OWNERS_BY_NAME, "number": Flag.OWNERS_BY_NUMBER}
+_GROUP_FILES: Final = (4, 500)  # at least, and at most; a change in a group makes each of its files cost more
+_Entry = tuple[bytes, Stat | OSError] | Listed
 
 
 class Folder:
@@ -70,7 +74,7 @@ class Folder:
         self.left_out = {os.fsencode(each): WITHHELD for each in withheld if os.path.lexists(root / each)}
         self._store_keys = store_keys or {}
         self._root_flags = _OWNER_FLAGS[owners] if owners else 0
-        self.excluded = excluding(exclude)
+        self.excluded, self._has_patterns = excluding(exclude), bool(exclude)
         self.before_listing: Callable[[bytes, bytes], None] = lambda *_: None  # the relative and the real path
         self.locate()
 
@@ -139,23 +143,49 @@ class Folder:
         return is_new
 
     def walk(self, path: bytes, *, deep: bool = True) -> Iterator[tuple[bytes, Stat | OSError]]:
+        if not deep:
+            return cast("Iterator[tuple[bytes, Stat | OSError]]", self._walk(path, deep=False))
+        return chain.from_iterable(
+            each.entries() if isinstance(each, PlainFiles) else [each] for each in self.scan(path)
+        )
+
+    def scan(self, path: bytes, *, in_processes: bool = False) -> Generator[Found, None, None]:
+        """Walk a tree, and give neighbouring regular files together. ``in_processes``: a large one uses all cores."""
+        for each in with_status(self._walk(path, deep=True), in_processes=in_processes):
+            if isinstance(each, Listed):
+                paths = map(each.prefix.__add__, each.names)
+                yield from cast("Iterator[Found]", self._entries(paths, self._children))
+            else:
+                yield each
+
+    def _walk(self, path: bytes, *, deep: bool) -> Iterator[_Entry]:
         if not path:
             self.locate()
             self.before_listing(path, self.roots[b""])
         self._forget_gone(path, deep=deep)
         for each in self.links.known(path, deep=deep):
             self.examine_link(each)
-        if not self._is_inside(path):
-            return
-        levels, folders = [iter([path])], 0
+        if self._is_inside(path):
+            folders = yield from self._entries(iter([path]), self._grouped_children if deep else None)
+            self.folders = folders if deep and not path else self.folders
+
+    def _entries(
+        self, paths: Iterator[bytes], children: Callable[[bytes], Iterator[bytes | Listed]] | None
+    ) -> Generator[_Entry, None, int]:
+        """Give the paths with their status, and with ``children`` all below them. Returns the number of folders."""
+        levels: list[Iterator[bytes | Listed]] = [paths]
+        folders = 0
         while levels:
             for each in levels[-1]:
+                if isinstance(each, Listed):
+                    yield each
+                    continue
                 try:
                     found = None if self.excluded(each) else self._status(each)
                     if found is not None:
                         yield each, found
-                        if found.kind is _FOLDER and deep:
-                            levels.append(self._children(each))
+                        if found.kind is _FOLDER and children:
+                            levels.append(children(each))
                             folders += 1
                             break
                 except OSError as error:
@@ -164,7 +194,7 @@ class Folder:
                         yield each, error
             else:
                 levels.pop()
-        self.folders = folders if deep and not path else self.folders
+        return folders
 
     @contextmanager
     def open(self, path: bytes) -> Iterator[Opened | None]:
@@ -277,6 +307,29 @@ class Folder:
         self.before_listing(folder, self.full(folder))
         names = sorted(os.listdir(self.full(folder)))
         return map((folder + b"/" if folder else b"").__add__, names)
+
+    def _grouped_children(self, folder: bytes) -> Iterator[bytes | Listed]:
+        """List a folder as `_children` does, but with its neighbouring regular files in groups."""
+        self.before_listing(folder, real := self.full(folder))
+        names, others = [], set()
+        with os.scandir(real) as entries:
+            for entry in entries:
+                names.append(entry.name)
+                if not entry.is_file(follow_symlinks=False):
+                    others.add(entry.name)
+        names.sort()
+        return self._grouped(folder + b"/" if folder else b"", real, names, others)
+
+    def _grouped(self, prefix: bytes, real: bytes, names: list[bytes], others: set[bytes]) -> Iterator[bytes | Listed]:
+        others |= {each[len(prefix) :] for each in self.places if each.startswith(prefix)}  # a file may be mounted
+        if self._has_patterns:
+            names = [each for each in names if not self.excluded(prefix + each)]
+        for is_other, neighbours in groupby(names, others.__contains__):
+            while group := list(islice(neighbours, _GROUP_FILES[1])):
+                if is_other or len(group) < _GROUP_FILES[0]:
+                    yield from map(prefix.__add__, group)
+                else:
+                    yield Listed(prefix, real, group)
 
 
 def followed_folders(root: Path, follow: Sequence[str]) -> frozenset[bytes]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterator
+from contextlib import closing
 from dataclasses import dataclass, field
 from itertools import chain, islice
 from typing import Final
@@ -19,6 +20,7 @@ from threefold.engine.files.changes import (
     Stamp,
 )
 from threefold.engine.files.folder import Folder
+from threefold.engine.files.plain_files import Found
 from threefold.engine.files.source import Source, Stat
 from threefold.engine.files.stored import StoredFiles
 from threefold.storage.files.version import Kind, Version
@@ -44,7 +46,7 @@ class Intake:
 
     def waited_for(self, noticed: Noticed) -> list[Change]:
         """The changes within the limits, deletions last. The others are added to the backlog."""
-        changes = self.changes(noticed)
+        changes = self.changes(noticed, urgent=True)
         found: dict[bytes, Change] = {}
         size = 0
         for change in changes:
@@ -58,7 +60,8 @@ class Intake:
                     return self.backlog.take_newest(*_NEWEST)
         return sorted(found.values(), key=lambda change: change.size < 0)
 
-    def changes(self, noticed: Noticed) -> Iterator[Change]:
+    def changes(self, noticed: Noticed, *, urgent: bool = False) -> Iterator[Change]:
+        """Compare the noticed paths and trees. ``urgent``: a large scan uses all cores."""
         if self.absence is not None and b"" in noticed.trees:
             self.absence.review(self._walk)
         inodes: dict[tuple[int, bool], Stamp] = {}
@@ -71,7 +74,8 @@ class Intake:
                 yield from self._checked(other, stamp, changed)
         has_attributes = self.source.has_attributes if isinstance(self.source, Folder) else lambda _: False
         for tree, stamp in noticed.outermost_trees().items():
-            for path, found in self.stored.differences(tree, self._walk(tree), self.doubt_ns, has_attributes):
+            scan = self._scan(tree, urgent=urgent)
+            for path, found in self.stored.differences(tree, scan, self.doubt_ns, has_attributes):
                 if not (found is None and self.is_empty_bucket):
                     yield from self._checked(path, stamp, found)
 
@@ -92,6 +96,17 @@ class Intake:
             now = None if other.path in known else self._stat(other.path)
             if isinstance(now, Stat) and (in_place or (now.size, now.mtime_ns) != (other.size, other.mtime_ns)):
                 yield other.path, now
+
+    def _scan(self, tree: bytes, *, urgent: bool) -> Iterator[Found]:
+        """Walk a tree as `_walk` does, but with the regular files of a folder in groups."""
+        if not isinstance(self.source, Folder):
+            yield from self._walk(tree)
+            return
+        with closing(self.source.scan(tree, in_processes=urgent)) as found:
+            for each in found:
+                if self.cancelled:
+                    raise InterruptedError
+                yield each
 
     def _walk(self, tree: bytes) -> Iterator[tuple[bytes, Stat | OSError]]:
         """Walk a tree until the comparison is cancelled. A bucket has no identity, so an empty one deletes nothing."""

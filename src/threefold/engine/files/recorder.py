@@ -232,7 +232,7 @@ class Recorder:
 @asynccontextmanager
 async def begin_recording(protected: ProtectedSet, primary: Primary, condition: Condition) -> AsyncIterator[Recorder]:
     """Begin a run. Raises as `begin_run` does."""
-    catalogue = Catalogue(protected.stores, chunks=False)
+    catalogue = Catalogue(protected.stores, chunks=False, in_blocks=True)
     try:
         writer = await begin_run(catalogue, lambda summary, run: _opening(protected, primary, summary, run))
         recorder = Recorder(protected, primary, condition, catalogue, writer)

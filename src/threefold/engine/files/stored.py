@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
-from itertools import chain
+from functools import partial
+from itertools import chain, compress, starmap
+from operator import itemgetter
 
+from threefold.engine.files.plain_files import Found, PlainFiles
 from threefold.engine.files.source import Stat
 from threefold.storage.files import version as versions
 from threefold.storage.files.choice import Lineage, is_visible
 from threefold.storage.files.version import Flag, Kind, Version, sort_key
-from threefold.storage.files.version_table import VersionTable
+from threefold.storage.files.version_table import Page, VersionTable
 
 _END = (b"\xff" * 301, b"")
+_kind_of = itemgetter(versions.KIND_AT)
 
 
 class StoredFiles:
@@ -33,8 +37,9 @@ class StoredFiles:
         table.query("CREATE TABLE reusable (name BLOB PRIMARY KEY) WITHOUT ROWID")
 
     def current(self, path: bytes) -> Version | None:
-        found = self._current((path, record) for record in self._table.records(path))
-        return versions.decode(found[0][1]) if found else None
+        records = self._table.records(path)
+        _, found = self._current([path] * len(records), records)
+        return versions.decode(found[0]) if found else None
 
     def is_trusted(self, version: Version) -> bool:
         """Whether the stores have its content."""
@@ -42,7 +47,8 @@ class StoredFiles:
 
     def files(self, tree: bytes) -> Iterator[bytes]:
         """The paths of the regular files at and below a path."""
-        return (key.replace(b"\0", b"/") for key, record in self._walk(tree) if record[versions.KIND_AT] == Kind.FILE)
+        current = chain.from_iterable(starmap(zip, self._pages(tree)))
+        return (key.replace(b"\0", b"/") for key, record in current if _kind_of(record) == Kind.FILE)
 
     def with_inode(self, inode: int) -> list[Version]:
         """The files that were stored with this inode number: the names of a hard link."""
@@ -53,16 +59,18 @@ class StoredFiles:
         """The number of files, their bytes, and their newest ctime."""
         files = size = newest = 0
         file = int(Kind.FILE)
-        for _, record in self._walk(b""):
-            kind, _, _, _, length, _, ctime_ns, _ = versions.stat_of(record)
-            if kind == file:
-                files, size, newest = files + 1, size + length, max(newest, ctime_ns)
+        for _, records in self._pages(b""):
+            for kind, length, ctime_ns in map(versions.totals_of, records):
+                if kind == file:
+                    files += 1
+                    size += length
+                    newest = ctime_ns if ctime_ns > newest else newest  # noqa: FURB136 - a call takes longer
         return files, size, newest
 
     def differences(
         self,
         tree: bytes,
-        found: Iterable[tuple[bytes, Stat | OSError]],
+        found: Iterable[Found],
         doubt_ns: int,
         has_attributes: Callable[[bytes], bool] = lambda _: False,
     ) -> Iterator[tuple[bytes, Stat | OSError | None]]:
@@ -70,26 +78,38 @@ class StoredFiles:
 
         A file that changed from ``doubt_ns`` on may have changed again within one tick of the clock, so it differs too.
         """
-        stored = self._walk(tree)
-        key, record = next(stored, _END)
-        for path, stat in found:
+        stored = _Cursor(self._pages(tree))
+        for path, stat in self._without_unchanged(found, stored, doubt_ns):
             wanted = sort_key(path)
-            while key < wanted:
-                yield key.replace(b"\0", b"/"), None
-                key, record = next(stored, _END)
-            same = key == wanted and (
-                versions.stat_of(record) == stat or self._lacks_only_flag(path, record, stat, has_attributes)
-            )
-            same = same and (self._trusted or self.is_trusted(versions.decode(record)))
+            while stored.key < wanted:
+                yield stored.take_path(), None
+            same = stored.key == wanted and self._is_same(path, stored.record, stat, has_attributes)
             if not same or stat.ctime_ns >= doubt_ns:  # type: ignore[union-attr]
                 yield path, stat
-            if key == wanted:
-                key, record = next(stored, _END)
-            while not same and isinstance(stat, OSError) and key < versions.below(path)[1]:
-                key, record = next(stored, _END)
-        while record:
-            yield key.replace(b"\0", b"/"), None
-            key, record = next(stored, _END)
+            if stored.key == wanted:
+                stored.advance(1)
+            while isinstance(stat, OSError) and stored.key < versions.below(path)[1]:
+                stored.advance(1)
+        while stored.record:
+            yield stored.take_path(), None
+
+    def _without_unchanged(
+        self, found: Iterable[Found], stored: _Cursor, doubt_ns: int
+    ) -> Iterator[tuple[bytes, Stat | OSError]]:
+        """Skip the groups of files that equal the next stored ones, and give the files of the others one by one."""
+        for each in found:
+            if not isinstance(each, PlainFiles):
+                yield each
+            elif self._trusted and each.newest_ns < doubt_ns and stored.continues_with(each):
+                stored.advance(len(each.names))
+            else:
+                yield from each.entries()
+
+    def _is_same(
+        self, path: bytes, record: bytes, stat: Stat | OSError, has_attributes: Callable[[bytes], bool]
+    ) -> bool:
+        same = versions.stat_of(record) == stat or self._lacks_only_flag(path, record, stat, has_attributes)
+        return same and (self._trusted or self.is_trusted(versions.decode(record)))
 
     def _lacks_only_flag(
         self, path: bytes, record: bytes, stat: Stat | OSError, has_attributes: Callable[[bytes], bool]
@@ -119,11 +139,54 @@ class StoredFiles:
         self._table.write("DELETE FROM reusable WHERE name = ?", [(name,) for name in released])
         self._table.write("INSERT OR IGNORE INTO reusable VALUES (?)", [(name,) for name in named])
 
-    def _walk(self, tree: bytes) -> Iterator[tuple[bytes, bytes]]:
-        return chain.from_iterable(map(self._current, self._table.pages(tree)))
+    def _pages(self, tree: bytes) -> Iterator[Page]:
+        return starmap(self._current, self._table.pages(tree))
 
-    def _current(self, rows: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-        """The last visible record of each key, unless it is a deletion."""
-        if self._lines is not None:
-            rows = [row for row in rows if is_visible(self._lines, *versions.origin_of(row[1]))]
-        return [row for row in dict(rows).items() if row[1][versions.KIND_AT]]
+    def _current(self, keys: list[bytes], records: list[bytes]) -> Page:
+        """Return the last visible record of each key, unless it is a deletion."""
+        rows: Iterable[tuple[bytes, bytes]] = zip(keys, records, strict=True)
+        if (lines := self._lines) is not None:
+            rows = compress(rows, starmap(partial(is_visible, lines), map(versions.origin_of, records)))
+        last = dict(rows)
+        exists = list(map(_kind_of, last.values()))
+        if len(last) == len(keys) and all(exists):
+            return keys, records
+        return list(compress(last, exists)), list(compress(last.values(), exists))
+
+
+class _Cursor:
+    """A position among the current versions in tree order. At the end, ``key`` is above all and ``record`` is empty."""
+
+    def __init__(self, pages: Iterator[Page]) -> None:
+        self._pages = pages
+        self._keys: list[bytes] = []
+        self._records: list[bytes] = []
+        self._at = 0
+        self.advance(0)
+
+    def advance(self, count: int) -> None:
+        self._at += count
+        self.key, self.record = (self._keys[self._at], self._records[self._at]) if self._has(1) else _END
+
+    def take_path(self) -> bytes:
+        path = self.key.replace(b"\0", b"/")
+        self.advance(1)
+        return path
+
+    def continues_with(self, files: PlainFiles) -> bool:
+        """Return whether the next versions have exactly the paths and the status of these files."""
+        if not self._has(len(files.names)):
+            return False
+        following = slice(self._at, self._at + len(files.names))
+        prefix = sort_key(files.prefix)
+        same_paths = b"/".join(self._keys[following]) == prefix + (b"/" + prefix).join(files.names)  # no key has "/"
+        return same_paths and b"".join(map(versions.stat_bytes, self._records[following])) == files.stats
+
+    def _has(self, count: int) -> bool:
+        """Read pages until this many versions follow. Returns False if there are fewer."""
+        while len(self._keys) - self._at < count:
+            if (page := next(self._pages, None)) is None:
+                return False
+            self._keys, self._records = self._keys[self._at :] + page[0], self._records[self._at :] + page[1]
+            self._at = 0
+        return True

@@ -22,7 +22,7 @@ from threefold.kernel.hardening import keep_out_of_dumps
 from threefold.kernel.version import RELEASE
 
 _PR_SET_PDEATHSIG: Final = 1  # linux/prctl.h
-_INHERITED_VARIABLES: Final = ("PYTHON", "LANG", "LC_", "LD_", "OPENSSL_")
+_INHERITED_VARIABLES: Final = ("PYTHON", "HOME", "LANG", "LC_", "LD_", "OPENSSL_")
 
 
 class WorkerEndedError(Exception):
@@ -39,8 +39,9 @@ class Worker:
     """Starts one child process, which inherits ``descriptors``. Raises OSError. For one thread at a time."""
 
     def __init__(self, module: str, descriptors: Sequence[int] = ()) -> None:
-        self._process = subprocess.Popen(  # noqa: S603 - this interpreter, and a module of this package
-            [sys.executable, "-P", "-m", module, str(os.getpid())],
+        flags = ["-P", *["-E"] * sys.flags.ignore_environment, *["-s"] * sys.flags.no_user_site]  # the same modules
+        self._process = subprocess.Popen(
+            [sys.executable, *flags, "-m", module, str(os.getpid())],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env={name: value for name, value in os.environ.items() if name.startswith(_INHERITED_VARIABLES)},

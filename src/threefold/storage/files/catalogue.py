@@ -18,6 +18,7 @@ from threefold.kernel.errors import Damaged, NotFound, Unavailable, UnknownMaste
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.time_text import iso
 from threefold.storage.files import object_keys, objects
+from threefold.storage.files.block_table import BlockTable
 from threefold.storage.files.choice import Chooser, Chosen, Moment, as_tree, lineage
 from threefold.storage.files.journal import WINDOW, RewoundError, Slot, copies_of, read_journal
 from threefold.storage.files.notices import Notice, NoticeKind
@@ -35,16 +36,22 @@ _PLACES: Final = f"SELECT * FROM chunks WHERE name IN (?{',?' * (_NAMES_AT_ONCE 
 
 
 class Catalogue:
-    """``chunks``: also read where the content is. ``settled``: omit the last entries unless two stores have them."""
+    """``chunks``: also read where the content is. ``settled``: omit the last entries unless two stores have them.
 
-    def __init__(self, stores: SetStores, *, chunks: bool = True, settled: bool = False) -> None:
+    ``in_blocks``: use a `BlockTable`, which loads faster. No thread may then read the table during a `refresh`.
+    """
+
+    def __init__(
+        self, stores: SetStores, *, chunks: bool = True, settled: bool = False, in_blocks: bool = False
+    ) -> None:
         self.stores = stores
+        self._in_blocks = in_blocks
         self._chunks = chunks
         self._settled = settled
         self._clear()
 
     def _clear(self) -> None:
-        self.table = VersionTable()
+        self.table = BlockTable() if self._in_blocks else VersionTable()
         self.summary = Summary()
         self.containers: list[Container] = []
         self.manifest_number = 0

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from enum import IntEnum
 from hashlib import sha256
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from threefold.kernel.errors import Damaged
@@ -127,8 +128,11 @@ def decode(record: bytes) -> Version:
 # Parts of a record, for loops over all files.
 stat_of: Final = _STAT.unpack_from  # from ``kind`` to ``inode``
 origin_of: Final = _ORIGIN.unpack_from  # from ``run`` to ``before``, and ``watched``
+totals_of: Final = struct.Struct(">10xB10xQ8xq").unpack_from  # ``kind``, ``size`` and ``ctime_ns``
 KIND_AT: Final = _LENGTHS.size
 INODE_AT: Final = _STAT.size - 8
+STAT: Final = struct.Struct(">BHIIQqqQ")  # the same fields as `stat_of`, without the bytes before them
+stat_bytes: Final = itemgetter(slice(KIND_AT, _STAT.size))
 
 
 def split(records: bytes | bytearray) -> Iterator[tuple[bytes | bytearray, bytes | bytearray]]:
@@ -141,6 +145,20 @@ def split(records: bytes | bytearray) -> Iterator[tuple[bytes | bytearray, bytes
         at = end
     if at != len(records):
         raise Damaged("a list of versions is truncated")
+
+
+def split_all(records: bytes) -> tuple[list[bytes], list[bytes]]:
+    """Return the results of `split` as two lists, in half the time. Raises Damaged."""
+    keys, parts, at, fixed, lengths = [], [], 0, _FIXED.size, _LENGTHS.unpack_from
+    last, as_keys = len(records) - fixed, sort_key(records)
+    while at <= last:
+        path, user, group, data = lengths(records, at)
+        start = at + fixed
+        keys.append(as_keys[start : start + path])
+        parts.append(records[at : (at := start + path + user + group + data)])
+    if at != len(records):
+        raise Damaged("a list of versions is truncated")
+    return keys, parts
 
 
 def sort_key(path: bytes) -> bytes:

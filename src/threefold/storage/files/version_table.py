@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 import threading
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain, count, groupby, islice
+from itertools import chain, count, groupby, islice, starmap
 from operator import itemgetter
 from typing import Any, Final
 
@@ -13,11 +13,15 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.storage.files import version as versions
 from threefold.storage.files.objects import ChunkRow
 
+Row = tuple[bytes, int, bytes]  # the sort key, the number in the order of adding, and the record
+Page = tuple[list[bytes], list[bytes]]  # the sort keys and the records of some versions
+
 _PAGE: Final = 1000
 _ROWS_IN_INSERT: Final = 50  # each smaller number is another statement in the cache of 128
 _INODE: Final = f"substr(record, {versions.INODE_AT + 1}, 8)"
 _SETTINGS: Final = "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA temp_store = FILE;"
 _SCHEMA: Final = """
+PRAGMA page_size = 16384;
 PRAGMA cache_size = -16000;
 CREATE TABLE versions (key BLOB, number INTEGER, record BLOB, PRIMARY KEY (key, number)) WITHOUT ROWID;
 CREATE TABLE chunks (name BLOB PRIMARY KEY, container, offset, stored, size) WITHOUT ROWID;
@@ -59,6 +63,10 @@ def _disk_error(error: sqlite3.OperationalError) -> ThreefoldError:
     )
 
 
+def page_of(rows: Sequence[Row]) -> Page:
+    return [row[0] for row in rows], [row[2] for row in rows]
+
+
 class VersionTable(Scratch):
     """The records of each path, in the order in which they were added."""
 
@@ -67,15 +75,24 @@ class VersionTable(Scratch):
         self._numbers = count()
 
     def add(self, records: bytes) -> None:
-        """The agent's restart waits for this. sqlite3 is slow with one row in a statement, and with `bytes`."""
-        rows = ((key, next(self._numbers), record) for key, record in versions.split(bytearray(records)))
+        """Add the versions of an entry, or of a piece of a manifest."""
+        self._add_rows(records)
+
+    def _add_rows(self, records: bytes) -> None:
+        # sqlite3 binds a bytearray faster than bytes.
+        self._insert((key, next(self._numbers), record) for key, record in versions.split(bytearray(records)))
+
+    def _insert(self, rows: Iterator[Sequence[object]]) -> None:
+        """Insert rows into ``versions``. sqlite3 is slow with one row in a statement."""
         while values := list(chain.from_iterable(islice(rows, _ROWS_IN_INSERT))):
             self.query("INSERT INTO versions VALUES " + ",".join(["(?,?,?)"] * (len(values) // 3)), *values)  # noqa: S608
 
     def replace(self, records: bytes) -> None:
-        """Add versions, and forget the earlier ones of their paths."""
-        self.write("DELETE FROM versions WHERE key = ?", [(key,) for key, _ in versions.split(records)])
-        self.add(records)
+        """Add versions, and then forget the earlier ones of their paths. So a reader never finds an older one last."""
+        earlier = next(self._numbers)
+        self._add_rows(records)
+        keys = [(key, earlier) for key, _ in versions.split(records)]
+        self.write("DELETE FROM versions WHERE key = ? AND number < ?", keys)
 
     def add_chunks(self, rows: Iterable[ChunkRow]) -> None:
         self.write("INSERT OR REPLACE INTO chunks VALUES (?, ?, ?, ?, ?)", rows)
@@ -97,14 +114,19 @@ class VersionTable(Scratch):
 
     def walk(self, under: bytes = b"", start: bytes = b"") -> Iterator[tuple[bytes, list[bytes]]]:
         """The sort key and the records of a path and of each path below it, in tree order, from the key ``start``."""
-        for key, rows in groupby(chain.from_iterable(self.pages(under, start)), itemgetter(0)):
+        for key, rows in groupby(chain.from_iterable(starmap(zip, self.pages(under, start))), itemgetter(0)):
             yield key, [row[1] for row in rows]
 
-    def pages(self, under: bytes = b"", start: bytes = b"") -> Iterator[list[tuple[bytes, bytes]]]:
-        """The same as rows of key and record. A page has all rows of its paths."""
-        statement = "SELECT key, record FROM versions WHERE key >= ? AND key < ? ORDER BY key, number LIMIT ?"
+    def pages(self, under: bytes = b"", start: bytes = b"") -> Iterator[Page]:
+        """Return the versions that `walk` gives in pages. A page has all versions of its paths."""
         first, end = versions.below(under)
-        first = max(first, start)
+        return self._pages(max(first, start), end)
+
+    def _pages(self, first: bytes, end: bytes) -> Iterator[Page]:
+        return map(page_of, self._rows(first, end))
+
+    def _rows(self, first: bytes, end: bytes) -> Iterator[list[Row]]:
+        statement = "SELECT key, number, record FROM versions WHERE key >= ? AND key < ? ORDER BY key, number LIMIT ?"
         while len(rows := self.query(statement, first, end, _PAGE)) == _PAGE:
             last = rows[-1][0]
             first = last + b"\0"

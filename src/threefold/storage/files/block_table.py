@@ -1,0 +1,122 @@
+"""A `VersionTable` that loads a large set quickly. The agent uses it, because commits wait for its start.
+
+SQLite takes several microseconds to insert or read a row. A manifest and a first copy have their versions in tree
+order, so `add` keeps some hundred neighbours together as one *block*. The key ranges of the blocks do not overlap.
+All other versions are rows, also within the range of a block, and each read merges the two by the versions' numbers.
+"""
+
+from __future__ import annotations
+
+import marshal
+import threading
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator
+from itertools import islice
+from operator import itemgetter
+from typing import Final, NamedTuple
+
+from threefold.storage.files import version as versions
+from threefold.storage.files.version_table import Page, Row, VersionTable, page_of
+
+_BLOCK_VERSIONS: Final = 256
+_WITHOUT_REFERENCES: Final = 2  # this version of marshal is the fastest way to store lists of bytes
+
+
+class _Block(NamedTuple):
+    """Versions as three lists of the same length, sorted by key and number."""
+
+    keys: list[bytes]
+    numbers: list[int]
+    records: list[bytes]
+
+    def rows(self, first: int = 0, end: int | None = None) -> Iterator[Row]:
+        return zip(self.keys[first:end], self.numbers[first:end], self.records[first:end], strict=True)
+
+
+class BlockTable(VersionTable):
+    """Only `add` changes the blocks, and no other thread may use the table meanwhile.
+
+    `replace` leaves the earlier versions that are in blocks. They come before the new ones.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.query("CREATE TABLE blocks (first BLOB, last BLOB UNIQUE, content BLOB)")
+        self._indexing, self._has_inodes = threading.Lock(), False
+
+    def add(self, records: bytes) -> None:
+        keys, parts = versions.split_all(records)
+        found = _Block(keys, list(islice(self._numbers, len(keys))), parts)
+        if keys != sorted(keys):
+            found = _Block(*map(list, zip(*sorted(found.rows()), strict=True)))
+        first = 0
+        while len(keys) - first >= _BLOCK_VERSIONS // 4:
+            end = bisect_right(found.keys, found.keys[min(first + _BLOCK_VERSIONS, len(keys)) - 1])
+            self._add_block(_Block(*(each[first:end] for each in found)))
+            first = end
+        self._insert(found.rows(first))
+
+    def _add_block(self, block: _Block) -> None:
+        """Add a block, or its rows if it overlaps several blocks. A single block that it overlaps becomes rows."""
+        first, last = block.keys[0], block.keys[-1]
+        following = self.query("SELECT first, last FROM blocks WHERE last >= ? ORDER BY last LIMIT 2", first)
+        overlapped = [end for start, end in following if start <= last]
+        if len(overlapped) > 1:
+            self._insert(block.rows())
+            return
+        if overlapped and (other := self._block_from(first)):  # its few keys may span the whole set
+            self._insert(other.rows())
+            self.query("DELETE FROM blocks WHERE last = ?", overlapped[0])
+        self.query("INSERT INTO blocks VALUES (?, ?, ?)", first, last, marshal.dumps(tuple(block), _WITHOUT_REFERENCES))
+        self._has_inodes = False
+
+    def _block_from(self, key: bytes, end: bytes = versions.below(b"")[1]) -> _Block | None:
+        """Return the first block whose range overlaps the keys from ``key`` to before ``end``."""
+        statement = "SELECT CASE WHEN first < ? THEN content END FROM blocks WHERE last >= ? ORDER BY last LIMIT 1"
+        found = self.query(statement, end, key)
+        return _Block(*marshal.loads(found[0][0])) if found and found[0][0] else None  # noqa: S302 - written above
+
+    def _blocks(self, first: bytes, end: bytes) -> Iterator[_Block]:
+        while first < end and (block := self._block_from(first, end)):
+            yield block
+            first = block.keys[-1] + b"\0"
+
+    def records(self, path: bytes) -> list[bytes]:
+        key = versions.sort_key(path)
+        if (block := self._block_from(key, key + b"\0")) is None:
+            return super().records(path)
+        rows = self.query("SELECT key, number, record FROM versions WHERE key = ?", key)
+        rows += block.rows(bisect_left(block.keys, key), bisect_right(block.keys, key))
+        return [record for _, _, record in sorted(rows)]
+
+    def deletions(self) -> int:
+        blocks = self._blocks(*versions.below(b""))
+        return super().deletions() + sum(not each[versions.KIND_AT] for block in blocks for each in block.records)
+
+    def paths_with_inode(self, inode: int) -> list[bytes]:
+        with self._indexing:
+            if not self._has_inodes:
+                self._index_inodes()
+        rows = self.query("SELECT key FROM block_inodes WHERE inode = ?", inode.to_bytes(8))
+        return list(dict.fromkeys([*(key.replace(b"\0", b"/") for (key,) in rows), *super().paths_with_inode(inode)]))
+
+    def _index_inodes(self) -> None:
+        inode_of = itemgetter(slice(versions.INODE_AT, versions.INODE_AT + 8))
+        self.query("DROP TABLE IF EXISTS block_inodes")
+        self.query("CREATE TABLE block_inodes (inode BLOB, key BLOB)")
+        for block in self._blocks(*versions.below(b"")):
+            inodes = map(bytearray, map(inode_of, block.records))
+            self.write("INSERT INTO block_inodes VALUES (?, ?)", zip(inodes, map(bytearray, block.keys), strict=True))
+        self.query("CREATE INDEX by_inode ON block_inodes (inode)")
+        self._has_inodes = True
+
+    def _pages(self, first: bytes, end: bytes) -> Iterator[Page]:
+        for block in self._blocks(first, end):
+            at, block_end = bisect_left(block.keys, first), min(end, block.keys[-1] + b"\0")
+            for rows in filter(None, self._rows(first, block_end)):
+                before, at = at, bisect_right(block.keys, rows[-1][0])
+                yield page_of(sorted([*block.rows(before, at), *rows]))
+            rest = slice(at, bisect_left(block.keys, block_end))
+            yield block.keys[rest], block.records[rest]
+            first = block_end
+        yield from super()._pages(first, end)
