@@ -2,10 +2,12 @@ import os
 import subprocess
 from contextlib import closing
 
+import psutil
 import pytest
 
-from threefold.engine.files import watch
+from threefold.engine.files import plain_files, restore_workers, watch
 from threefold.engine.files.fanotify import Group, handle_of
+from threefold.engine.files.workers import Worker
 
 
 class Mounts:
@@ -47,3 +49,21 @@ def mounts():
     yield (made := Mounts())
     for place in made.places[::-1]:
         made.remove(place)
+
+
+@pytest.fixture
+def workers(monkeypatch):
+    """Makes even a small restore or scan use two processes, and lists them. None may be left after the test."""
+    started = []
+
+    class Recorded(Worker):
+        def __init__(self, *arguments):
+            super().__init__(*arguments)
+            started.append(psutil.Process(self._process.pid))
+
+    for module in (plain_files, restore_workers):
+        monkeypatch.setattr(module, "MIN_FILES", 1)
+        monkeypatch.setattr(module, "worker_count", lambda: 2)
+        monkeypatch.setattr(module, "Worker", Recorded)
+    yield started
+    assert not [each for each in started if each.is_running()]

@@ -216,7 +216,7 @@ async def test_an_unreadable_path_is_named_keeps_its_versions_and_is_stored_late
         return call
 
     monkeypatch.setattr(os, "open", refusing(os.open))
-    monkeypatch.setattr(os, "listdir", refusing(os.listdir))
+    monkeypatch.setattr(os, "scandir", refusing(os.scandir))
     async with keeping(stores, root) as running:
         assert running.problems["unreadable"].endswith("closed (Permission denied), and 1 other path")
         moment = await running.commit()
