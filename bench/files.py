@@ -23,7 +23,8 @@ _PARTS: dict[str, Callable[[argparse.Namespace], dict[Any, Any]]] = {
     "log": lambda given: files_burden.busy_log(given.dir, given.log, given.rounds * given.seconds),
     "folders": lambda given: files_burden.many_folders(given.dir, given.files, given.rounds * given.seconds),
     "copy": lambda given: files_copy.compare(given.dir, given.files, given.megabytes, given.rounds),
-    "restart": lambda given: files_copy.restarts(given.dir, given.many),
+    "restore": lambda given: files_copy.restores(given.dir, given.files, given.megabytes, given.rounds),
+    "restart": lambda given: files_copy.restarts(given.dir, given.many, given.rounds),
 }
 _HEADS = {
     "throughput": "clients | TPS without the agent | with it",
@@ -32,6 +33,7 @@ _HEADS = {
     "log": "| p50 ms of a commit without the log | with it | peak MB",
     "folders": "| p50 ms of a commit without the attachments | with them | peak MB",
     "copy": "| first copy: seconds | CPU s | peak MB | restore: seconds | CPU s | peak MB",
+    "restore": "| restore: seconds | CPU s | peak MB",
     "restart": "| seconds until it confirms | until all is stored | CPU s | peak MB",
 }
 
@@ -43,11 +45,11 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=5, help="length of a measurement of commits; default: 5")
     parser.add_argument("--clients", type=int, nargs="+", default=[1, 8, 32], help="for throughput; default: 1 8 32")
     parser.add_argument("--idle", type=float, default=120, help="seconds for idle; default: 120")
-    parser.add_argument("--files", type=int, default=100_000, help="for copy and folders; default: 100000")
+    parser.add_argument("--files", type=int, default=100_000, help="for copy, restore, folders; default: 100000")
     parser.add_argument("--log", type=float, default=50, help="megabytes of the file for log; default: 50")
     parser.add_argument("--megabytes", type=float, default=5000, help="their total size; default: 5000")
     parser.add_argument("--many", type=int, default=1_000_000, help="number of files for restart; default: 1000000")
-    parser.add_argument("--dir", type=Path, help="a folder on the disk to measure; copy needs 5 times the files' size")
+    parser.add_argument("--dir", type=Path, help="a folder on the disk to measure; copy needs 6 times the files' size")
     parser.add_argument("--json", action="store_true", help="print only one JSON object to stdout")
     options = parser.parse_args()
     found: dict[str, Any] = {"machine": machine()}
@@ -75,11 +77,12 @@ def _results(found: dict[str, Any]) -> Iterator[tuple[str, float, str]]:
     if idle := found.get("idle"):
         yield "idle_requests", idle["requests"], "0"
     if copy := found.get("copy"):
-        for step in ("copy", "restore"):
-            yield f"{step}_speed_against_restic", copy["restic"][f"{step}_s"] / copy["ours"][f"{step}_s"], "at least 1"
+        yield "copy_speed_against_restic", copy["restic"]["copy_s"] / copy["ours"]["copy_s"], "at least 1"
+    if runs := found.get("restore") or found.get("copy"):
+        yield "restore_speed_against_restic", runs["restic"]["restore_s"] / runs["ours"]["restore_s"], "at least 1.5"
     if starts := found.get("restart"):
         yield "peak_memory_mb", max(start["peak_mb"] for start in starts.values()), "at most 300"
-        yield "seconds_of_restart", starts["restart after kill -9"]["confirms_s"], "at most 30"
+        yield "seconds_of_restart", starts["restart after kill -9"]["confirms_s"], "at most 10"
 
 
 def _show(found: dict[str, Any]) -> None:

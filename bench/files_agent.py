@@ -97,4 +97,7 @@ class Agent:
         return peak_mb(self._rig.processes["files"].pid)
 
     def cpu_s(self) -> float:
-        return cpu_of(psutil.Process(self._rig.processes["files"].pid))
+        """Return the processor time of the agent, with that of its workers that have ended."""
+        process = psutil.Process(self._rig.processes["files"].pid)
+        times = process.cpu_times()
+        return cpu_of(process) + float(times.children_user + times.children_system)
