@@ -52,7 +52,7 @@ class BlockTable(VersionTable):
         first = 0
         while len(keys) - first >= _BLOCK_VERSIONS // 4:
             end = bisect_right(found.keys, found.keys[min(first + _BLOCK_VERSIONS, len(keys)) - 1])
-            self._add_block(_Block(*(each[first:end] for each in found)))
+            self._add_block(_Block(found.keys[first:end], found.numbers[first:end], found.records[first:end]))
             first = end
         self._insert(found.rows(first))
 

@@ -151,7 +151,7 @@ class Catalogue:
 
     def places(self, names: Sequence[bytes]) -> dict[bytes, Place]:
         """Look up many chunks at a time. The result lacks those that the stores have lost."""
-        found = {}
+        found: dict[bytes, Place] = {}
         for first in range(0, len(names), _NAMES_AT_ONCE):
             wanted = names[first : first + _NAMES_AT_ONCE]
             rows = self.table.query(_PLACES, *wanted, *[None] * (_NAMES_AT_ONCE - len(wanted)))
