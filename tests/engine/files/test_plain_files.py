@@ -105,8 +105,8 @@ def test_a_file_in_doubt_differs_although_its_group_is_unchanged(root, stored):
     assert not dict(stored.differences(b"", Folder(root).scan(b""), doubt_ns + 1))
 
 
-def test_a_small_scan_and_one_in_the_background_start_no_process(root, workers, monkeypatch):
-    list(Folder(root).scan(b""))
+async def test_a_small_scan_and_one_for_which_no_commit_waits_start_no_process(root, workers, monkeypatch):
+    await store_folder(memory_set(), root, waits=False)
     monkeypatch.setattr(plain_files, "MIN_FILES", len(FILES) + 1)
     list(Folder(root).scan(b"", in_processes=True))
     assert not workers

@@ -43,10 +43,11 @@ class Intake:
     unreadable: list[tuple[Change, OSError]] = field(default_factory=list)
     is_empty_bucket: bool | None = None
     cancelled: bool = False
+    is_awaited: bool = False  # by commits, so that a large scan may use all cores
 
     def waited_for(self, noticed: Noticed) -> list[Change]:
         """The changes within the limits, deletions last. The others are added to the backlog."""
-        changes = self.changes(noticed, urgent=True)
+        changes = self.changes(noticed)
         found: dict[bytes, Change] = {}
         size = 0
         for change in changes:
@@ -60,8 +61,7 @@ class Intake:
                     return self.backlog.take_newest(*_NEWEST)
         return sorted(found.values(), key=lambda change: change.size < 0)
 
-    def changes(self, noticed: Noticed, *, urgent: bool = False) -> Iterator[Change]:
-        """Compare the noticed paths and trees. ``urgent``: a large scan uses all cores."""
+    def changes(self, noticed: Noticed) -> Iterator[Change]:
         if self.absence is not None and b"" in noticed.trees:
             self.absence.review(self._walk)
         inodes: dict[tuple[int, bool], Stamp] = {}
@@ -74,8 +74,7 @@ class Intake:
                 yield from self._checked(other, stamp, changed)
         has_attributes = self.source.has_attributes if isinstance(self.source, Folder) else lambda _: False
         for tree, stamp in noticed.outermost_trees().items():
-            scan = self._scan(tree, urgent=urgent)
-            for path, found in self.stored.differences(tree, scan, self.doubt_ns, has_attributes):
+            for path, found in self.stored.differences(tree, self._scan(tree), self.doubt_ns, has_attributes):
                 if not (found is None and self.is_empty_bucket):
                     yield from self._checked(path, stamp, found)
 
@@ -97,12 +96,12 @@ class Intake:
             if isinstance(now, Stat) and (in_place or (now.size, now.mtime_ns) != (other.size, other.mtime_ns)):
                 yield other.path, now
 
-    def _scan(self, tree: bytes, *, urgent: bool) -> Iterator[Found]:
+    def _scan(self, tree: bytes) -> Iterator[Found]:
         """Walk a tree as `_walk` does, but with the regular files of a folder in groups."""
         if not isinstance(self.source, Folder):
             yield from self._walk(tree)
             return
-        with closing(self.source.scan(tree, in_processes=urgent)) as found:
+        with closing(self.source.scan(tree, in_processes=self.is_awaited)) as found:
             for each in found:
                 if self.cancelled:
                     raise InterruptedError

@@ -298,6 +298,7 @@ class Keeper:
 
     async def _compare(self, noticed: Noticed, reading: Reading, doubt_ns: int) -> list[Change]:
         intake = Intake(reading.source, reading.stored, self._backlog, doubt_ns, self._absence)
+        intake.is_awaited = self._set.waits
         try:
             few = self._set.waits and not noticed.trees and len(noticed.paths) <= _FEW_FILES
             changes = intake.waited_for(noticed) if few else await asyncio.to_thread(intake.waited_for, noticed)

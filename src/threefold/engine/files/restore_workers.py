@@ -105,7 +105,7 @@ class RestoreWorkers:
             self._threads = ThreadPoolExecutor(len(self._processes), "restore-worker")
 
     async def write(self, read: Read, data: bytes) -> Outcome:
-        """Write the small files of a read, whose stored bytes are ``data``. Raises Unavailable, OSError."""
+        """Write the small files of a read. ``data`` has its stored bytes. Raises Unavailable, OSError."""
         small = [each for each in read if is_whole_file(each[1])] if self._threads else []
         if not small:
             return Outcome([], [], read, Restored())

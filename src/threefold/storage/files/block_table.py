@@ -34,7 +34,7 @@ class _Block(NamedTuple):
 
 
 class BlockTable(VersionTable):
-    """Only `add` changes the blocks, and no other thread may use the table meanwhile.
+    """Only `add` changes the blocks, and no other thread may use the table during that call.
 
     `replace` leaves the earlier versions that are in blocks. They come before the new ones.
     """
