@@ -8,7 +8,8 @@ from pathlib import Path
 
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.files.hold import check_hold, hold_file
-from threefold.engine.health.files_condition import Cause, SetCondition, WantedSet
+from threefold.engine.files.later_record import restore_left
+from threefold.engine.health.files_condition import Cause, SetCondition, WantedSet, with_restore
 from threefold.engine.health.protection import Protection, Reason
 from threefold.kernel.errors import Refused
 
@@ -17,6 +18,17 @@ def wanted_sets(settings: Settings) -> tuple[WantedSet, ...]:
     return tuple(
         WantedSet(each.name, each.path, each.standby, each.wait and each.standby in settings.files_standbys)
         for each in settings.files
+    )
+
+
+def with_restores(settings: Settings, sets: Sequence[SetCondition]) -> tuple[SetCondition, ...]:
+    """Add the unfinished restores on this host to the sets that no running agent has scanned yet. Blocks."""
+    folders = {each.name: settings.path(Path(each.path)) for each in settings.files if not each.is_bucket}
+    return tuple(
+        with_restore(each, restore_left(folders[each.wanted.name]))
+        if each.wanted.name in folders and (each.status is None or each.status.starting)
+        else each
+        for each in sets
     )
 
 

@@ -20,7 +20,7 @@ from threefold.assembly.bootstrap.components import (
     primary_of,
     warm_site,
 )
-from threefold.assembly.bootstrap.file_sets import wanted_sets, with_holds
+from threefold.assembly.bootstrap.file_sets import wanted_sets, with_holds, with_restores
 from threefold.assembly.bootstrap.files_rows import coverage_of
 from threefold.assembly.bootstrap.health import forecast_of, setup_of
 from threefold.assembly.bootstrap.idle_leader import wake_for_status
@@ -360,6 +360,8 @@ class _Queries:
         if leader is not None and any(each.runs is False for each in files):
             holds = asyncio.to_thread(with_holds, self._settings, files, leader.timeline)
             files = await self._before_deadline(holds, files)
+        if not all(each.status and not each.status.starting for each in files):
+            files = await self._before_deadline(asyncio.to_thread(with_restores, self._settings, files), files)
         return files, stored_files(sets, beacons)
 
     async def _recognise(self, dsn: str, is_wanted: bool) -> ApplicationsSeen:

@@ -9,6 +9,8 @@ On another volume, one missing file is enough for a hold. More than half have to
 same volume, which a deployment may have put there, and where a new identity is expected: after a recovery or a
 fail-over, and in a set whose journal has no identities yet. Where a file system has no usable identity, all have to be
 missing.
+
+The files that an unfinished restore has yet to bring are neither deleted nor a reason for a hold (later_awaited.py).
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from threefold.engine.files.changes import is_within
 from threefold.engine.files.folder import Folder
 from threefold.engine.files.gaps import Missing
 from threefold.engine.files.identity import identify, is_weak
+from threefold.engine.files.later_awaited import AwaitedFiles
 from threefold.engine.files.mounts import MountWatch, mount_with, own_mounts
 from threefold.engine.files.source import Stat
 from threefold.engine.files.stored import StoredFiles
@@ -54,6 +57,7 @@ class Absence:
         on_accepted: Callable[[int], None],
     ) -> None:
         self.state: tuple[tuple[Volume, ...], tuple[Missing, ...]] = tuple(recorded), ()
+        self.awaited = AwaitedFiles(folder, stored, line)
         self._folder = folder
         self._stored = stored
         self._line = line
@@ -69,6 +73,7 @@ class Absence:
     def close(self) -> None:
         with self._polling:
             self._mounts.close()
+        self.awaited.close()
 
     def review(self, walk: Walk) -> None:
         """Decide which places are held. It precedes each scan of the whole set."""
@@ -78,6 +83,7 @@ class Absence:
                 if self._mounts.changed() or self._is_outdated or identity != self._reviewed:
                     self._reviewed, self._is_outdated = None, False
             self._folder.locate()
+            self.awaited.review()
             old = {os.fsencode(each.path): each for each in self.state[0]}
             expected = b"" not in old or old[b""].line != self._line
             places = self._folder.places
@@ -94,6 +100,8 @@ class Absence:
 
         A held place keeps its own version too: an empty mount point has another owner and mode than the volume.
         """
+        if is_gone and self.awaited.keeps(path):
+            return True
         held = self._held
         if not held or not (path in held or (is_gone and is_within(path, held))):
             return False
@@ -112,7 +120,9 @@ class Absence:
         return not self.keeps(path, is_gone=True)
 
     def needs_review(self) -> bool:
-        """Whether a deletion was refused without a review, or missing files are being copied back."""
+        """Whether a restore has ended, a deletion was refused without a review, or missing files are coming back."""
+        if self.awaited.needs_review():
+            return True
         returned = (each.first for each in self.state[1] if each.first is not None)
         return self._is_outdated or any(self._is_there(path) for path in returned)
 
@@ -159,7 +169,7 @@ class Absence:
 
     def _missing_share(self, path: bytes) -> float:
         sample = [each for each in islice(self._stored.files(path), _SAMPLE) if not self._folder.excluded(each)]
-        return sum(self._stat(each) is None for each in sample) / max(len(sample), 1)
+        return sum(self._stat(each) is None and not self.awaited.keeps(each) for each in sample) / max(len(sample), 1)
 
     def _missing(self, place: bytes, seen_us: int, walk: Walk) -> Iterator[bytes]:
         """The files that were stored before the place had its present identity, and that are not there."""
@@ -169,7 +179,8 @@ class Absence:
             return
         for path, found in self._stored.differences(place, walk(place), NO_LIMIT):
             version = None if found or self._folder.excluded(path) else self._stored.current(path)
-            if version is not None and version.kind is not Kind.FOLDER and version.changed_us <= seen_us:
+            is_old_file = version is not None and version.kind is not Kind.FOLDER and version.changed_us <= seen_us
+            if is_old_file and not self.awaited.keeps(path):
                 yield path
 
     def _is_there(self, path: bytes) -> bool:

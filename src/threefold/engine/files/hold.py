@@ -3,6 +3,8 @@
 An application that was installed again has an almost empty folder and a new key. An agent would store that as the
 newest state: the deletion of every file. So `recover` writes a hold for each set, next to the settings, before the
 successor starts. It ends when the recovered files are at the set's path, or when a person deletes its file.
+With `recover --files-later`, it ends as soon as the path has the record by which the agent knows the files that are
+still to come (later_record.py).
 
 It applies only to later timelines than the replayed one, so it never stops the agent of the old primary.
 """
@@ -34,6 +36,8 @@ class Hold:
     """``aside``: where the recovered files are; empty until they are complete.
 
     ``lacked``: some of their names that the folder at ``path`` lacked. ``modified_ns``: of a single file at ``path``.
+    ``follows``: the path has the record of a restore. It is written only if it is true. An earlier build, which would
+    count the missing files as deleted, then cannot read the hold, and waits.
     """
 
     name: str
@@ -43,11 +47,12 @@ class Hold:
     aside: str = ""
     lacked: tuple[str, ...] = ()
     modified_ns: int | None = None
+    follows: bool = False
 
     def is_met(self) -> bool:
-        """Whether the recovered files were copied or moved to the path. False if that is unknown. Blocks."""
+        """Whether the recovered files were copied or moved to the path, or follow there. False if unknown. Blocks."""
         if not self.aside:
-            return False
+            return self.follows
         path, aside = Path(self.path), Path(self.aside)
         try:
             if _exists(aside) and not (aside.is_dir() and not any(aside.iterdir())):
@@ -108,7 +113,7 @@ def write_hold(file: Path, hold: Hold) -> None:
     """Raises OSError."""
     draft = file.with_suffix(".new")
     with draft.open("w") as opened:
-        json.dump(asdict(hold), opened)
+        json.dump({name: value for name, value in asdict(hold).items() if value or name != "follows"}, opened)
         opened.flush()
         os.fchmod(opened.fileno(), 0o644)  # the agent may run as another user
         os.fsync(opened.fileno())

@@ -126,5 +126,7 @@ class Intake:
             return
         if found is None:
             self.stored.may_have_moved(path)
+        elif self.absence is not None and self.absence.awaited.is_as_restored(path, found):
+            return
         if self.absence is None or not self.absence.keeps(path, is_gone=found is None):
             yield Change.of(path, stamp, found)

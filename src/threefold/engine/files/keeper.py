@@ -184,6 +184,7 @@ class Keeper:
             notes=(*(gaps.notes if gaps else ()), *filter(None, [self._observer.usage.advice])),
             watches=self._observer.usage.folders,
             has_fanotify=self._observer.usage.has_fanotify,
+            restore=self._absence.awaited.left if self._absence else None,
         )
 
     def _absence_of(self, folder: Folder, recorder: Recorder) -> Absence:

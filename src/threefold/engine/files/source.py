@@ -7,9 +7,13 @@ import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from threefold.storage.files.version import Kind
+
+# The two folders that an unfinished restore has in a set's root (later_record.py). They belong to no set.
+LATER_RECORD: Final = b".threefold-restore"
+LATER_STAGING: Final = LATER_RECORD + b"-files"
 
 
 class Stat(NamedTuple):
@@ -62,11 +66,15 @@ class Source(Protocol):
 
 
 def excluding(patterns: Sequence[str]) -> Callable[[bytes], bool]:
-    """Whether a path, or a folder above it, matches one of the patterns. The root never does."""
+    """Whether a path, or a folder above it, matches a pattern or belongs to a restore. The root never does."""
     if not patterns:
-        return lambda _: False
+        return _is_of_restore
     trimmed = (each.rstrip("/") for each in patterns)
     # fnmatch ends its expression with an anchor of two characters.
     forms = (("/?" if "/" in each else ".*/") + fnmatch.translate(each)[:-2] for each in trimmed)
     matches = re.compile(f"(?:{'|'.join(forms)})(?:/.*)?", re.DOTALL).fullmatch
-    return lambda path: bool(path and matches("/" + os.fsdecode(path)))
+    return lambda path: bool(path and matches("/" + os.fsdecode(path))) or _is_of_restore(path)
+
+
+def _is_of_restore(path: bytes) -> bool:
+    return path.startswith(LATER_RECORD) and path.partition(b"/")[0] in {LATER_RECORD, LATER_STAGING}

@@ -31,6 +31,7 @@ class FilesProblemKind(StrEnum):
     BUSY_FILE = "busy-file"  # commits do not wait for a large file that changes all the time
     ROWS_WITHOUT_FILES = "rows-without-files"  # rows refer to files that the stores do not have
     LOOKUP_FAILS = "lookup-fails"  # the files that rows refer to were not looked up for a day
+    RESTORE_INTERRUPTED = "restore-interrupted"  # `recover --files-later` has ended before its last file
     FAILING = "failing"  # nothing is stored now: the stores do not answer, or the agent's disk is full
 
 
@@ -41,6 +42,19 @@ class FilesProblem:
     kind: str
     message: str
     hint: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreLeft:
+    """What `threefold recover --files-later` has yet to bring into a set.
+
+    ``files`` and ``bytes`` are None until it has read the list of files. ``command`` continues it; "" if it is unknown.
+    """
+
+    running: bool
+    files: int | None = None
+    bytes: int | None = None
+    command: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +89,7 @@ class SetStatus:
     has_fanotify: bool = False  # it watches the other folders
     missing_files: int = 0  # those that rows refer to and that the stores lack, also if that is accepted
     lookup_fails_since: str = ""
+    restore: RestoreLeft | None = None  # an unfinished one
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,4 +137,5 @@ def _status(record: Mapping[str, Any]) -> AgentStatus:
 def _set(record: Mapping[str, Any]) -> SetStatus:
     problems = tuple(FilesProblem(**known_fields(FilesProblem, each)) for each in record["problems"])
     texts = {name: tuple(record.get(name, ())) for name in ("pending_paths", "accepted", "notes")}
-    return SetStatus(**known_fields(SetStatus, record) | texts | {"problems": problems})
+    restore = RestoreLeft(**known_fields(RestoreLeft, record["restore"])) if record.get("restore") else None
+    return SetStatus(**known_fields(SetStatus, record) | texts | {"problems": problems, "restore": restore})

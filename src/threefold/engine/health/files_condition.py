@@ -16,7 +16,7 @@ from typing import Final
 from threefold.engine.health import manager_advice
 from threefold.engine.health.agent_links import AgentLink, agent_command
 from threefold.engine.health.commit_wait import Effect
-from threefold.engine.health.files_beacon import AgentStatus, FilesProblemKind, SetStatus
+from threefold.engine.health.files_beacon import AgentStatus, FilesProblemKind, RestoreLeft, SetStatus
 from threefold.engine.health.protection import GRAVEST, Assessment, Commits, Protection, Reason
 from threefold.kernel.words import plural, size
 
@@ -55,6 +55,7 @@ class SetCondition:
     """``faults``: by `Cause` or `FilesProblemKind`. ``status``: None unless a running agent reports the set.
 
     ``runs``: its agent is connected; None: unknown. ``rpo_s``: None if it is unknown, or if no time limits the loss.
+    ``restore``: what an unfinished recovery has yet to bring into the set.
     """
 
     wanted: WantedSet
@@ -64,6 +65,7 @@ class SetCondition:
     host: str = ""
     synchronous: bool = False
     rpo_s: float | None = None
+    restore: RestoreLeft | None = None
 
     @property
     def protection(self) -> Protection:
@@ -97,6 +99,22 @@ def with_files(database: Assessment, sets: Sequence[SetCondition]) -> Assessment
     return Assessment(reasons[0].protection if reasons else database.protection, protected, reasons)
 
 
+def with_restore(condition: SetCondition, left: RestoreLeft | None) -> SetCondition:
+    """Add an unfinished restore. An interrupted one is a fault, but no risk: the stores have the missing files."""
+    if left is None or left.running:
+        return replace(condition, restore=left)
+    text = f"files {condition.wanted.name}: their restore was interrupted, {describe_left(left)}"
+    hint = left.command or "run the same `threefold recover` command again"
+    faults = {**condition.faults, FilesProblemKind.RESTORE_INTERRUPTED: Reason(Protection.DEGRADED, text, hint)}
+    return replace(condition, faults=faults, restore=left)
+
+
+def describe_left(left: RestoreLeft) -> str:
+    if left.files is None:
+        return "with all old files to go"
+    return f"with {plural(left.files, 'file')} ({size(left.bytes or 0)}) to go"
+
+
 def _assess(wanted: WantedSet, seen: BeaconSeen, commits: Commits, now: datetime) -> SetCondition:
     (beacon, certain), agent = seen, f"the files agent {wanted.standby}"
     if commits.agents is None:
@@ -120,7 +138,7 @@ def _assess(wanted: WantedSet, seen: BeaconSeen, commits: Commits, now: datetime
         text = f"files {wanted.name}: {agent} runs with other settings, and does not store them"
         reason = Reason(Protection.UNPROTECTED, text, f"give the agent on {beacon.host} these settings, and restart it")
         return SetCondition(wanted, True, {FilesProblemKind.FAILING: reason})
-    return replace(_of_running(wanted, status, link, commits, now), host=beacon.host)
+    return with_restore(replace(_of_running(wanted, status, link, commits, now), host=beacon.host), status.restore)
 
 
 def _absent(standby: str, seen: BeaconSeen) -> Reason:

@@ -33,6 +33,7 @@ _ENDED: Final[dict[str, str]] = {
     FilesProblemKind.BUSY_FILE: "large files no longer change all the time",
     FilesProblemKind.ROWS_WITHOUT_FILES: "the agent no longer reports rows without their files",
     FilesProblemKind.LOOKUP_FAILS: "the agent no longer reports a failing lookup of their rows",
+    FilesProblemKind.RESTORE_INTERRUPTED: "their restore is no longer interrupted",
     FilesProblemKind.FAILING: "the agent stores them again",
 }
 

@@ -27,6 +27,7 @@ def set_json(condition: SetCondition) -> dict[str, Any]:
         "rpo_seconds": condition.rpo_s,
         **{name: status.get(name) for name in ("files", "bytes", "pending_files", "pending_bytes", "pending_paths")},
         **{name: status.get(name, ()) for name in ("accepted", "notes")},
+        "restore": condition.restore and asdict(condition.restore),
         "reasons": [
             {"kind": str(kind), "text": each.text, "hint": each.hint} for kind, each in condition.faults.items()
         ],

@@ -10,7 +10,7 @@ from enum import StrEnum
 from typing import Final
 
 from threefold.engine.health.beacon import StoreLine
-from threefold.engine.health.files_condition import Cause, SetCondition
+from threefold.engine.health.files_condition import Cause, SetCondition, describe_left
 from threefold.engine.health.protection import Assessment, Protection, Reason, StoreSeen
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.words import duration, moment, plural, size
@@ -101,9 +101,14 @@ def protected_text(status: ProtectionStatus) -> str:
 
 
 def files_remarks(status: ProtectionStatus) -> list[str]:
-    """List what is no reason in the state: the accepted gaps, what was not checked, and the agents' advice."""
+    """List what is no reason in the state: running restores, accepted gaps, what was not checked, and advice."""
+    restores = (
+        f"The files of {each.wanted.name} are being restored, newest first, {describe_left(each.restore)}."
+        for each in status.files
+        if each.restore and each.restore.running
+    )
     notes = (f"{each.wanted.name}: {note}" for each in status.files if each.status for note in each.status.notes)
-    return [*accepted_lines(status), *status.files_notes, *notes]
+    return [*restores, *accepted_lines(status), *status.files_notes, *notes]
 
 
 def accepted_lines(status: ProtectionStatus) -> list[str]:

@@ -1,0 +1,79 @@
+"""Tells the agent which stored files a restore has yet to bring into the set (later_record.py).
+
+Such a file is *awaited*: it is missing, but not deleted, and so stays the current version in the stores. A second
+recovery gives it, and prune keeps it. A path stops being awaited when the restore has placed it, or when the agent has
+stored a version that the application wrote there. From then on, a missing file is a deleted one.
+
+A placed file that is still as the restore left it has its content in the stores already. The agent reads it only after
+the restore has ended, so that commits wait only for the application's own changes.
+"""
+
+from __future__ import annotations
+
+import threading
+
+from threefold.engine.files.folder import Folder
+from threefold.engine.files.later_record import Mark, Marks, fingerprint, read_marks, read_state, restore_left
+from threefold.engine.files.source import Stat
+from threefold.engine.files.stored import StoredFiles
+from threefold.engine.health.files_beacon import RestoreLeft
+from threefold.storage.files.version import Kind
+
+
+class AwaitedFiles:
+    """The view of one run of the agent, on the line ``line``. The methods block, and may run in several threads.
+
+    ``left``: the state of the restore at the last look; None without a restore.
+    """
+
+    def __init__(self, folder: Folder, stored: StoredFiles, line: int) -> None:
+        self.left: RestoreLeft | None = None
+        self._folder, self._stored, self._line = folder, stored, line
+        self._marks: Marks | None = None  # of the restore that the last review has found
+        self._last_run = 0  # before the recovery
+        self._has_seen_restore = False
+        self._lock = threading.Lock()
+
+    def close(self) -> None:
+        with self._lock:
+            if self._marks is not None:
+                self._marks.close()
+            self._marks = None
+
+    def review(self) -> None:
+        """Find out whether a restore is unfinished. The answer holds until the next scan of the whole set."""
+        state, self.left = read_state(self._folder.root), restore_left(self._folder.root)
+        with self._lock:
+            if self._marks is not None:
+                self._marks.close()
+            self._marks, self._last_run = (read_marks(self._folder.root), state.run) if state else (None, 0)
+            self._has_seen_restore |= state is not None
+
+    def needs_review(self) -> bool:
+        """Update ``left``, and return whether a restore has begun or ended since the last review."""
+        self.left = restore_left(self._folder.root)
+        return (self.left is None) != (self._marks is None)
+
+    def keeps(self, path: bytes) -> bool:
+        """Whether a path that was found absent must not count as deleted."""
+        if not self._has_seen_restore or self._folder.excluded(path):
+            return False
+        # The restore marks a path after it has placed it, so the path may have arrived since it was found absent.
+        return self._is_awaited(path) or any(self._folder.walk(path, deep=False))
+
+    def is_as_restored(self, path: bytes, found: Stat) -> bool:
+        """Whether a file has the stored version's content, because it is unchanged since the restore has placed it."""
+        if self._marks is None or found.kind is Kind.FOLDER:
+            return False
+        version = self._stored.current(path)
+        if version is None or not self._stored.is_trusted(version):
+            return False
+        with self._lock:
+            return self._marks is not None and fingerprint(version, found.inode, found.ctime_ns) in self._marks
+
+    def _is_awaited(self, path: bytes) -> bool:
+        version = self._stored.current(path)
+        with self._lock:
+            if self._marks is None or version is None or (version.line == self._line and version.run > self._last_run):
+                return False
+            return Mark.PLACED.of(path) not in self._marks

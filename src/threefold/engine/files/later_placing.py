@@ -1,0 +1,224 @@
+"""Moves complete files from the staging folder to their paths, while the application uses the set.
+
+A move is one rename that replaces nothing. So a file of the application always stays, and a staged file is either still
+in the staging folder or has had its place. Its `staged_mark` is on the disk before the move, and so each file is placed
+at most once, also after a crash: one that the application has deleted or renamed since does not come back.
+
+A missing folder is created again, even if the application has removed it. An application removes a folder that looks
+empty, so that says nothing about the files that were still to come.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import os
+import stat
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from threefold.engine.files import restore_disk as disk
+from threefold.engine.files.later_record import OPEN_FOLDER, Mark, RecordWriter, fingerprint, staged_mark
+from threefold.engine.files.owners import Owners
+from threefold.engine.files.restore_attributes import AttributeWriter
+from threefold.engine.files.restore_result import Listing, Restored
+from threefold.engine.files.source import LATER_STAGING
+from threefold.kernel.errors import Unavailable
+from threefold.storage.files.version import Version
+
+_RENAME_NOREPLACE: Final = 1
+_renameat2: Final = getattr(ctypes.CDLL(None, use_errno=True), "renameat2", None)
+_NEW_FOLDER: Final = b"folder"  # in the staging folder
+_ATTEMPTS: Final = 3  # the application can remove a folder between its creation and the move
+_BLOCKED: Final = "a file or a link is in the place of its folder"
+_APPLICATIONS_OWN: Final = "the application has written this path since, and its version was kept"
+
+
+def staged_name(path: bytes) -> bytes:
+    """The name of a file in the staging folder, which has no subfolders."""
+    return Mark.PLACED.of(path).hex().encode()
+
+
+def staging_lost() -> Unavailable:
+    return Unavailable(f"another process has deleted files in {LATER_STAGING.decode()}", hint="leave that folder alone")
+
+
+class Placer:
+    """Places files and folders. The methods block, and raise OSError for a fault of the whole disk or of the record.
+
+    ``staging``: the descriptor of that folder. ``folder_version`` returns the version for the folder at a path.
+    ``recreated``: the folders that the application had removed or renamed.
+    """
+
+    def __init__(
+        self,
+        record: RecordWriter,
+        staging: int,
+        folder_version: Callable[[bytes], Version],
+        owners: Owners,
+        result: Restored,
+    ) -> None:
+        self.recreated = Listing()
+        self._staged_mark = partial(staged_mark, staging=record.state.staging if record.state else 0)
+        self._record, self._staging, self._folder_version = record, staging, folder_version
+        self._owners, self._result, self._attributes = owners, result, AttributeWriter(result)
+
+    def is_placed(self, version: Version) -> bool:
+        """Whether a file needs no further work. This completes the marks that an interruption has left out."""
+        marks, path = self._record.marks, version.path
+        if self._staged_mark(path) not in marks:
+            return Mark.PLACED.of(path) in marks
+        if self.is_staged(path):
+            return False
+        if Mark.PLACED.of(path) not in marks:
+            self._record.add([Mark.PLACED.of(path)])
+        return True
+
+    def is_staged(self, path: bytes) -> bool:
+        """Whether the staging folder has a file. One with a second name has had its place (`_move`)."""
+        found = disk.status_of(self._staging, staged_name(path))
+        return found is not None and found.st_nlink == 1
+
+    def unstaged(self, batch: Sequence[Version]) -> list[Version]:
+        """The files that have to be staged. A copy without the mark is deleted: the disk may lack its content."""
+        unmarked = [each for each in batch if self._staged_mark(each.path) not in self._record.marks]
+        for each in unmarked:
+            self._discard(each.path)
+        return unmarked
+
+    def place_files(self, staged: Sequence[Version]) -> list[Version]:
+        """Move files that are complete on the disk. Returns those that need no further work."""
+        self._record.add((self._staged_mark(each.path) for each in staged), sync=True)
+        return [each for each in staged if self._attempt(self._place_file, each)]
+
+    def leave_to_application(self, path: bytes) -> None:
+        """Give up a file whose path the application has used."""
+        self._result.conflicts.add(path, _APPLICATIONS_OWN)
+        self._record.add([self._staged_mark(path), Mark.PLACED.of(path)])
+        self._discard(path)
+
+    def _discard(self, path: bytes) -> None:
+        with suppress(FileNotFoundError):
+            os.unlink(staged_name(path), dir_fd=self._staging)
+
+    def place_folder(self, version: Version) -> None:
+        """Create a folder, unless it has had its place."""
+        if Mark.PLACED.of(version.path) not in self._record.marks:
+            self._attempt(lambda each: os.close(self._open_folder(each.path)), version)
+
+    def finish_folder(self, version: Version) -> None:
+        """Take away the rights that a read-only folder needed for its files, unless its mode has changed since."""
+        with suppress(OSError), disk.Folders(self._record.top) as folders:
+            if stat.S_IMODE(os.fstat(folder := folders.open(version.path)).st_mode) == version.mode | stat.S_IRWXU:
+                os.fchmod(folder, version.mode)
+
+    def _attempt(self, work: Callable[[Version], None], version: Version) -> bool:
+        """Returns whether it has succeeded. A failure is listed in the result."""
+        reason = "the application keeps removing its folder"
+        for _ in range(_ATTEMPTS):
+            try:
+                work(version)
+            except FileNotFoundError:
+                continue
+            except OSError as error:
+                if error.errno in {errno.EIO, errno.ENOSPC, errno.EDQUOT}:
+                    raise
+                reason = (
+                    _BLOCKED if error.errno in {errno.ENOTDIR, errno.ELOOP} else f"cannot write it: {error.strerror}"
+                )
+                break
+            return True
+        self._result.failed.add(version.path, reason)
+        self._result.unwritable += 1
+        return False
+
+    def _place_file(self, version: Version) -> None:
+        if (written := disk.status_of(self._staging, staged_name(version.path))) is None:
+            raise staging_lost()
+        parent, _, name = version.path.rpartition(b"/")
+        folder = self._open_folder(parent)
+        try:
+            _move(self._staging, staged_name(version.path), folder, name)
+            found = disk.status_of(folder, name)
+        except FileExistsError:
+            self.leave_to_application(version.path)
+            return
+        finally:
+            os.close(folder)
+        marks = [Mark.PLACED.of(version.path)]
+        if found is not None and _without_ctime(found) == _without_ctime(written):
+            marks.append(fingerprint(version, found.st_ino, found.st_ctime_ns))
+        self._record.add(marks)
+        self._result.written += 1
+
+    def _open_folder(self, path: bytes) -> int:
+        """Open a folder without following a link, and create what is missing. The caller closes it."""
+        folder, walked = os.dup(self._record.top), b""
+        for name in filter(None, path.split(b"/")):
+            walked = walked + b"/" + name if walked else name
+            try:
+                inner = self._open_child(folder, name, walked)
+            finally:
+                os.close(folder)
+            folder = inner
+        return folder
+
+    def _open_child(self, parent: int, name: bytes, path: bytes) -> int:
+        marks = self._record.marks
+        was_placed = Mark.PLACED.of(path) in marks
+        try:
+            folder = os.open(name, OPEN_FOLDER, dir_fd=parent)
+        except FileNotFoundError:
+            with suppress(FileExistsError):
+                self._create_folder(parent, name, path)
+                if was_placed:
+                    self.recreated.add(path)
+            folder = os.open(name, OPEN_FOLDER, dir_fd=parent)
+        try:
+            if not was_placed and Mark.UNOWNED.of(path) in marks:
+                self._apply_attributes(folder, path)
+            if not was_placed:
+                self._record.add([Mark.PLACED.of(path)])
+        except OSError:
+            os.close(folder)
+            raise
+        return folder
+
+    def _create_folder(self, parent: int, name: bytes, path: bytes) -> None:
+        """The folder appears with its owner and mode, so that the application can write to it at once."""
+        with suppress(FileExistsError):
+            os.mkdir(_NEW_FOLDER, 0o700, dir_fd=self._staging)
+        with disk.Folders(self._staging) as folders:
+            self._apply_attributes(folders.open(_NEW_FOLDER), path)
+        if not _rename_without_replacing(self._staging, _NEW_FOLDER, parent, name):
+            os.mkdir(name, 0o700, dir_fd=parent)
+            with disk.Folders(parent) as folders:
+                self._apply_attributes(folders.open(name), path)
+
+    def _apply_attributes(self, folder: int, path: bytes) -> None:
+        wanted = self._owners.attributes(self._folder_version(path))
+        self._attributes.apply(folder, wanted._replace(mode=wanted.mode | stat.S_IRWXU), path)
+
+
+def _without_ctime(found: os.stat_result) -> tuple[int, ...]:
+    return found.st_ino, found.st_size, found.st_mtime_ns, found.st_mode, found.st_uid, found.st_gid
+
+
+def _move(source: int, staged: bytes, folder: int, name: bytes) -> None:
+    """Raises FileExistsError if the name is taken. A file system without such a rename, as NFS, needs two steps."""
+    if not _rename_without_replacing(source, staged, folder, name):
+        os.link(staged, name, src_dir_fd=source, dst_dir_fd=folder, follow_symlinks=False)
+        os.unlink(staged, dir_fd=source)
+
+
+def _rename_without_replacing(source: int, old: bytes, folder: int, new: bytes) -> bool:
+    """Returns False if the system or the file system cannot do that. Raises OSError."""
+    if _renameat2 is None:
+        return False
+    if _renameat2(source, old, folder, new, _RENAME_NOREPLACE) == 0:
+        return True
+    if (number := ctypes.get_errno()) in {errno.EINVAL, errno.ENOSYS}:
+        return False
+    raise OSError(number, os.strerror(number))

@@ -1,0 +1,259 @@
+"""Restores a set into a folder that the application already uses, the newest files first.
+
+`begin` creates the record (later_record.py), after which the application and the agent may start. `fill` then takes the
+files in batches, and for each batch does this:
+
+1. It restores the files into a private staging folder in the set's root, and writes them to the disk.
+2. It reads what the agent has stored since. A path that the application has written is given up, even if the
+   application has deleted it again.
+3. It moves the other files to their paths (later_placing.py).
+
+After an interruption, the same calls continue. The record stays until the caller removes it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import stat
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, suppress
+from dataclasses import replace
+from functools import partial
+from itertools import chain, islice
+from typing import Final, TypeVar
+
+from threefold.engine.files.holes import FileNamer, space_of
+from threefold.engine.files.later_placing import Placer, staged_name, staging_lost
+from threefold.engine.files.later_queue import Queue
+from threefold.engine.files.later_record import OPEN_FOLDER, Mark, RecordWriter, State
+from threefold.engine.files.owners import OwnerRule, Owners, default_rule
+from threefold.engine.files.restore import Existing, restore_files, sync_files
+from threefold.engine.files.restore_disk import status_of
+from threefold.engine.files.restore_result import Listing, Restored
+from threefold.engine.files.restore_room import free_bytes
+from threefold.engine.files.source import LATER_STAGING, excluding
+from threefold.engine.files.sweep import entries_below
+from threefold.kernel.errors import Refused
+from threefold.kernel.progress import NoProgress, Progress
+from threefold.kernel.words import plural
+from threefold.storage.files.catalogue import Catalogue
+from threefold.storage.files.choice import Chosen, Moment, Why
+from threefold.storage.files.version import Flag, Kind, Version, is_safe
+
+T = TypeVar("T")
+_BATCH_FILES: Final = (100, 4000)  # it grows, so that the newest files arrive soon, and the others in large reads
+_BATCH_BYTES: Final = 256 * 2**20
+_EARLY_FOLDERS: Final = 1000  # the outermost ones precede all files, because the application may expect them
+_MAX_RESERVE_BYTES: Final = 2**30  # or a twentieth of the free space: the application and its database need room
+
+
+def begin(record: RecordWriter, state: State) -> None:
+    """Complete a new record, or continue that of the same recovery. Blocks. Raises OSError, Refused.
+
+    What a new record finds in the folder belongs to the sets inside it, which are restored already.
+    """
+    if record.state is None:
+        entries = (each for each in entries_below(bytes(record.root), b"", excluding(())) if each.path)
+        record.add((Mark.UNOWNED if each.kind is Kind.FOLDER else Mark.PLACED).of(each.path) for each in entries)
+    elif record.state.data_dir not in {"", state.data_dir}:
+        raise Refused(
+            f"{record.root} is being restored for the database in {record.state.data_dir}",
+            hint="continue that recovery, or move the folder away",
+        )
+    record.save(replace(record.state, command=state.command) if record.state and record.state.data_dir else state)
+
+
+async def fill(
+    record: RecordWriter, catalogue: Catalogue, moment: Moment, progress: Progress, *, owners: str | None
+) -> tuple[Restored, list[str]]:
+    """Restore what is left. Returns the result, and notes for the user. Raises OSError, and as `restore_files`."""
+    clock, name = catalogue.stores.clock, catalogue.stores.name
+    began = clock.monotonic()
+    with ExitStack() as stack:
+        staging = await _in_thread(partial(_open_staging, record))
+        stack.callback(os.close, staging)
+        rule = OwnerRule(owners) if owners else await _in_thread(partial(default_rule, catalogue, record.root))
+        filling = _Filling(record, catalogue, moment, staging, stack.enter_context(closing(Queue())), rule)
+        progress.step("files-compare", f"{name}: finding the files to restore", unit="files")
+        await filling.plan(progress)
+        progress.step("files-restore", f"{name}: restoring the files, newest first", total=filling.bytes_left)
+        await filling.run(progress)
+    if filling.files_left > filling.result.failed.count:
+        raise staging_lost()
+    await sync_files(record.root)
+    filling.result.seconds = round(clock.monotonic() - began, 3)
+    return filling.result, _recreated_notes(filling.placer.recreated)
+
+
+def _open_staging(record: RecordWriter) -> int:
+    """A new staging folder gets a new number, so that the files of a deleted one do not count as placed."""
+    if status_of(record.top, LATER_STAGING) is None:
+        state = record.state or State()
+        record.save(replace(state, staging=state.staging + 1))
+        os.mkdir(LATER_STAGING, 0o700, dir_fd=record.top)
+    return os.open(LATER_STAGING, OPEN_FOLDER, dir_fd=record.top)
+
+
+class _Filling:
+    """One run of the restore. ``files_left`` and ``bytes_left`` include the files that have failed."""
+
+    def __init__(
+        self, record: RecordWriter, catalogue: Catalogue, moment: Moment, staging: int, queue: Queue, rule: OwnerRule
+    ) -> None:
+        self.result, self.files_left, self.bytes_left = Restored(), 0, 0
+        self._record, self._catalogue, self._moment, self._queue, self._rule = record, catalogue, moment, queue, rule
+        self._state = record.state or State()
+        self._owners = Owners(lambda: rule)
+        self.placer = Placer(record, staging, queue.folder, self._owners, self.result)
+        self._namer = FileNamer(catalogue.stores.keyring)
+        self._reserve = min(_MAX_RESERVE_BYTES, (free_bytes(staging) or 0) // 20)
+
+    async def plan(self, progress: Progress) -> None:
+        chosen = self._catalogue.select(self._moment)
+        while count := await _in_thread(partial(self._enqueue, chosen)):
+            progress.advance(count)
+        await _in_thread(self._save_progress)
+
+    def _enqueue(self, chosen: Iterator[Chosen]) -> int:
+        """Take the next versions into the queue, and return their number."""
+        taken = list(islice(chosen, _BATCH_FILES[1]))
+        for version, why in taken:
+            if not is_safe(version.path):
+                self.result.failed.add(version.path, "its name leads outside the folder")
+                continue
+            _count(version, why, self.result)
+            if version.kind is Kind.FOLDER:
+                self._queue.add(version, why)
+            elif self.placer.is_placed(version):
+                self.result.unchanged += 1
+            else:
+                self._queue.add(version, why)
+                self.files_left, self.bytes_left = self.files_left + 1, self.bytes_left + version.size
+        return len(taken)
+
+    async def run(self, progress: Progress) -> None:
+        await self._for_folders(self.placer.place_folder, islice(self._queue.folders(), _EARLY_FOLDERS))
+        for batch in self._queue.batches(*_BATCH_FILES, _BATCH_BYTES):
+            staged = await self._stage(self._fitting(batch))
+            await self._catalogue.refresh()
+            await _in_thread(partial(self._place, staged))
+            progress.advance(sum(each.size for each in batch))
+        await self._for_folders(self.placer.place_folder, self._queue.folders())
+        read_only = (each for each in self._queue.folders() if each.mode & stat.S_IRWXU != stat.S_IRWXU)
+        if not self.result.failed.count:
+            await self._for_folders(self.placer.finish_folder, read_only)
+        _add_accounts(self.result, Restored(unknown_owners=[*self._owners.unknown], renumbered=self._owners.renumbered))
+
+    async def _for_folders(self, work: Callable[[Version], None], folders: Iterator[Version]) -> None:
+        while await _in_thread(lambda: list(map(work, islice(folders, _EARLY_FOLDERS)))):
+            pass
+
+    def _fitting(self, batch: Sequence[Version]) -> list[Version]:
+        """The files that leave the reserve free. The others are listed as failed."""
+        if (free := free_bytes(self._record.top)) is None:
+            return list(batch)
+        fitting = []
+        for each in batch:
+            needed = space_of(each, self._namer)
+            if needed <= free - self._reserve or self.placer.is_staged(each.path):
+                fitting.append(each)
+                free -= needed
+            else:
+                self.result.failed.add(each.path, "the disk has no room left for it")
+                self.result.no_room += 1
+        return fitting
+
+    async def _stage(self, batch: Sequence[Version]) -> list[Version]:
+        """Write files to the staging folder, and return the complete ones."""
+        paths = await _in_thread(lambda: {staged_name(each.path): each for each in self.placer.unstaged(batch)})
+        folder = Version(b"", kind=Kind.FOLDER, mode=0o700, uid=os.geteuid(), gid=os.getegid())
+        flat = [
+            folder._replace(flags=Flag.ATTRIBUTES_READ),
+            *(paths[name]._replace(path=name) for name in sorted(paths)),
+        ]
+        done = await restore_files(
+            self._catalogue.stores,
+            self._catalogue,
+            (Chosen(each, Why.CURRENT) for each in flat),
+            self._record.root / os.fsdecode(LATER_STAGING),
+            NoProgress(),
+            follow=False,
+            existing=Existing.RESUME,
+            owners=self._rule,
+            all_must_fit=False,
+        )
+        _add_staging(self.result, done, lambda name: paths[name].path if name in paths else name)
+        return await _in_thread(lambda: [each for each in batch if self.placer.is_staged(each.path)])
+
+    def _place(self, staged: Sequence[Version]) -> None:
+        wanted, done = [], []
+        for each in staged:
+            if self._was_written_since(each.path):
+                self.placer.leave_to_application(each.path)
+                done.append(each)
+            else:
+                wanted.append(each)
+        for each in chain(done, self.placer.place_files(wanted)):
+            self.files_left, self.bytes_left = self.files_left - 1, self.bytes_left - each.size
+        self._save_progress()
+
+    def _was_written_since(self, path: bytes) -> bool:
+        """Whether an agent of the recovered database has stored content at this path.
+
+        An agent of the old primary may have run since the recovery too, but on a line that is older than that.
+        """
+        branches = self._catalogue.summary.branches
+        lines = {line for line, branch in branches.items() if branch.first_run > self._state.run}
+        return bool(lines) and any(each.kind and each.line in lines for each in self._catalogue.versions(path))
+
+    def _save_progress(self) -> None:
+        self._record.save(replace(self._state, files=self.files_left, bytes=self.bytes_left))
+
+
+async def _in_thread(work: Callable[[], T]) -> T:
+    """Run blocking work. A cancellation waits for it, because the caller then closes the descriptors that it uses."""
+    task = asyncio.ensure_future(asyncio.to_thread(work))
+    try:
+        return await asyncio.shield(task)
+    finally:
+        while not task.done():
+            with suppress(asyncio.CancelledError):
+                await asyncio.wait([task])
+
+
+def _count(version: Version, why: Why, result: Restored) -> None:
+    result.folders += version.kind is Kind.FOLDER
+    result.links += version.kind is Kind.LINK
+    if version.kind is Kind.FILE:
+        result.files, result.size = result.files + 1, result.size + version.size
+        result.newest_us = max(result.newest_us, version.changed_us)
+    if why is not Why.CURRENT and version.kind is not Kind.FOLDER:
+        result.extra.setdefault(why, Listing()).add(version.path)
+
+
+def _add_staging(result: Restored, done: Restored, path_of: Callable[[bytes], bytes]) -> None:
+    """Add the result of one batch, with the files' own paths in the place of their staged names."""
+    for total, part in ((result.failed, done.failed), (result.without_attributes, done.without_attributes)):
+        for name, reason in part.first:
+            total.add(path_of(name), reason)
+        total.count += part.count - len(part.first)
+    result.fetched += done.fetched
+    result.wrong_owners += done.wrong_owners
+    result.without_set_id += done.without_set_id
+    result.no_room += done.no_room
+    result.unwritable += done.unwritable
+    _add_accounts(result, done)
+
+
+def _add_accounts(result: Restored, done: Restored) -> None:
+    result.unknown_owners = sorted({*result.unknown_owners, *done.unknown_owners})
+    result.renumbered = list(dict.fromkeys((*result.renumbered, *done.renumbered)))
+
+
+def _recreated_notes(folders: Listing) -> list[str]:
+    note = (
+        f"the application removed or renamed {plural(folders.count, 'folder')} that still lacked files; "
+        f"those files are at their old paths: {folders.names()}"
+    )
+    return [note] if folders.count else []
