@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import shlex
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -18,6 +18,7 @@ from threefold.assembly.bootstrap.recovery_sheet import COMPOSE_UP, IN_COMPOSE_H
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.up_lock import is_free
 from threefold.assembly.settings.sections import Settings
+from threefold.cli.recover.later import reading_outlines
 from threefold.cli.shared.words import moment
 from threefold.engine.files.hold import Hold, hold_file, read_hold, restored_to, write_hold
 from threefold.engine.files.restore_result import unstored_lines
@@ -49,6 +50,7 @@ class FilesOutcome:
                 "into": each.into,
                 "original": each.original or None,
                 "complete": each.complete,
+                "follows": each.follows,
                 "error": each.error.message if each.error else None,
                 "incomplete": each.incomplete or None,
                 "no_longer_protected": each.retired or None,
@@ -116,22 +118,36 @@ class FilesOutcome:
 
 @asynccontextmanager
 async def files_recovery(
-    parts: Components, request: FilesRequest, only: str | None
-) -> AsyncIterator[Callable[[Progress], Awaitable[FilesOutcome]]]:
+    parts: Components, request: FilesRequest, only: str | None, *, later: bool = False
+) -> AsyncIterator[Callable[[Progress, Callable[[FilesOutcome], None]], Awaitable[FilesOutcome]]]:
     """Yields the function that recovers the files. It raises no error, which would hide the database's recovery.
 
-    The sets are listed in the background, so that a system without files does not wait for that.
+    The sets are listed in the background, so that a system without files does not wait for that. ``later``: large
+    sets follow the application's start. The function's second argument is called before the sets that follow.
     """
     stores = only_store(parts.stores, only)
     listing = asyncio.create_task(stored_sets(stores, parts.clock))
 
-    async def run(progress: Progress) -> FilesOutcome:
+    async def run(progress: Progress, on_start: Callable[[FilesOutcome], None]) -> FilesOutcome:
         clock, began = parts.clock, parts.clock.monotonic()
+
+        async def before_later(sets: list[RecoveredSet]) -> None:
+            if later or any(each.follows for each in sets):
+                held = await asyncio.to_thread(_update_holds, parts.settings, request.data_dir, sets)
+                on_start(FilesOutcome(sets, seconds=round(clock.monotonic() - began, 3), held=held))
+
         try:
             names = await (stored_sets(stores, clock) if listing.done() and listing.exception() else listing)
             wanted = _with_settings(request, parts.settings)
             sets = await recover_files(
-                wanted, names, stores=stores, keyring=parts.keyring, clock=clock, progress=progress
+                wanted,
+                names,
+                stores=stores,
+                keyring=parts.keyring,
+                clock=clock,
+                progress=progress,
+                outlines=outlines,
+                before_later=before_later,
             )
             held = await asyncio.to_thread(_update_holds, parts.settings, request.data_dir, sets)
         except ThreefoldError as error:
@@ -141,7 +157,8 @@ async def files_recovery(
         return FilesOutcome(sets, seconds=round(clock.monotonic() - began, 3), held=held)
 
     try:
-        yield run
+        async with reading_outlines(parts, stores) if later else nullcontext() as outlines:
+            yield run
     finally:
         await cancel_and_wait(listing)
 
@@ -189,6 +206,8 @@ def _update_holds(settings: Settings, data_dir: Path, sets: Sequence[RecoveredSe
                 continue
             if each.into is None and (each.added_later or isinstance(each.error, NotFound)):
                 file.unlink()
+            elif each.follows and not each.error:
+                write_hold(file, replace(hold, follows=True))
             elif each.into and each.written and (refusal := restored_to(file, hold, each.into)):
                 held.append(refusal)
     return held
@@ -222,6 +241,8 @@ def _set_lines(found: RecoveredSet) -> list[str]:
             f"  for its newest files:  threefold files restore {found.name} --into DIR",
         ]
     done, where = found.restored, f"[bold]{escape(shown_path(str(found.into)))}[/]"
+    if found.follows:
+        return [f"{where} is ready for the files of {found.name}."]
     doubts = [f"  [yellow]{escape(line)}[/]" for line in found.doubts.notes]
     if done is None:
         return [f"{where} contains the files of {found.name}, from the earlier run.", *doubts]

@@ -84,6 +84,14 @@ class RecoverOptions(KeyOptions, work="run:recover"):
         ),
     ] = None
     no_files: Annotated[bool, typer.Option("--no-files", help="Recover only the database.")] = False
+    files_later: Annotated[
+        bool,
+        typer.Option(
+            "--files-later",
+            help="With --start and --production: restore the database, keys and small sets, say that the application "
+            "can start, and then restore the large sets, newest files first.",
+        ),
+    ] = False
     from_store: Annotated[str | None, typer.Option("--from", help="Read this store only.", metavar="STORE")] = None
     snapshot: Annotated[str | None, typer.Option(help="Start from this snapshot instead of the best one.")] = None
     start: Annotated[bool, typer.Option("--start", help="Start PostgreSQL and promote it.")] = False

@@ -19,7 +19,9 @@ from threefold.cli.recover import managed
 from threefold.cli.recover.admission import why_closed
 from threefold.cli.recover.boot import Boot, check_place, present_boot, start_at_boot, start_of_copy
 from threefold.cli.recover.bootstrap import private_server
+from threefold.cli.recover.early_start import EarlyStart, Report
 from threefold.cli.recover.files import FilesOutcome, files_recovery, hold_sets
+from threefold.cli.recover.later import check_later, continuing_command
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.protection_steps import protection_steps
 from threefold.cli.recover.result import facts, sentence, table
@@ -27,7 +29,6 @@ from threefold.cli.shared.output import Terminal
 from threefold.engine.files.hold import on_lines
 from threefold.engine.recover.files.file_sets import FilesRequest, Reuse, only_files_remain
 from threefold.engine.recover.folder.destination import read_marker
-from threefold.engine.recover.folder.running_mark import present
 from threefold.engine.recover.machine.first_checks import sole_recovery
 from threefold.engine.recover.plan.targets import Latest, parse_target
 from threefold.engine.recover.request import RecoveryRequest, RecoveryResult, ServerOptions
@@ -59,6 +60,8 @@ def _check_only(given: RecoverOptions) -> None:
 def _check_exclusive_options(given: RecoverOptions) -> None:
     if given.only:
         _check_only(given)
+    if given.files_later:
+        check_later(given)
     if given.no_files and given.files_into:
         raise BadInput("--no-files and --files-into exclude each other", hint="remove one of them")
     if given.isolated and given.production:
@@ -92,6 +95,7 @@ async def recover(given: RecoverOptions) -> None:
     no_files = given.no_files or (bool(as_method or given.only) and not given.files_into)
     reuse = Reuse({each.name: each.exclude for each in settings.files}, settings.folder) if given.reuse else None
     wanted = FilesRequest(folder, given.files_into, given.production, reuse=reuse, owners=given.owners)
+    wanted = replace(wanted, command=continuing_command(given, folder))
     wanted.check()
     keep_large_blocks()
     if not no_files and only_files_remain(folder, target, reuse=given.reuse):
@@ -99,14 +103,16 @@ async def recover(given: RecoverOptions) -> None:
         return
     reused = given.reuse and _has_database(folder)
     check_place(given, folder)
-    async with given.open("recover") as parts, files_recovery(parts, wanted, given.from_store) as recover_files:
+    async with (
+        given.open("recover") as parts,
+        files_recovery(parts, wanted, given.from_store, later=given.files_later) as recover_files,
+    ):
         if given.only_if_lost:
             await refuse_during_switch(parts, folder)
-        # A drill on this machine gives way while the mark is present.
         with (
             sole_recovery(folder) as lock_folder,
             output.progress() as progress,
-            present("recover", system_id(parts)),
+            EarlyStart(given, system_id(parts), progress) as early,
             _server_options(given, parts, overrides) as start,
         ):
             request = RecoveryRequest(
@@ -140,25 +146,27 @@ async def recover(given: RecoverOptions) -> None:
             if recovery.server and not recovery.connections.isolated:
                 _point_settings_at(given, folder, progress)
             boot = await start_at_boot(given, recovery, parts.clock, progress, reused=reused)
-            files = FilesOutcome() if no_files else await recover_files(progress)
-    _print_result(given, recovery, files, boot, is_latest=isinstance(target, Latest), reused=reused)
+            report = partial(_report, given, recovery, boot=boot, is_latest=isinstance(target, Latest), reused=reused)
+            files = FilesOutcome() if no_files else await recover_files(progress, partial(early.announce, report))
+    if files.sets and isinstance(target, Latest):
+        output.note(_UNCONFIRMED)
+    early.print_result(report, files)
     files.raise_failure()
 
 
-def _print_result(
+def _report(
     given: RecoverOptions,
     recovery: RecoveryResult,
     files: FilesOutcome,
-    boot: Boot | None,
     *,
+    boot: Boot | None,
     is_latest: bool,
     reused: bool,
-) -> None:
-    output, settings, port = given.output, given.settings, given.port if given.start else None
+) -> Report:
+    settings, port = given.settings, given.port if given.start else None
     if files.sets:
         recovery = replace(recovery, seconds={**recovery.seconds, "files": files.seconds})
     if files.sets and is_latest:
-        output.note(_UNCONFIRMED)
         recovery = replace(recovery, notes=(*recovery.notes, _UNCONFIRMED))
     promote = f"The managed database's copy is read-only until: threefold source promote --port {port or 'PORT'}"
     has_other_rules = reused and boot and (boot.unit or "").startswith("postgresql@")  # those in /etc/postgresql
@@ -173,7 +181,7 @@ def _print_result(
     ]
     if boot and boot.by == "systemd":  # the protection has to start at boot, too
         steps = [f"{each} --service" if each.endswith("--admin postgres") else each for each in steps]
-    output.result(
+    return (
         {
             **facts(recovery),
             "admits_no_client": closed or None,
@@ -181,14 +189,16 @@ def _print_result(
             "boot": boot and boot.facts(),
             "next_steps": _plain(steps),
         },
-        table(recovery),
-        sentence(recovery, port, closed=closed, is_named=is_recovered(settings)),
-        *(boot.statements() if boot else start_of_copy(given, recovery)),
-        *_index_lines(recovery),
-        *_single_store_lines(given.from_store),
-        *(f"[yellow]Warning:[/] {escape(each)}" for each in recovery.notes if "may be missing" in each),
-        *(files.lines() or ["Files outside the database, such as attachments and keys, are not recovered."]),
-        *map(on_lines, steps),
+        [
+            table(recovery),
+            sentence(recovery, port, closed=closed, is_named=is_recovered(settings)),
+            *(boot.statements() if boot else start_of_copy(given, recovery)),
+            *_index_lines(recovery),
+            *_single_store_lines(given.from_store),
+            *(f"[yellow]Warning:[/] {escape(each)}" for each in recovery.notes if "may be missing" in each),
+            *(files.lines() or ["Files outside the database, such as attachments and keys, are not recovered."]),
+            *map(on_lines, steps),
+        ],
     )
 
 
@@ -250,13 +260,26 @@ def _server_options(
 
 async def _continue_files(given: RecoverOptions, wanted: FilesRequest) -> None:
     output, folder = given.output, wanted.data_dir.absolute()
-    async with given.open("recover") as parts, files_recovery(parts, wanted, given.from_store) as recover_files:
-        with sole_recovery(folder), output.progress() as progress, present("recover", system_id(parts)):
+    report = partial(_files_report, given, folder)
+    async with (
+        given.open("recover") as parts,
+        files_recovery(parts, wanted, given.from_store, later=given.files_later) as recover_files,
+    ):
+        with (
+            sole_recovery(folder),
+            output.progress() as progress,
+            EarlyStart(given, system_id(parts), progress) as early,
+        ):
             progress.note(f"{folder} contains a recovery whose files are unfinished: continuing with them")
-            files = await recover_files(progress)
+            files = await recover_files(progress, partial(early.announce, report))
+    early.print_result(report, files)
+    files.raise_failure()
+
+
+def _files_report(given: RecoverOptions, folder: Path, files: FilesOutcome) -> Report:
     boot = present_boot(given, folder) if given.production else None
     steps = [*boot.steps(), *protection_steps(given.settings, given.config, files)] if boot else []
-    output.result(
+    return (
         {
             "into": folder,
             "files_only": True,
@@ -264,12 +287,13 @@ async def _continue_files(given: RecoverOptions, wanted: FilesRequest) -> None:
             "boot": boot and boot.facts(),
             "next_steps": _plain(steps),
         },
-        f"[bold]{folder}[/] contains the database of the earlier run. It was neither changed nor started.",
-        *(boot.statements() if boot else []),
-        *files.lines(),
-        *map(on_lines, steps),
+        [
+            f"[bold]{folder}[/] contains the database of the earlier run. It was neither changed nor started.",
+            *(boot.statements() if boot else []),
+            *files.lines(),
+            *map(on_lines, steps),
+        ],
     )
-    files.raise_failure()
 
 
 def _parse_tablespace(text: str) -> tuple[int, Path]:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -23,12 +23,14 @@ from typing import Any, Final
 from threefold.engine.files.doubts import Doubts, doubts_of
 from threefold.engine.files.folder import followed_folders
 from threefold.engine.files.in_place import stored_as_folders
+from threefold.engine.files.later_record import remove_record
 from threefold.engine.files.mounts import mounted_within
 from threefold.engine.files.restore import Existing, Restored, restore_files
 from threefold.engine.files.retired import began_us, retired_sets
 from threefold.engine.files.source import excluding
 from threefold.engine.files.volumes import ends_with_container, is_volume
 from threefold.engine.recover.files.files_moment import parse_moment
+from threefold.engine.recover.files.later_sets import LaterSets, has_usable_root
 from threefold.engine.recover.folder.destination import (
     Destination,
     disk_errors,
@@ -78,6 +80,7 @@ class FilesRequest:
     configured_owners: Mapping[str, str | None] = field(default_factory=dict)  # the setting of each set
     settings: Path | None = None  # their folder
     follow: Mapping[str, Sequence[str]] = field(default_factory=dict)  # the setting of each set
+    command: str = ""  # continues the sets that follow the application's start
 
     @property
     def folder(self) -> Path:
@@ -91,6 +94,10 @@ class FilesRequest:
         if self.into and not existing_parent(self.into).is_dir():
             raise BadInput(f"{existing_parent(self.into)} is not a folder", hint="name a folder with --files-into")
 
+    def is_needed(self, name: str) -> bool:
+        """Whether the application may need a set on this machine. It uses no bucket's copy, and no retired set."""
+        return not self.configured or self.configured.get(name, "").startswith("/")
+
     def candidates(self, found: RecoveredSet) -> list[Path]:
         """A set's possible paths, the preferred one first."""
         wanted = self.production and not self.into and not found.retired and found.original.startswith("/")
@@ -103,7 +110,7 @@ class RecoveredSet:
 
     ``incomplete``: why the stores themselves may lack files of this moment. ``retired``: a sentence, if it is no longer
     protected. ``added_later``: its protection began after this moment, for which it has no files. ``unstored``: the
-    first paths that the agent had not stored.
+    first paths that the agent had not stored. ``follows``: its files are still to come, after the application's start.
     """
 
     name: str
@@ -118,6 +125,7 @@ class RecoveredSet:
     added_later: bool = False
     unstored: Sequence[Unstored] = ()
     doubts: Doubts = field(default_factory=Doubts)
+    follows: bool = False
 
     @property
     def complete(self) -> bool:
@@ -131,7 +139,7 @@ class RecoveredSet:
         mounted file, which can have its earlier content, or a part of the stored one.
         """
         if self.error or (done := self.restored) is None:
-            return self.error is None
+            return self.error is None and not self.follows
         return done.complete or (self.resumed and not done.failed.count and not done.kept_mounted)
 
 
@@ -154,32 +162,34 @@ async def recover_files(
     keyring: Keyring,
     clock: Clock,
     progress: Progress,
+    outlines: Mapping[str, Awaitable[Catalogue | None]] | None = None,
+    before_later: Callable[[list[RecoveredSet]], Awaitable[None]] | None = None,
 ) -> list[RecoveredSet]:
-    """Restore the ``stored`` and the configured sets, after `recover` with ``files``. Each has its own error."""
-    recovery = _FilesRecovery(request, progress, clock.now())
+    """Restore the ``stored`` and the configured sets, after `recover` with ``files``. Each has its own error.
+
+    ``outlines``: of the sets that may follow the application's start (later_sets.py). ``before_later`` gets the sets
+    that the application needs, when all of them are restored or can follow.
+    """
     sets = [RecoveredSet(name) for name in sorted({*request.configured, *stored})]
     if sets:
         progress.note("the database is recovered; its files follow")
+    first = [each for each in sets if outlines is None or request.is_needed(each.name)]
     async with AsyncExitStack() as stack:
-        ready = []
-        for each in sets:
-            set_stores = SetStores(stores, keyring, clock, each.name, note=progress.note)
+
+        async def read_catalogue(name: str) -> Catalogue:
+            progress.step("files-plan", f"{name}: reading the list of files", unit="objects")
+            set_stores = SetStores(stores, keyring, clock, name, note=progress.note)
+            return await stack.enter_async_context(open_catalogue(set_stores))
+
+        recovery = _FilesRecovery(request, progress, clock.now(), read_catalogue)
+        stack.callback(recovery.later.close)
+        await recovery.restore_all(first, outlines or {})
+        if before_later:
+            await before_later(first)
+        for each in first:
             with _keeping_error(each):
-                progress.step("files-plan", f"{each.name}: reading the list of files", unit="objects")
-                catalogue = await stack.enter_async_context(open_catalogue(set_stores))
-                if recovery.has_files(each, catalogue):
-                    ready.append((each, catalogue))
-        retired = retired_sets([catalogue for _, catalogue in ready], request.configured)
-        for each, catalogue in ready:  # each step is done for all sets, because one set may be inside another
-            each.retired = retired.get(each.name, "")
-            with _keeping_error(each):
-                recovery.take_path(each, catalogue)
-        for each, catalogue in ready:
-            with _keeping_error(each):
-                await recovery.set_aside(each, catalogue)
-        for each, catalogue in ready:
-            with _keeping_error(each):
-                await recovery.restore(each, catalogue.stores, catalogue)
+                await recovery.fill(each)
+        await recovery.restore_all([each for each in sets if each not in first], {})
     if all(each.written for each in sets):
         recovery.finish(sets)
     return sets
@@ -197,16 +207,86 @@ class _FilesRecovery:
     """The marker has ``taken``, the set of each path that this recovery has taken, and the paths that are ``done``.
 
     ``occupied``: the taken paths whose differing files are not set aside yet. ``merged``: those that keep their other
-    files.
+    files. ``later``: those whose files follow the application's start.
     """
 
-    def __init__(self, request: FilesRequest, progress: Progress, now: datetime) -> None:
-        self._request, self._progress, self._now = request, progress, now
+    def __init__(
+        self, request: FilesRequest, progress: Progress, now: datetime, read: Callable[[str], Awaitable[Catalogue]]
+    ) -> None:
+        self._request, self._progress, self._now, self._read_catalogue = request, progress, now, read
         self._aside = aside_folder(request.data_dir, now) / "files"
         self._compared: set[str] = set()
         self._marker = read_marker(request.data_dir) or {}
-        self._record: dict[str, Any] = {"taken": {}, "done": [], "occupied": [], "merged": [], **self._marker["files"]}
+        empty: dict[str, Any] = {"taken": {}, "done": [], "occupied": [], "merged": [], "later": []}
+        self._record: dict[str, Any] = empty | self._marker["files"]
         self._moment = parse_moment(self._record["moment"])
+        self._catalogues: dict[str, Catalogue] = {}  # the whole ones
+        self.later = LaterSets(request.data_dir.resolve(), self._moment, request.command)
+
+    async def restore_all(
+        self, sets: Sequence[RecoveredSet], outlines: Mapping[str, Awaitable[Catalogue | None]]
+    ) -> None:
+        """Restore these sets, or prepare them for `fill`. Each step is done for all: one may be inside another."""
+        ready: dict[str, Catalogue] = {}
+        for each in sets:
+            with _keeping_error(each):
+                outline = await outlines[each.name] if each.name in outlines else None
+                is_usable = outline is not None and has_usable_root(outline, self._moment)
+                catalogue = outline if outline and is_usable else await self._catalogue(each)
+                if self.has_files(each, catalogue):
+                    ready[each.name] = catalogue
+        sets = [each for each in sets if each.name in ready]
+        retired = retired_sets(list(ready.values()), self._request.configured)
+        for each in sets:
+            each.retired = retired.get(each.name, "")
+            with _keeping_error(each):
+                self.take_path(each, ready[each.name])
+        self._choose_later(sets)
+        for step in (self.set_aside, self.restore):
+            for each in (each for each in sets if each.into and not each.follows and not each.error):
+                with _keeping_error(each):
+                    await step(each, await self._catalogue(each))
+        for each in sets:
+            if each.into and each.follows:
+                with _keeping_error(each):
+                    has_new_parent = self._has_new_parent(each.into)
+                    await self.later.begin(each.into, ready[each.name], self._owners(each))
+                    each.notes += _exposure(each.into) if has_new_parent else ()
+
+    async def _catalogue(self, found: RecoveredSet) -> Catalogue:
+        if found.name not in self._catalogues:
+            self._catalogues[found.name] = await self._read_catalogue(found.name)
+        return self._catalogues[found.name]
+
+    def _choose_later(self, sets: Sequence[RecoveredSet]) -> None:
+        """Decide which of the large sets follow. One that has begun to follow goes on, whatever the options are."""
+        record = self._record
+        large = [each for each in sets if each.into and each.name not in self._catalogues]
+        for each in large:
+            path = str(each.into)
+            is_fresh = path == each.original and not each.resumed and path not in record["occupied"] + record["merged"]
+            if is_fresh and not any(Path(other.original) in Path(path).parents for other in large):
+                record["later"].append(path)
+                self._save(record)
+            elif path == each.original and path not in record["later"] + record["done"]:
+                self._progress.note(
+                    f"{each.name} is restored before the start: its path has files, or is in another set"
+                )
+        for each in sets:
+            each.follows = str(each.into) in record["later"] and str(each.into) not in record["done"]
+
+    async def fill(self, found: RecoveredSet) -> None:
+        """Restore a set that follows the application's start."""
+        if found.into is None or found.error or not found.follows:
+            return
+        catalogue = await self._catalogue(found)
+        found.restored, notes = await self.later.fill(found.into, catalogue, self._progress, self._owners(found))
+        found.follows, found.resumed = False, True
+        found.notes += notes
+        await self._conclude(found, found.restored, catalogue)
+
+    def _owners(self, found: RecoveredSet) -> str | None:
+        return self._request.owners or self._request.configured_owners.get(found.name)
 
     def has_files(self, found: RecoveredSet, catalogue: Catalogue) -> bool:
         """False for a set that was added later. Raises NotFound for any other without files at this moment."""
@@ -228,7 +308,8 @@ class _FilesRecovery:
         kind = Kind.FOLDER if root.version.path else root.version.kind
         taken = self._record["taken"]
         obstacles: list[str] = []
-        for path in self._request.candidates(found):
+        begun = [Path(path) for path in self._record["later"] if taken.get(path) == found.name]
+        for path in begun or self._request.candidates(found):
             found.resumed = taken.get(str(path)) == found.name
             why = "belongs to another set" if str(path) in taken else _obstacle(path, kind)
             if why in {_EXISTS, _NOT_EMPTY} and (reuse := self._request.reuse):
@@ -305,37 +386,47 @@ class _FilesRecovery:
         self._record["occupied"].remove(str(found.into))
         self._save(self._record)
 
-    async def restore(self, found: RecoveredSet, stores: SetStores, catalogue: Catalogue) -> None:
+    async def restore(self, found: RecoveredSet, catalogue: Catalogue) -> None:
         if found.into is None or found.error:
             return
         if str(found.into) in self._record["done"] and found.into.exists():
             found.doubts = await asyncio.to_thread(doubts_of, catalogue, self._moment)
+            await asyncio.to_thread(_remove_record, found.into)
             return
         if found.into.parent == self._request.folder:
             with disk_errors(found.into.parent):  # private, because a parent folder may have protected the original
                 found.into.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        in_a_set = any(str(each) in self._record["taken"] for each in found.into.parents)
-        new_parent = not in_a_set and not os.path.lexists(found.into.parent)  # noqa: ASYNC240 - one lookup
+        new_parent = self._has_new_parent(found.into)
         chosen = catalogue.select(self._moment)
         is_first_merge = str(found.into) in self._record["merged"] and not found.resumed
         existing = Existing.ADOPT if found.name in self._compared or is_first_merge else Existing.RESUME
         found.restored = await restore_files(
-            stores,
+            catalogue.stores,
             catalogue,
             chosen,
             found.into,
             self._progress,
             existing=existing,
             trusted_before_ns=microseconds(self._now) * 1000 if found.name in self._compared else 0,
-            owners=self._request.owners or self._request.configured_owners.get(found.name),
+            owners=self._owners(found),
             all_must_fit=False,
             links=self._links(found, found.into, catalogue),
         )
-        found.doubts = await asyncio.to_thread(doubts_of, catalogue, self._moment, restored=found.restored.files)
-        found.notes += [*found.restored.notes(has_option=True), *(_exposure(found.into) if new_parent else ())]
-        if found.written:
+        await self._conclude(found, found.restored, catalogue)
+        found.notes += _exposure(found.into) if new_parent else ()
+
+    async def _conclude(self, found: RecoveredSet, done: Restored, catalogue: Catalogue) -> None:
+        """A complete set needs no record of an unfinished restore, neither its own nor that of an earlier recovery."""
+        found.doubts = await asyncio.to_thread(doubts_of, catalogue, self._moment, restored=done.files)
+        found.notes += done.notes(has_option=True)
+        if found.into and found.written:
             self._record["done"].append(str(found.into))
             self._save(self._record)
+            await asyncio.to_thread(_remove_record, found.into)
+
+    def _has_new_parent(self, path: Path) -> bool:
+        in_a_set = any(str(each) in self._record["taken"] for each in path.parents)
+        return not in_a_set and not os.path.lexists(path.parent)
 
     def _links(self, found: RecoveredSet, root: Path, catalogue: Catalogue) -> frozenset[bytes]:
         """The followed links that the application's own folder still has. A restored link is not among them."""
@@ -359,6 +450,11 @@ class _FilesRecovery:
     def _save(self, record: Mapping[str, Any] | None) -> None:
         with disk_errors(self._request.data_dir):
             Destination(self._request.data_dir, {}).amend_marker(files=record)
+
+
+def _remove_record(root: Path) -> None:
+    with disk_errors(root):
+        remove_record(root)
 
 
 def _has_only(folder: Path, own: Sequence[bytes]) -> bool:

@@ -1,0 +1,67 @@
+"""The sets that `threefold recover --files-later` restores after the application has started.
+
+A set can follow the application if it is large, and goes to its original path, which was absent or empty. Any other set
+in the settings is restored first: the application may need a key at its start, and a folder with other files has to be
+compared with the whole list of files.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import stat
+from contextlib import ExitStack
+from pathlib import Path
+
+from threefold.engine.files import later_restore
+from threefold.engine.files.later_record import RecordWriter, State, read_state
+from threefold.engine.files.restore import Existing, Restored, restore_files
+from threefold.engine.recover.folder.destination import disk_errors
+from threefold.kernel.progress import NoProgress, Progress
+from threefold.storage.files.catalogue import Catalogue
+from threefold.storage.files.choice import Moment
+from threefold.storage.files.version import Kind
+
+
+def has_usable_root(outline: Catalogue, moment: Moment) -> bool:
+    """Whether the set is a folder at this moment, in which its owner can keep the record of a restore."""
+    root = next(outline.select(moment), None)
+    return root is not None and root.version.kind is Kind.FOLDER and root.version.mode & stat.S_IRWXU == stat.S_IRWXU
+
+
+class LaterSets:
+    """The open records of these sets. `threefold status` shows their restore as running until `close`."""
+
+    def __init__(self, data_dir: Path, moment: Moment, command: str) -> None:
+        self._data_dir, self._moment, self._command = data_dir, moment, command
+        self._records: dict[Path, RecordWriter] = {}
+        self._stack = ExitStack()
+
+    def close(self) -> None:
+        self._stack.close()
+
+    async def begin(self, root: Path, catalogue: Catalogue, owners: str | None) -> None:
+        """Create the set's folder with its owner and mode, and the record in it. ``catalogue`` can be an outline."""
+        if read_state(root) is None:
+            chosen = [next(catalogue.select(self._moment))]
+            await restore_files(
+                catalogue.stores,
+                catalogue,
+                chosen,
+                root,
+                NoProgress(),
+                existing=Existing.RESUME,
+                sync=False,
+                owners=owners,
+            )
+        with disk_errors(root):
+            record = self._records[root] = await asyncio.to_thread(lambda: RecordWriter(root.resolve()))
+            self._stack.callback(record.close)
+            state = State(str(self._data_dir), catalogue.summary.run, self._command)
+            await asyncio.to_thread(later_restore.begin, record, state)
+
+    async def fill(
+        self, root: Path, catalogue: Catalogue, progress: Progress, owners: str | None
+    ) -> tuple[Restored, list[str]]:
+        """Restore the files that are left. Returns the result and the notes."""
+        with disk_errors(root):
+            return await later_restore.fill(self._records[root], catalogue, self._moment, progress, owners=owners)
