@@ -35,6 +35,11 @@ _TITLE = "Recover the application"
 _SHUTDOWN_S = 10.0
 _INSTEAD = "for an earlier state, recover a copy or undo the change; to replace this server, stop it first"
 
+_LATER = (
+    "say that the application can start as soon as the database, the keys and the small sets are there; "
+    "the large sets then follow, newest files first"
+)
+
 
 async def _prepare(visit: Visit, fields: Fields) -> Preview:
     settings, asked = visit.system.settings, {"asks_folder": False, "into": fields.get("into", "")}
@@ -66,15 +71,18 @@ async def _prepare(visit: Visit, fields: Fields) -> Preview:
         "--production",
         "--only-if-lost",
     ]
+    may_follow = any(not each.is_bucket for each in settings.files)
+    later = may_follow and fields.get("files") == "later"
     start = f"start it on `{site.listen}` for production, with its subscriptions, scheduled jobs and archiving"
     warm = "this system has a standby; if that still runs, a fail-over is faster"
     return Preview(
         _TITLE,
         _TITLE,
-        [*arguments, *[f"--set=listen_addresses={host}"] * (host != "127.0.0.1")],
+        [*arguments, *["--files-later"] * later, *[f"--set=listen_addresses={host}"] * (host != "127.0.0.1")],
         happens=[
             *([f"keep the database in `{into}`, which is recovered"] if files_only else [*planned.steps(into), start]),
             *_files_steps(settings, into),
+            *[_LATER] * later,
             "tell you what starts PostgreSQL after a reboot, or the command that sets this up",
         ],
         takes=planned.takes,
@@ -85,12 +93,14 @@ async def _prepare(visit: Visit, fields: Fields) -> Preview:
             *folder_warnings(settings, site, into),
         ],
         needs_name=True,
-        fields={"to": to, "into": str(into)},
+        fields={"to": to, "into": str(into), "files": "later" * later},
         facts={
             **asked,
             "address": site.listen,
             "moved": site != active,
             "to": to,
+            "may_follow": may_follow,
+            "files": "later" * later,
             "crm": command_text(["crm", "serve"], str(visit.system.config.absolute())) if settings.crm else "",
         },
     )
