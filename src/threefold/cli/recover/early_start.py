@@ -68,7 +68,8 @@ class EarlyStart:
 def _why_database_is_closed(facts: Mapping[str, Any]) -> str:
     if facts.get("admits_no_client"):
         return "the database admits no client"
-    return "" if postmaster_of(Path(facts["into"])) else f"PostgreSQL is not running in {facts['into']}"
+    is_stopped = facts.get("files_only") and not postmaster_of(Path(facts["into"]))
+    return f"PostgreSQL is not running in {facts['into']}" if is_stopped else ""
 
 
 def _why_application_waits(sets: Sequence[RecoveredSet]) -> str:
