@@ -1,6 +1,6 @@
 """`python -m bench.files`: measures the protection of an application's files, and compares each ratio with its target.
 
-The methods are in files_commits.py, files_burden.py and files_copy.py.
+The methods are in files_commits.py, files_burden.py, files_copy.py and files_later.py.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from bench import files_burden, files_commits, files_copy
+from bench import files_burden, files_commits, files_copy, files_later
 from bench.machine import machine
 from threefold.kernel.errors import NotFound
 
@@ -25,6 +25,7 @@ _PARTS: dict[str, Callable[[argparse.Namespace], dict[Any, Any]]] = {
     "copy": lambda given: files_copy.compare(given.dir, given.files, given.megabytes, given.rounds),
     "restore": lambda given: files_copy.restores(given.dir, given.files, given.megabytes, given.rounds),
     "restart": lambda given: files_copy.restarts(given.dir, given.many, given.rounds),
+    "later": lambda given: files_later.until_start(given.dir, given.files, given.megabytes, given.scale, given.rounds),
 }
 _HEADS = {
     "throughput": "clients | TPS without the agent | with it",
@@ -34,6 +35,7 @@ _HEADS = {
     "folders": "| p50 ms of a commit without the attachments | with them | peak MB",
     "copy": "| first copy: seconds | CPU s | peak MB | restore: seconds | CPU s | peak MB",
     "restore": "| restore: seconds | CPU s | peak MB",
+    "later": "| seconds until the application can start | of those for files | until the command ends",
     "restart": "| seconds until it confirms | until all is stored | CPU s | peak MB",
 }
 
@@ -45,9 +47,10 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=5, help="length of a measurement of commits; default: 5")
     parser.add_argument("--clients", type=int, nargs="+", default=[1, 8, 32], help="for throughput; default: 1 8 32")
     parser.add_argument("--idle", type=float, default=120, help="seconds for idle; default: 120")
-    parser.add_argument("--files", type=int, default=100_000, help="for copy, restore, folders; default: 100000")
+    parser.add_argument("--files", type=int, default=100_000, help="for copy, restore, later, folders; default: 100000")
     parser.add_argument("--log", type=float, default=50, help="megabytes of the file for log; default: 50")
     parser.add_argument("--megabytes", type=float, default=5000, help="their total size; default: 5000")
+    parser.add_argument("--scale", type=int, default=20, help="of pgbench, for later; default: 20 (300 MB)")
     parser.add_argument("--many", type=int, default=1_000_000, help="number of files for restart; default: 1000000")
     parser.add_argument("--dir", type=Path, help="a folder on the disk to measure; copy needs 6 times the files' size")
     parser.add_argument("--json", action="store_true", help="print only one JSON object to stdout")
@@ -80,6 +83,9 @@ def _results(found: dict[str, Any]) -> Iterator[tuple[str, float, str]]:
         yield "copy_speed_against_restic", copy["restic"]["copy_s"] / copy["ours"]["copy_s"], "at least 1"
     if runs := found.get("restore") or found.get("copy"):
         yield "restore_speed_against_restic", runs["restic"]["restore_s"] / runs["ours"]["restore_s"], "at least 1.5"
+    if later := found.get("later"):
+        ratio = later["files later"]["start_s"] / later["database alone"]["start_s"]
+        yield "time_until_start_against_database_alone", ratio, "at most 1.2"
     if starts := found.get("restart"):
         yield "peak_memory_mb", max(start["peak_mb"] for start in starts.values()), "at most 300"
         yield "seconds_of_restart", starts["restart after kill -9"]["confirms_s"], "at most 10"
