@@ -48,6 +48,13 @@ async def test_options_that_conflict_about_reuse_are_refused(
         await command.recover(RecoverOptions(into=tmp_path, **options))
 
 
+@pytest.mark.parametrize("other", [{"start": False}, {"production": False}, {"no_files": True}])
+async def test_files_follow_only_a_started_successor(received: dict[str, Any], tmp_path: Path, other: Any) -> None:
+    options = {"into": tmp_path, "start": True, "production": True, "files_later": True} | other
+    with pytest.raises(BadInput, match="cannot use --files-later"):
+        await command.recover(RecoverOptions(**options))
+
+
 async def test_a_folder_takes_one_recovery_at_a_time(
     received: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -187,7 +187,7 @@ class Placer:
         return folder
 
     def _create_folder(self, parent: int, name: bytes, path: bytes) -> None:
-        """The folder appears with its owner and mode, so that the application can write to it at once."""
+        """Create a folder that has its owner and mode when it appears, so that the application can write to it."""
         with suppress(FileExistsError):
             os.mkdir(_NEW_FOLDER, 0o700, dir_fd=self._staging)
         with disk.Folders(self._staging) as folders:

@@ -82,7 +82,7 @@ class State:
 class Marks:
     """The marks of a record, including those that are appended later. For one thread at a time.
 
-    ``descriptor``: of their file, which this object closes. None stands for an unreadable file, which has no marks.
+    ``descriptor``: of their file, which this object closes. It is None for an unreadable file, which has no marks.
     """
 
     def __init__(self, descriptor: int | None) -> None:

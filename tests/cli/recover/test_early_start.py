@@ -1,0 +1,44 @@
+"""When `recover --files-later` says that the application can start."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from threefold.cli.recover.early_start import EarlyStart
+from threefold.cli.recover.files import FilesOutcome
+from threefold.cli.recover.later import sets_that_may_follow
+from threefold.cli.shared.output import Output
+from threefold.engine.recover.files.file_sets import RecoveredSet
+from threefold.kernel.errors import Damaged
+from threefold.kernel.progress import NoProgress
+
+
+@pytest.mark.parametrize(
+    ("key", "facts", "said"),
+    [
+        ({}, {}, "The application can start"),
+        ({"error": Damaged("lost")}, {}, "cannot start yet: the files of key are not all restored"),
+        ({"into": Path("/aside/key")}, {}, "cannot start yet: the files of key are not in /key"),
+        ({}, {"admits_no_client": "no rule"}, "cannot start yet: the database admits no client"),
+        ({}, {"files_only": True}, "cannot start yet: PostgreSQL is not running"),
+    ],
+)
+def test_the_application_starts_only_with_its_database_and_its_keys(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], key: dict[str, Any], facts: dict[str, Any], said: str
+) -> None:
+    given: Any = SimpleNamespace(output=Output(as_json=True), settings=SimpleNamespace(files=()))
+    docs = RecoveredSet("docs", "/docs", Path("/docs"), follows=True)
+    files = FilesOutcome([docs, RecoveredSet("key", "/key", **{"into": Path("/key"), **key})])
+    EarlyStart(given, "test", NoProgress()).announce(lambda _: ({"into": tmp_path, **facts}, []), files)
+    (line,) = capsys.readouterr().out.splitlines()
+    assert said in line
+
+
+def test_keys_and_buckets_never_follow() -> None:
+    names = ("uploads", "keys", "configuration", "bucket")
+    settings: Any = SimpleNamespace(files=[SimpleNamespace(name=each, is_bucket=each == "bucket") for each in names])
+    assert sets_that_may_follow(settings) == ["uploads"]
