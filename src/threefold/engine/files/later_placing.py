@@ -31,6 +31,7 @@ from threefold.storage.files.version import Version
 _RENAME_NOREPLACE: Final = 1
 _renameat2: Final = getattr(ctypes.CDLL(None, use_errno=True), "renameat2", None)
 _NEW_FOLDER: Final = b"folder"  # in the staging folder
+_MAX_KNOWN_FOLDERS: Final = 100_000
 _ATTEMPTS: Final = 3  # the application can remove a folder between its creation and the move
 _BLOCKED: Final = "a file or a link is in the place of its folder"
 _APPLICATIONS_OWN: Final = "the application has written this path since, and its version was kept"
@@ -61,6 +62,7 @@ class Placer:
         result: Restored,
     ) -> None:
         self.recreated = Listing()
+        self._known_folders: set[bytes] = set()  # placed ones; this saves a query for each file
         self._staged_mark = partial(staged_mark, staging=record.state.staging if record.state else 0)
         self._record, self._staging, self._folder_version = record, staging, folder_version
         self._owners, self._result, self._attributes = owners, result, AttributeWriter(result)
@@ -167,7 +169,9 @@ class Placer:
 
     def _open_child(self, parent: int, name: bytes, path: bytes) -> int:
         marks = self._record.marks
-        was_placed = Mark.PLACED.of(path) in marks
+        was_placed = path in self._known_folders or Mark.PLACED.of(path) in marks
+        if was_placed and len(self._known_folders) < _MAX_KNOWN_FOLDERS:
+            self._known_folders.add(path)
         try:
             folder = os.open(name, OPEN_FOLDER, dir_fd=parent)
         except FileNotFoundError:
