@@ -12,6 +12,7 @@ from typing import Any, Final
 from zoneinfo import ZoneInfo
 
 from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.bootstrap.file_sets import wanted_sets
 from threefold.assembly.bootstrap.recovery import points_of_all_parts
 from threefold.engine.health.files_beacon import find_agent
 from threefold.engine.recover.folder.destination import Destination, existing_parent
@@ -19,19 +20,22 @@ from threefold.engine.recover.plan.log_part import part_for
 from threefold.engine.recover.plan.replay_plan import Plan, choose
 from threefold.engine.recover.plan.targets import Latest, Target, Time, parse_target
 from threefold.engine.recover.point.after_upgrade import programs_for
+from threefold.engine.recover.wal.feed import room_needed
 from threefold.engine.undo.moments import parse_moment
 from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
 from threefold.kernel.time_text import clean, iso
 from threefold.kernel.words import duration, size
 from threefold.kernel.zones import check_not_repeated
 from threefold.operations.cost.measurements import last_recovery
+from threefold.operations.cost.traffic import Recovered
 from threefold.operations.cost.traffic_recorder import read_record
 from threefold.operations.drill.reports.stored import StoredReports
+from threefold.operations.recovery_time.estimate import DEFAULT_RATES, Rates, Sizes, estimate
+from threefold.operations.recovery_time.outlook import StoredFiles, stored_files
+from threefold.operations.recovery_time.words import about, rates_sentences
 from threefold.operations.status.periods import nearest_recoverable, period_at, periods_of
 from threefold.operations.status.recovery_points import RecoveryPoints
 
-_ASSUMED_BYTES_PER_S: Final = 50e6
-_ASSUMED_START_S: Final = 5.0
 _DETAILS_TIMEOUT_S: Final = 3.0
 
 
@@ -71,9 +75,9 @@ class PlannedRecovery:
         return f"The recovery needs about {size(self.bytes_needed)} there{files}; {size(_free_bytes(into))} are free."
 
     def check_room(self, into: Path) -> None:
-        """For the database, as the command does. Raises BadInput."""
+        """For the database, and the least that the command needs for the log. Raises BadInput."""
         try:
-            Destination(into, {}).check_room({into: self.plan.snapshot.size + self.plan.min_wal_room})
+            Destination(into, {}).check_room({into: self.plan.snapshot.size + room_needed(self.plan)})
         except BadInput as error:
             raise BadInput(error.message, hint="free disk space, or remove a copy") from None
 
@@ -103,7 +107,9 @@ def target_words(target: Target) -> str:
 
 async def plan_recovery(parts: Components, target: Target) -> PlannedRecovery:
     """Raises NotRecoverable, and the errors of the command's first step."""
-    all_parts, files_bytes, basis = await asyncio.gather(points_of_all_parts(parts), _files_bytes(parts), _basis(parts))
+    all_parts, files, (rates, last) = await asyncio.gather(
+        points_of_all_parts(parts), _stored_files(parts), _measured(parts)
+    )
     points = _points_for(all_parts, target)
     assert points.extent is not None  # noqa: S101 - `_points_for` raises otherwise
     plan = choose(points.catalogue.summaries, points.extent, target)
@@ -113,7 +119,8 @@ async def plan_recovery(parts: Components, target: Target) -> PlannedRecovery:
     await asyncio.to_thread(programs_for, plan.snapshot, newest_major, parts.binaries)
     is_latest, damage = isinstance(target, Latest), "the snapshot has damaged pages" * bool(plan.snapshot.damaged_pages)
     warnings = list(filter(None, [points.doubt * is_latest, *points.extent.notes, damage]))
-    takes = _takes(plan.snapshot.size + plan.wal_bytes + (files_bytes or 0), basis)
+    takes = _takes(Sizes(plan.snapshot.size, plan.wal_bytes, files.count, files.size_bytes), rates, last)
+    files_bytes = None if files.unknown else files.size_bytes
     return PlannedRecovery(plan, files_bytes, takes, warnings, is_latest and bool(points.doubt or points.declared))
 
 
@@ -142,41 +149,29 @@ def _whole(nearest: datetime | None, wanted: datetime) -> datetime | None:
     return nearest.replace(microsecond=0) + timedelta(seconds=nearest > wanted)
 
 
-def _takes(total: int, basis: tuple[str, float, int] | None) -> str:
-    assumed = f"{size(_ASSUMED_BYTES_PER_S)}/s"
-    if basis is None:
-        seconds = _ASSUMED_START_S + total / _ASSUMED_BYTES_PER_S
-        return f"About {duration(round(seconds))}, assuming {assumed}: no recovery or drill was measured yet."
-    name, measured_s, measured_bytes = basis
-    more = max(total - measured_bytes, 0) if measured_bytes else 0
-    extra = f", and {size(more)} more are assumed to take {assumed}" if more >= _ASSUMED_BYTES_PER_S else ""
-    seconds = max(round(measured_s + more / _ASSUMED_BYTES_PER_S), 1)
-    return f"About {duration(seconds)}: {name} took {duration(measured_s)}{extra}."
+def _takes(sizes: Sizes, rates: Rates, last: Recovered | None) -> str:
+    """Give the estimate of the overview, for this moment's sizes, and the time of the last real recovery."""
+    sentences = [f"{about(estimate(sizes, rates).total).capitalize()}.", *rates_sentences(rates, sizes)]
+    if last:
+        at = iso(datetime.fromisoformat(last.at))
+        sentences.append(f"For comparison, the recovery of {at} took {duration(last.seconds)}.")
+    return " ".join(sentences)
 
 
-async def _basis(parts: Components) -> tuple[str, float, int] | None:
-    """The newer of the last recovery and the last drill: its name, its seconds, and its bytes if they are known."""
-    found = []
+async def _measured(parts: Components) -> tuple[Rates, Recovered | None]:
+    """Read the rates of the drills and the last recovery, as far as the stores answer in time."""
+    rates, last = DEFAULT_RATES, None
     with suppress(TimeoutError, ThreefoldError):
         async with asyncio.timeout(_DETAILS_TIMEOUT_S):
-            if last := last_recovery([await read_record(parts.stores, "recover", parts.keyring)]):
-                found.append((datetime.fromisoformat(last.at), "the recovery", last.seconds, last.bytes))
-            drill = (await StoredReports(parts.stores, parts.keyring, parts.clock).history()).passed
-            if drill and drill.recovery_seconds is not None:
-                found.append((drill.began, "the drill", drill.recovery_seconds, 0))
-    if not found:
-        return None
-    at, name, seconds, count = max(found)
-    return f"{name} of {iso(at)}", seconds, count
+            rates = (await StoredReports(parts.stores, parts.keyring, parts.clock).history()).rates
+            last = last_recovery([await read_record(parts.stores, "recover", parts.keyring)])
+    return rates, last
 
 
-async def _files_bytes(parts: Components) -> int | None:
-    sizes: dict[str, int] = {}
-    for standby in {each.standby for each in parts.settings.files}:
-        agent, _ = await find_agent(parts.stores, parts.keyring, standby)
-        sizes |= {each.name: each.bytes for each in agent.sets} if agent else {}
-    names = {each.name for each in parts.settings.files}
-    return sum(sizes[name] for name in names) if names <= sizes.keys() else None
+async def _stored_files(parts: Components) -> StoredFiles:
+    sets = wanted_sets(parts.settings)
+    standbys = {each.standby for each in sets}
+    return stored_files(sets, {name: await find_agent(parts.stores, parts.keyring, name) for name in standbys})
 
 
 def _database_bytes(plan: Plan) -> int:

@@ -128,7 +128,7 @@ async def test_files_for_which_a_process_finds_no_room_are_named_and_leave_nothi
 @pytest.mark.parametrize("has_renameat2", [True, False])
 def test_a_new_file_never_replaces_one_that_has_appeared(tmp_path, monkeypatch, has_renameat2):
     if not has_renameat2:
-        monkeypatch.setattr(restore_disk, "_RENAMEAT2", lambda *_: -1)
+        monkeypatch.setattr(restore_disk, "_RENAMEAT2", None)
     (tmp_path / "partial").write_bytes(b"restored")
     (tmp_path / "taken").write_bytes(b"newer")
     with restore_disk.opened_parent(tmp_path / "taken") as folder:

@@ -15,7 +15,7 @@ import pytest
 
 from tests.support.storage.files import write_files
 from tests.support.storage.written_versions import FOLDER, MTIME_NS, Content, Link, WrittenSet, found_in
-from threefold.engine.files import later_outline, later_placing, later_restore
+from threefold.engine.files import later_outline, later_placing, later_restore, restore_disk
 from threefold.engine.files.later_record import restore_left
 from threefold.engine.health.files_beacon import RestoreLeft
 from threefold.engine.recover.files import file_sets
@@ -138,7 +138,7 @@ async def test_what_the_application_writes_stays(
     recovery: Recovery, monkeypatch: pytest.MonkeyPatch, has_rename: bool
 ) -> None:
     if not has_rename:
-        monkeypatch.setattr(later_placing, "_renameat2", None)
+        monkeypatch.setattr(restore_disk, "_RENAMEAT2", None)
     move = later_placing._move
 
     def just_too_late(source: int, staged: bytes, folder: int, name: bytes) -> None:

@@ -88,7 +88,8 @@ def _start_sentences(settings: Settings, sets: Sequence[RecoveredSet]) -> list[s
     if names := [each.name for each in sets if each.follows]:
         sentences.append(
             f"The files of {', '.join(names)} follow, newest first. Keep this command running; "
-            "`threefold status` shows what is left."
+            "`threefold status` shows what is left. Postpone erasures until it has ended: a file that is deleted "
+            "before it is back still arrives."
         )
     if buckets := [each.name for each in settings.files if each.is_bucket]:
         sentences.append(f"The files of {', '.join(buckets)} go to a folder: this command writes to no bucket.")

@@ -10,7 +10,6 @@ empty, so that says nothing about the files that were still to come.
 
 from __future__ import annotations
 
-import ctypes
 import errno
 import os
 import stat
@@ -28,8 +27,6 @@ from threefold.engine.files.source import LATER_STAGING
 from threefold.kernel.errors import Unavailable
 from threefold.storage.files.version import Version
 
-_RENAME_NOREPLACE: Final = 1
-_renameat2: Final = getattr(ctypes.CDLL(None, use_errno=True), "renameat2", None)
 _NEW_FOLDER: Final = b"folder"  # in the staging folder
 _MAX_KNOWN_FOLDERS: Final = 100_000
 _ATTEMPTS: Final = 3  # the application can remove a folder between its creation and the move
@@ -196,7 +193,7 @@ class Placer:
             os.mkdir(_NEW_FOLDER, 0o700, dir_fd=self._staging)
         with disk.Folders(self._staging) as folders:
             self._apply_attributes(folders.open(_NEW_FOLDER), path)
-        if not _rename_without_replacing(self._staging, _NEW_FOLDER, parent, name):
+        if not disk.rename_without_replacing(self._staging, _NEW_FOLDER, parent, name):
             os.mkdir(name, 0o700, dir_fd=parent)
             with disk.Folders(parent) as folders:
                 self._apply_attributes(folders.open(name), path)
@@ -212,17 +209,6 @@ def _without_ctime(found: os.stat_result) -> tuple[int, ...]:
 
 def _move(source: int, staged: bytes, folder: int, name: bytes) -> None:
     """Raises FileExistsError if the name is taken. A file system without such a rename, as NFS, needs two steps."""
-    if not _rename_without_replacing(source, staged, folder, name):
+    if not disk.rename_without_replacing(source, staged, folder, name):
         os.link(staged, name, src_dir_fd=source, dst_dir_fd=folder, follow_symlinks=False)
         os.unlink(staged, dir_fd=source)
-
-
-def _rename_without_replacing(source: int, old: bytes, folder: int, new: bytes) -> bool:
-    """Returns False if the system or the file system cannot do that. Raises OSError."""
-    if _renameat2 is None:
-        return False
-    if _renameat2(source, old, folder, new, _RENAME_NOREPLACE) == 0:
-        return True
-    if (number := ctypes.get_errno()) in {errno.EINVAL, errno.ENOSYS}:
-        return False
-    raise OSError(number, os.strerror(number))

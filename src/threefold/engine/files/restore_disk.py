@@ -26,7 +26,7 @@ _FOLDER: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 _EXISTING_FILE: Final = os.O_NOFOLLOW | os.O_NONBLOCK  # opening a FIFO would block
 NOT_ALLOWED: Final = {errno.EPERM, errno.EINVAL, errno.EOPNOTSUPP}  # EINVAL: an id outside the user namespace
 _PARTIAL: Final = b".threefold-partial-"
-_RENAMEAT2: Final = getattr(ctypes.CDLL(None), "renameat2", None)
+_RENAMEAT2: Final = getattr(ctypes.CDLL(None, use_errno=True), "renameat2", None)
 _RENAME_NOREPLACE: Final = 1  # linux/fs.h
 
 
@@ -128,12 +128,24 @@ def create_partial(folder: int, partial: bytes) -> int:
     return descriptor
 
 
+def rename_without_replacing(source: int, old: bytes, folder: int, new: bytes) -> bool:
+    """Move an entry unless its new name is taken. Returns False where that call is missing, as on NFS."""
+    if _RENAMEAT2 is None:
+        return False
+    if _RENAMEAT2(source, old, folder, new, _RENAME_NOREPLACE) == 0:
+        return True
+    if (number := ctypes.get_errno()) in {errno.EINVAL, errno.ENOSYS}:
+        return False
+    raise OSError(number, os.strerror(number))
+
+
 def publish(folder: int, partial: bytes, name: bytes, *, overwrite: bool) -> None:
     """Give a complete file its name. Without ``overwrite``, raises FileExistsError if the name is taken."""
     if not overwrite:
-        if _RENAMEAT2 and not _RENAMEAT2(folder, partial, folder, name, _RENAME_NOREPLACE):
-            return
-        try:  # the name is taken, or the file system lacks that kind of rename, as NFS does
+        with suppress(PermissionError):  # a sandbox may deny this system call
+            if rename_without_replacing(folder, partial, folder, name):
+                return
+        try:
             os.link(partial, name, src_dir_fd=folder, dst_dir_fd=folder, follow_symlinks=False)
         except OSError as error:
             if error.errno not in NOT_ALLOWED:  # these mean that the file system has no hard links
