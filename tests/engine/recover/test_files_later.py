@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import shutil
@@ -79,7 +80,7 @@ class Recovery:
 
         def counted(source: int, staged: bytes, folder: int, name: bytes) -> None:
             move(source, staged, folder, name)
-            names.append(name)
+            names.extend([name] * (staged != b"old"))  # not the trial of the file system
             if len(names) == moves:
                 raise Killed
 
@@ -162,7 +163,9 @@ async def test_a_restored_file_that_is_deleted_or_renamed_does_not_come_back(
     (recovery.live / "3").unlink()  # it has no mark of its move
     (recovery.live / "in/4").rename(recovery.live / "renamed")
     (recovery.live / "empty").rmdir()
-    assert (await recovery.run(**options))["docs"].complete
+    docs = (await recovery.run(**options))["docs"]
+    assert docs.complete
+    assert docs.notes[-1].endswith("gives it back: 3")
     expected = {b"": FOLDER, b"in": FOLDER, b"in/1": b"oldest", b"in/2": b"", b"renamed": b"4"}
     assert found_in(recovery.live) == expected
 
@@ -181,6 +184,32 @@ async def test_the_files_of_a_deleted_staging_folder_are_fetched_again(recovery:
     shutil.rmtree(recovery.live / ".threefold-restore-files")
     await recovery.run()
     assert found_in(recovery.live) == FOLDERS | FILES
+
+
+async def test_a_staged_file_that_another_process_deletes_is_fetched_again(recovery, monkeypatch) -> None:
+    move = later_placing._move
+
+    def with_cleanup(source: int, staged: bytes, folder: int, name: bytes) -> None:
+        move(source, staged, folder, name)
+        for each in recovery.live.glob(".threefold-restore-files/*"):
+            each.unlink()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(later_placing, "_move", with_cleanup)
+        assert "another process has deleted files" in str((await recovery.run())["docs"].error)
+    await recovery.run()
+    assert found_in(recovery.live) == FOLDERS | FILES
+
+
+async def test_a_set_is_restored_first_where_a_move_could_replace_a_file(recovery, monkeypatch) -> None:
+    def no_links(*_, **__):
+        raise OSError(errno.EPERM, "Operation not permitted")
+
+    monkeypatch.setattr(restore_disk, "_RENAMEAT2", None)
+    monkeypatch.setattr(os, "link", no_links)
+    seen = []
+    await recovery.run(lambda: seen.append(found_in(recovery.live)))
+    assert seen == [FOLDERS | FILES]
 
 
 async def test_no_file_goes_through_a_link_of_the_application(recovery: Recovery) -> None:

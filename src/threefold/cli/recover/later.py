@@ -38,8 +38,11 @@ def continuing_command(given: RecoverOptions, folder: Path) -> str:
     """The command that continues the files of this recovery. It has no option that could replace the database."""
     options = ["--config", str(given.config.absolute()), "--into", str(folder.absolute()), "--production"]
     chosen = {"--to": "" if given.to == "latest" else given.to, "--from": given.from_store, "--owners": given.owners}
+    chosen["--passphrase-file"] = str(given.passphrase_file.absolute()) if given.passphrase_file else ""
     for name, value in chosen.items():
         options += [name, str(value)] if value else []
+    for file in given.share_file or ():
+        options += ["--share-file", str(file.absolute())]
     return shlex.join(["threefold", "recover", *options])
 
 

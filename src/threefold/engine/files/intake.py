@@ -125,6 +125,8 @@ class Intake:
                 self.unreadable.append((Change(path, stamp, 0), found))
             return
         if found is None:
+            if self.absence is not None and self.absence.awaited.keeps(path):
+                return
             self.stored.may_have_moved(path)
         elif self.absence is not None and self.absence.awaited.is_as_restored(path, found):
             return

@@ -68,8 +68,9 @@ class AwaitedFiles:
         version = self._stored.current(path)
         if version is None or not self._stored.is_trusted(version):
             return False
+        mark = fingerprint(version, found.inode, found.ctime_ns, found.mtime_ns)
         with self._lock:
-            return self._marks is not None and fingerprint(version, found.inode, found.ctime_ns) in self._marks
+            return self._marks is not None and mark in self._marks
 
     def _is_awaited(self, path: bytes) -> bool:
         version = self._stored.current(path)

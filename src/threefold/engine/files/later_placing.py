@@ -13,13 +13,16 @@ from __future__ import annotations
 import errno
 import os
 import stat
+import tempfile
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from threefold.engine.files import restore_disk as disk
-from threefold.engine.files.later_record import OPEN_FOLDER, Mark, RecordWriter, fingerprint, staged_mark
+from threefold.engine.files.later_record import OPEN_FOLDER, Mark, RecordWriter, State, fingerprint, staged_mark
 from threefold.engine.files.owners import Owners
 from threefold.engine.files.restore_attributes import AttributeWriter
 from threefold.engine.files.restore_result import Listing, Restored
@@ -43,11 +46,25 @@ def staging_lost() -> Unavailable:
     return Unavailable(f"another process has deleted files in {LATER_STAGING.decode()}", hint="leave that folder alone")
 
 
+def can_place_in(folder: Path) -> bool:
+    """Try whether a folder's file system can move a file without replacing one. Some FUSE mounts cannot."""
+    with suppress(OSError), tempfile.TemporaryDirectory(prefix=".threefold-", dir=folder) as trial:
+        Path(trial, "old").touch()
+        descriptor = os.open(trial, OPEN_FOLDER)
+        try:
+            _move(descriptor, b"old", descriptor, b"new")
+        finally:
+            os.close(descriptor)
+        return True
+    return False
+
+
 class Placer:
     """Places files and folders. The methods block, and raise OSError for a fault of the whole disk or of the record.
 
     ``staging``: the descriptor of that folder. ``folder_version`` returns the version for the folder at a path.
-    ``recreated``: the folders that the application had removed or renamed.
+    ``recreated``: the folders that the application had removed or renamed. ``uncertain``: the files whose move was
+    interrupted, and that are neither staged nor at their paths.
     """
 
     def __init__(
@@ -58,7 +75,7 @@ class Placer:
         owners: Owners,
         result: Restored,
     ) -> None:
-        self.recreated = Listing()
+        self.recreated, self.uncertain = Listing(), Listing()
         self._known_folders: set[bytes] = set()  # placed ones; this saves a query for each file
         self._staged_mark = partial(staged_mark, staging=record.state.staging if record.state else 0)
         self._record, self._staging, self._folder_version = record, staging, folder_version
@@ -72,8 +89,15 @@ class Placer:
         if self.is_staged(path):
             return False
         if Mark.PLACED.of(path) not in marks:
+            if not os.path.lexists(os.fsencode(self._record.root) + b"/" + path):
+                self.uncertain.add(path)
             self._record.add([Mark.PLACED.of(path)])
         return True
+
+    def forget_staged(self) -> None:
+        """Make the next run fetch the files that are still staged, so that it cannot take a lost one for placed."""
+        state = self._record.state or State()
+        self._record.save(replace(state, staging=state.staging + 1))
 
     def is_staged(self, path: bytes) -> bool:
         """Whether the staging folder has a file. One with a second name has had its place (`_move`)."""
@@ -135,6 +159,7 @@ class Placer:
 
     def _place_file(self, version: Version) -> None:
         if (written := disk.status_of(self._staging, staged_name(version.path))) is None:
+            self.forget_staged()
             raise staging_lost()
         parent, _, name = version.path.rpartition(b"/")
         folder = self._open_folder(parent)
@@ -148,7 +173,7 @@ class Placer:
             os.close(folder)
         marks = [Mark.PLACED.of(version.path)]
         if found is not None and _without_ctime(found) == _without_ctime(written):
-            marks.append(fingerprint(version, found.st_ino, found.st_ctime_ns))
+            marks.append(fingerprint(version, found.st_ino, found.st_ctime_ns, found.st_mtime_ns))
         self._record.add(marks)
         self._result.written += 1
 

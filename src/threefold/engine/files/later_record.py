@@ -54,9 +54,12 @@ def staged_mark(path: bytes, staging: int) -> bytes:
     return _digest(b"staged", b"%d\0%b" % (staging, path))
 
 
-def fingerprint(version: Version, inode: int, ctime_ns: int) -> bytes:
-    """The mark of a file as the restore has left it. Each later change of the file gives it another ctime."""
-    return _digest(b"content", b"%b\0%d\0%d\0%b" % (version.path, inode, ctime_ns, version.data))
+def fingerprint(version: Version, inode: int, ctime_ns: int, mtime_ns: int) -> bytes:
+    """The mark of a file as the restore has left it.
+
+    A later change gives the file another ctime. A write within the same tick of the clock replaces its old mtime.
+    """
+    return _digest(b"content", b"%b\0%d\0%d\0%d\0%b" % (version.path, inode, ctime_ns, mtime_ns, version.data))
 
 
 def _digest(kind: bytes, data: bytes) -> bytes:

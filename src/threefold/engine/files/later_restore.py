@@ -29,7 +29,7 @@ from threefold.engine.files.later_queue import Queue
 from threefold.engine.files.later_record import OPEN_FOLDER, Mark, RecordWriter, State
 from threefold.engine.files.owners import OwnerRule, Owners, default_rule
 from threefold.engine.files.restore import Existing, restore_files, sync_files
-from threefold.engine.files.restore_disk import status_of
+from threefold.engine.files.restore_disk import Folders, status_of
 from threefold.engine.files.restore_result import Listing, Restored
 from threefold.engine.files.restore_room import free_bytes
 from threefold.engine.files.source import LATER_STAGING, excluding
@@ -54,14 +54,25 @@ def begin(record: RecordWriter, state: State) -> None:
     What a new record finds in the folder belongs to the sets inside it, which are restored already.
     """
     if record.state is None:
-        entries = (each for each in entries_below(bytes(record.root), b"", excluding(())) if each.path)
-        record.add((Mark.UNOWNED if each.kind is Kind.FOLDER else Mark.PLACED).of(each.path) for each in entries)
+        for each in entries_below(bytes(record.root), b"", excluding(())):
+            if each.path:
+                record.add([(Mark.UNOWNED if each.kind is Kind.FOLDER else Mark.PLACED).of(each.path)])
+            if each.path and each.kind is Kind.FOLDER:
+                _open_to_application(record.top, each.path)
     elif record.state.data_dir not in {"", state.data_dir}:
         raise Refused(
             f"{record.root} is being restored for the database in {record.state.data_dir}",
             hint="continue that recovery, or move the folder away",
         )
     record.save(replace(record.state, command=state.command) if record.state and record.state.data_dir else state)
+
+
+def _open_to_application(top: int, path: bytes) -> None:
+    """Give a folder that root has made as the parent of an inner set to the set's owner, until its turn comes."""
+    owner = os.fstat(top)
+    with Folders(top) as folders:
+        if os.geteuid() == 0 and os.fstat(folder := folders.open(path)).st_uid == 0:
+            os.fchown(folder, owner.st_uid, owner.st_gid)
 
 
 async def fill(
@@ -79,11 +90,13 @@ async def fill(
         await filling.plan(progress)
         progress.step("files-restore", f"{name}: restoring the files, newest first", total=filling.bytes_left)
         await filling.run(progress)
+    if filling.files_left:
+        await _in_thread(filling.placer.forget_staged)
     if filling.files_left > filling.result.failed.count:
         raise staging_lost()
     await sync_files(record.root)
     filling.result.seconds = round(clock.monotonic() - began, 3)
-    return filling.result, _recreated_notes(filling.placer.recreated)
+    return filling.result, _recreated_notes(filling.placer.recreated) + _uncertain_notes(filling.placer.uncertain)
 
 
 def _open_staging(record: RecordWriter) -> int:
@@ -92,7 +105,11 @@ def _open_staging(record: RecordWriter) -> int:
         state = record.state or State()
         record.save(replace(state, staging=state.staging + 1))
         os.mkdir(LATER_STAGING, 0o700, dir_fd=record.top)
-    return os.open(LATER_STAGING, OPEN_FOLDER, dir_fd=record.top)
+    staging = os.open(LATER_STAGING, OPEN_FOLDER, dir_fd=record.top)
+    if os.fstat(staging).st_uid != os.geteuid():
+        os.close(staging)
+        raise Refused(f"{record.root / os.fsdecode(LATER_STAGING)} belongs to another user", hint="delete that folder")
+    return staging
 
 
 class _Filling:
@@ -167,6 +184,8 @@ class _Filling:
     async def _stage(self, batch: Sequence[Version]) -> list[Version]:
         """Write files to the staging folder, and return the complete ones."""
         paths = await _in_thread(lambda: {staged_name(each.path): each for each in self.placer.unstaged(batch)})
+        if not os.path.samestat(os.fstat(self._record.top), os.lstat(self._record.root)):
+            raise Refused(f"{self._record.root} was replaced during its restore", hint="put the folder back")
         folder = Version(b"", kind=Kind.FOLDER, mode=0o700, uid=os.geteuid(), gid=os.getegid())
         flat = [
             folder._replace(flags=Flag.ATTRIBUTES_READ),
@@ -257,3 +276,11 @@ def _recreated_notes(folders: Listing) -> list[str]:
         f"those files are at their old paths: {folders.names()}"
     )
     return [note] if folders.count else []
+
+
+def _uncertain_notes(files: Listing) -> list[str]:
+    note = (
+        f"the interruption came during the move of {plural(files.count, 'file')}. What is missing now counts as "
+        f"deleted by the application; `threefold files restore --at` gives it back: {files.names()}"
+    )
+    return [note] if files.count else []

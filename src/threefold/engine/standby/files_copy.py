@@ -24,6 +24,7 @@ from typing import Any, Final
 from threefold.engine.files.doubts import gap_notes
 from threefold.engine.files.folder import followed_folders
 from threefold.engine.files.in_place import stored_as_folders
+from threefold.engine.files.later_record import remove_record
 from threefold.engine.files.restore import Existing, Restored, lack_of_room, restore_files, sync_files
 from threefold.engine.files.restore_result import unstored_lines
 from threefold.engine.files.restore_room import free_bytes
@@ -278,6 +279,9 @@ class FilesCopy:
         self._full = None
         self._note_lack_of_room(restored)
         await self._sync()
+        if not restored.failed.count:  # a former primary may have the record of an unfinished `recover --files-later`
+            with suppress(OSError):  # `threefold status` then shows the record
+                await asyncio.to_thread(remove_record, root)
         self._failed, self._compared_at = restored.problems(), self._clock.monotonic()
         self._report("files compared", count=restored.files, fetched=restored.fetched, failed=restored.failed.count)
         if self._is_in_own_folder:

@@ -43,6 +43,7 @@ class BlockTable(VersionTable):
         super().__init__()
         self.query("CREATE TABLE blocks (first BLOB, last BLOB UNIQUE, content BLOB)")
         self._indexing, self._has_inodes = threading.Lock(), False
+        self._last_read: _Block | None = None  # a scan asks for neighbouring paths, and decoding a block is slow
 
     def add(self, records: bytes) -> None:
         keys, parts = versions.split_all(records)
@@ -58,7 +59,7 @@ class BlockTable(VersionTable):
 
     def _add_block(self, block: _Block) -> None:
         """Add a block, or its rows if it overlaps several blocks. A single block that it overlaps becomes rows."""
-        first, last = block.keys[0], block.keys[-1]
+        first, last, self._last_read = block.keys[0], block.keys[-1], None
         following = self.query("SELECT first, last FROM blocks WHERE last >= ? ORDER BY last LIMIT 2", first)
         overlapped = [end for start, end in following if start <= last]
         if len(overlapped) > 1:
@@ -82,9 +83,11 @@ class BlockTable(VersionTable):
             first = block.keys[-1] + b"\0"
 
     def records(self, path: bytes) -> list[bytes]:
-        key = versions.sort_key(path)
-        if (block := self._block_from(key, key + b"\0")) is None:
-            return super().records(path)
+        key, block = versions.sort_key(path), self._last_read
+        if block is None or not block.keys[0] <= key <= block.keys[-1]:
+            if (block := self._block_from(key, key + b"\0")) is None:
+                return super().records(path)
+            self._last_read = block
         rows = self.query("SELECT key, number, record FROM versions WHERE key = ?", key)
         rows += block.rows(bisect_left(block.keys, key), bisect_right(block.keys, key))
         return [record for _, _, record in sorted(rows)]

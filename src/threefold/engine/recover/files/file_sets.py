@@ -23,6 +23,7 @@ from typing import Any, Final
 from threefold.engine.files.doubts import Doubts, doubts_of
 from threefold.engine.files.folder import followed_folders
 from threefold.engine.files.in_place import stored_as_folders
+from threefold.engine.files.later_placing import can_place_in
 from threefold.engine.files.later_record import remove_record
 from threefold.engine.files.mounts import mounted_within
 from threefold.engine.files.restore import Existing, Restored, restore_files
@@ -173,7 +174,6 @@ async def recover_files(
     sets = [RecoveredSet(name) for name in sorted({*request.configured, *stored})]
     if sets:
         progress.note("the database is recovered; its files follow")
-    first = [each for each in sets if outlines is None or request.is_needed(each.name)]
     async with AsyncExitStack() as stack:
 
         async def read_catalogue(name: str) -> Catalogue:
@@ -183,6 +183,8 @@ async def recover_files(
 
         recovery = _FilesRecovery(request, progress, clock.now(), read_catalogue)
         stack.callback(recovery.later.close)
+        is_waiting = outlines is not None or recovery.has_later_sets  # the application, for the sets that it needs
+        first = [each for each in sets if not is_waiting or request.is_needed(each.name)]
         await recovery.restore_all(first, outlines or {})
         if before_later:
             await before_later(first)
@@ -222,6 +224,11 @@ class _FilesRecovery:
         self._moment = parse_moment(self._record["moment"])
         self._catalogues: dict[str, Catalogue] = {}  # the whole ones
         self.later = LaterSets(request.data_dir.resolve(), self._moment, request.command)
+
+    @property
+    def has_later_sets(self) -> bool:
+        """Whether an earlier run of this recovery has let a set follow the application's start."""
+        return bool(self._record["later"])
 
     async def restore_all(
         self, sets: Sequence[RecoveredSet], outlines: Mapping[str, Awaitable[Catalogue | None]]
@@ -265,12 +272,14 @@ class _FilesRecovery:
         for each in large:
             path = str(each.into)
             is_fresh = path == each.original and not each.resumed and path not in record["occupied"] + record["merged"]
-            if is_fresh and not any(Path(other.original) in Path(path).parents for other in large):
+            is_inner = any(Path(other.original) in Path(path).parents for other in large)
+            if is_fresh and not is_inner and can_place_in(existing_parent(Path(path))):
                 record["later"].append(path)
                 self._save(record)
             elif path == each.original and path not in record["later"] + record["done"]:
                 self._progress.note(
-                    f"{each.name} is restored before the start: its path has files, or is in another set"
+                    f"{each.name} is restored before the start: its path has files, is in another set, or is on a "
+                    "file system that cannot move a file without replacing one"
                 )
         for each in sets:
             each.follows = str(each.into) in record["later"] and str(each.into) not in record["done"]
