@@ -162,7 +162,7 @@ class Opening:
         self.replay.destination.hand_over(self.server.account, done=known)
 
     async def _make_durable(self) -> None:
-        """Complete the folder after a long replay, whose server has stopped."""
+        """Write the folder to the disk after a long replay. Call this when the server has stopped."""
         destination = self.replay.destination
         self.progress.step("replay-sync", "writing the replayed changes to the disk")
         with disk_errors(destination.into):

@@ -2,7 +2,7 @@
 
 PostgreSQL runs its restore_command before it opens a segment in ``pg_wal``, and ends the replay if the segment is
 missing. Here the command first sends the segment's name to this process, over the server's standard input, and waits
-for an answer. If this process dies, the command exits with a code above 125. PostgreSQL then stops with an error
+for an answer. If this process is killed, the command exits with a code above 125. PostgreSQL then stops with an error
 instead of taking that for the end of the log (xlogarchive.c, RestoreArchivedFile).
 """
 
@@ -39,7 +39,7 @@ async def replay_while_fetching(
     replay: Callable[[], Coroutine[Any, Any, Promoted]],
     fetch_rest: Callable[[], Awaitable[None]],
 ) -> Promoted:
-    """Run ``replay``, which starts the server, beside ``fetch_rest``, which ends the WAL at the target.
+    """Run two tasks: ``replay`` starts the server, and ``fetch_rest`` ends the WAL at the target.
 
     Raises what either does. ``replay`` is cancelled then, and has to kill the server.
     """

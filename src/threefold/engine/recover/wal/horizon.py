@@ -33,7 +33,7 @@ def obstacle(found: WholeRecord) -> str:
 
 
 class HorizonSearch:
-    """Moves the horizon as the segments arrive. ``obstacle``: the record before which it stays for good."""
+    """Moves the horizon as the segments arrive. ``obstacle``: the record that it never passes."""
 
     def __init__(self, pg_wal: Path, plan: Plan) -> None:
         self.horizon = Horizon(plan.start, plan.snapshot.start)
