@@ -24,7 +24,10 @@ from tests.support.sites.recovery import (
     three_stores,
 )
 from threefold.engine.recover.conf_files.overrides import PROMOTED
-from threefold.engine.recover.folder.destination import Destination
+from threefold.engine.recover.files.file_sets import only_files_remain
+from threefold.engine.recover.files.files_moment import parse_moment
+from threefold.engine.recover.folder.destination import Destination, read_marker
+from threefold.engine.recover.machine.first_checks import keep_used_database
 from threefold.engine.recover.plan.targets import Latest
 from threefold.engine.recover.request import RecoveryRequest
 from threefold.engine.recover.run import recover
@@ -95,6 +98,26 @@ async def test_tablespaces_of_the_log_and_the_wal_get_folders_of_their_own(home)
             assert (home / "wal" / "00000002.history").exists()
         assert _files(primary.folder / "kept") == old
         assert not (primary.folder / "lost").exists()
+
+
+@pytest.mark.long
+async def test_the_files_follow_a_server_that_was_used_after_its_recovery_was_killed(home, monkeypatch) -> None:
+    stores, mark, into = three_stores(), Destination.mark, home / "data"
+    monkeypatch.setattr(Destination, "mark", lambda self, record: None if record["finished"] else mark(self, record))
+    async with cluster(18) as primary:
+        await fill_table(primary, 10)
+        await snapshot(primary, stores)
+        log = await read_file_log(primary)
+        async with recover_server(stores, log, Latest(), into=into, files=True) as (done, sql):
+            monkeypatch.undo()
+            keep_used_database(into, "latest", CLOCK.now())
+            assert not only_files_remain(into, Latest())  # without a commit, the database is recovered again
+            await sql(INSERT)
+            keep_used_database(into, "immediate", CLOCK.now())
+            assert not only_files_remain(into, Latest())
+            keep_used_database(into, "latest", CLOCK.now())
+            assert only_files_remain(into, Latest())
+            assert parse_moment(read_marker(into)["files"]["moment"]) == done.moment
 
 
 async def test_a_folder_cannot_start_until_it_is_complete_and_is_kept_once_it_was_used(home, monkeypatch) -> None:

@@ -21,6 +21,10 @@ from threefold.kernel.progress import Progress
 from threefold.postgres.server.postmaster import postmaster_of
 
 Report = tuple[Mapping[str, Any], Sequence[RenderableType]]  # the result as JSON fields, and for people
+_READS_AGAIN = (
+    "The files agent now reads the restored files once. Until then, `threefold status` lists them as not stored, "
+    "although the stores have their content."
+)
 
 
 class EarlyStart:
@@ -62,6 +66,7 @@ class EarlyStart:
         facts, lines = report(files)
         if self._reported is not None:
             lines = FilesOutcome([each for each in files.sets if each.name not in self._reported]).lines()
+            lines = [*lines, *[_READS_AGAIN] * all(each.written for each in files.sets)]
         self._given.output.result(facts, *lines)
 
 

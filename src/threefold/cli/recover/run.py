@@ -29,10 +29,11 @@ from threefold.cli.shared.output import Terminal
 from threefold.engine.files.hold import on_lines
 from threefold.engine.recover.files.file_sets import FilesRequest, Reuse, only_files_remain
 from threefold.engine.recover.folder.destination import read_marker
-from threefold.engine.recover.machine.first_checks import sole_recovery
+from threefold.engine.recover.machine.first_checks import keep_used_database, sole_recovery
 from threefold.engine.recover.plan.targets import Latest, parse_target
 from threefold.engine.recover.request import RecoveryRequest, RecoveryResult, ServerOptions
 from threefold.engine.recover.run import recover as recover_now
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.malloc import keep_large_blocks
 from threefold.kernel.progress import Progress
@@ -98,6 +99,8 @@ async def recover(given: RecoverOptions) -> None:
     wanted = replace(wanted, command=continuing_command(given, folder))
     wanted.check()
     keep_large_blocks()
+    if settings.files and not no_files:
+        keep_used_database(folder, str(target), SystemClock().now())
     if not no_files and only_files_remain(folder, target, reuse=given.reuse):
         await _continue_files(given, wanted)
         return
@@ -291,6 +294,7 @@ def _files_report(given: RecoverOptions, folder: Path, files: FilesOutcome) -> R
             f"[bold]{folder}[/] contains the database of the earlier run. It was neither changed nor started.",
             *(boot.statements() if boot else []),
             *files.lines(),
+            *["Skip what you have done since the earlier run; `threefold status` shows the protection."] * bool(steps),
             *map(on_lines, steps),
         ],
     )

@@ -34,7 +34,7 @@ _NEW_FOLDER: Final = b"folder"  # in the staging folder
 _MAX_KNOWN_FOLDERS: Final = 100_000
 _ATTEMPTS: Final = 3  # the application can remove a folder between its creation and the move
 _BLOCKED: Final = "a file or a link is in the place of its folder"
-_APPLICATIONS_OWN: Final = "the application has written this path since, and its version was kept"
+_APPLICATIONS_OWN: Final = "the application has written this path since, so the old file was left out"
 
 
 def staged_name(path: bytes) -> bytes:

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from threefold.engine.recover.files.files_moment import moment_of
+from threefold.engine.recover.files.files_moment import moment_json, moment_of
 from threefold.engine.recover.folder.destination import Destination, disk_errors
 from threefold.engine.recover.machine.check import MachineCheck
 from threefold.engine.recover.machine.first_checks import check_access
@@ -236,9 +236,20 @@ class Placement:
         if await self.connections.original_is_back():
             raise StartOver("the protected server is back")
         await note_guard(self.search, log.extent, replay.stop)
+        self.before_opening(request, plan, replay)
+        return replay, await self.index_rebuild(request, plan, replay)
+
+    def before_opening(self, request: RecoveryRequest, plan: Plan, replay: Replay) -> None:
+        """Prepare for a server that opens, also after this process is killed. Call it when the WAL is complete."""
+        if request.files:
+            with disk_errors(self.into):
+                replay.destination.amend_marker(files_if_used=self.pending_files(request, plan, replay.stop))
         if not self.connections.isolated:
             request.before_successor(replay.stop.timeline)
-        return replay, await self.index_rebuild(request, plan, replay)
+
+    def pending_files(self, request: RecoveryRequest, plan: Plan, stop: StopPoint) -> dict[str, Any]:
+        """What the marker keeps for the restore of the files (files/file_sets.py)."""
+        return {"target": str(request.target), "moment": moment_json(self.moment(plan, stop)), "reuse": request.reuse}
 
     async def _decide_settings(self, plan: Plan, stop: StopPoint) -> None:
         self.record = await self._settings_at(stop, plan, self.progress_log)

@@ -13,7 +13,6 @@ from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from typing import Final
 
-from threefold.engine.recover.files.files_moment import moment_json
 from threefold.engine.recover.folder.destination import Destination, disk_errors
 from threefold.engine.recover.machine.first_checks import check_first, inaccessible_parent
 from threefold.engine.recover.placement import Placement, marker_record
@@ -96,8 +95,8 @@ async def _recover(
     server = _server(start, binaries, destination, clock) if start and binaries else None
     files = work.server_files(plan, replay, start)
     try:
-        if not (connections.isolated or work.rest):  # the rest of the log may still fail
-            request.before_successor(replay.stop.timeline)
+        if work.rest is None:  # otherwise the end of the log may still fail
+            work.before_opening(request, plan, replay)
         if server:
             opening = Opening(
                 server,
@@ -129,11 +128,7 @@ async def _recover(
             f"{slot.statement()}"
         )
     stop, moment = replay.stop, work.moment(plan, replay.stop)
-    pending = (
-        {"files": {"target": str(target), "moment": moment_json(moment), "reuse": request.reuse}}
-        if request.files
-        else {}
-    )
+    pending = {"files": work.pending_files(request, plan, stop)} if request.files else {}
     finished = {"finished": True, "finished_at": clock.now().isoformat(), "isolated": connections.isolated}
     destination.mark({**marker_record(plan), **finished, **pending})
     return RecoveryResult(

@@ -43,7 +43,7 @@ def long_log(outlook: Outlook) -> str:
     if not outlook.log_too_long:
         return ""
     limit = exact_duration(outlook.max_replay_seconds or 0)
-    return f"The log takes {about(outlook.seconds.log)} to replay; [snapshot] max_replay is {limit}."
+    return f"The log takes {about(outlook.seconds.log)} to replay, more than [snapshot] max_replay = {limit}."
 
 
 def _rates(status: ProtectionStatus) -> Rates:

@@ -6,6 +6,7 @@ import fcntl
 import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
+from datetime import datetime
 from pathlib import Path
 
 from threefold.engine.recover.folder.destination import Destination, existing_parent, read_marker
@@ -87,6 +88,15 @@ def was_used(into: Path) -> bool:
         if start + size > end
         for each in timed_records(path.read_bytes(), start=Lsn(start), segment_size=size)
     )
+
+
+def keep_used_database(into: Path, target: str, now: datetime) -> None:
+    """Mark an interrupted recovery to this target as finished if its server has committed, so that its files follow."""
+    with suppress(OSError):  # the recovery's own checks report it
+        record = read_marker(into) or {}
+        files = record.pop("files_if_used", None) or {}
+        if record.get("finished") is False and files.get("target") == target and was_used(into):
+            Destination(into, {}).mark({**record, "finished": True, "finished_at": now.isoformat(), "files": files})
 
 
 def inaccessible_parent(user: Account, into: Path) -> Path | None:
