@@ -158,11 +158,14 @@ async def test_each_kind_of_transaction_is_counted(major: int) -> None:
         (loss,) = (await counted(here, await here.protect()))["losses"]
         assert (loss["transactions"], loss["prepared"], loss["exact"]) == (10, 1, True)
         written = ("early", "decided", "undecided", "nested", "created")
-        assert _tables(loss) == {
+        tables = _tables(loss)
+        # The lost log names the closed database's table only if it happens to have an image of its page of pg_class.
+        names = (f"(unknown relation {unnamed})", "(unknown schema).notes")
+        assert sum(tables.pop((f"with OID {closed}", name), 0) for name in names) == 1
+        assert tables == {
             **{("postgres", f"public.{name}"): 1 for name in written},
             ("postgres", "public.emptied"): 0,
             ("other", "public.notes"): 1,
-            (f"with OID {closed}", f"(unknown relation {unnamed})"): 1,
         }
 
 
