@@ -108,7 +108,7 @@ async def test_the_files_follow_a_server_that_was_used_after_its_recovery_was_ki
         await fill_table(primary, 10)
         await snapshot(primary, stores)
         log = await read_file_log(primary)
-        async with recover_server(stores, log, Latest(), into=into, files=True) as (done, sql):
+        async with recover_server(stores, log, Latest(), into=into, files=True, isolated=True) as (done, sql):
             monkeypatch.undo()
             keep_used_database(into, "latest", CLOCK.now())
             assert not only_files_remain(into, Latest())  # without a commit, the database is recovered again
@@ -118,6 +118,7 @@ async def test_the_files_follow_a_server_that_was_used_after_its_recovery_was_ki
             keep_used_database(into, "latest", CLOCK.now())
             assert only_files_remain(into, Latest())
             assert parse_moment(read_marker(into)["files"]["moment"]) == done.moment
+            assert read_marker(into).get("isolated") is True
 
 
 async def test_a_folder_cannot_start_until_it_is_complete_and_is_kept_once_it_was_used(home, monkeypatch) -> None:

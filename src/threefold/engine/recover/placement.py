@@ -242,8 +242,9 @@ class Placement:
     def before_opening(self, request: RecoveryRequest, plan: Plan, replay: Replay) -> None:
         """Prepare for a server that opens, also after this process is killed. Call it when the WAL is complete."""
         if request.files:
+            pending = self.pending_files(request, plan, replay.stop)
             with disk_errors(self.into):
-                replay.destination.amend_marker(files_if_used=self.pending_files(request, plan, replay.stop))
+                replay.destination.amend_marker(files_if_used=pending, isolated=self.connections.isolated)
         if not self.connections.isolated:
             request.before_successor(replay.stop.timeline)
 
