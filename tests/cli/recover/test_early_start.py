@@ -38,6 +38,18 @@ def test_the_application_starts_only_with_its_database_and_its_keys(
     assert said in line
 
 
+@pytest.mark.parametrize("follows", [True, False])
+def test_only_files_that_followed_are_said_to_be_read_again(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], follows: bool
+) -> None:
+    given: Any = SimpleNamespace(output=Output(as_json=False), settings=SimpleNamespace(files=()))
+    early, report = EarlyStart(given, "test", NoProgress()), lambda _: ({"into": tmp_path}, [])
+    docs = RecoveredSet("docs", "/docs", Path("/docs"), follows=follows)
+    early.announce(report, FilesOutcome([docs]))
+    early.print_result(report, FilesOutcome([RecoveredSet("docs", "/docs", Path("/docs"))]))
+    assert ("The files agent" in capsys.readouterr().out) is follows
+
+
 def test_keys_and_buckets_never_follow() -> None:
     names = ("uploads", "keys", "configuration", "bucket")
     settings: Any = SimpleNamespace(files=[SimpleNamespace(name=each, is_bucket=each == "bucket") for each in names])

@@ -65,8 +65,10 @@ class EarlyStart:
         """Print the final result. After an announcement, its text has only the sets that have followed."""
         facts, lines = report(files)
         if self._reported is not None:
-            lines = FilesOutcome([each for each in files.sets if each.name not in self._reported]).lines()
-            lines = [*lines, *[_READS_AGAIN] * all(each.written for each in files.sets)]
+            followed = [each for each in files.sets if each.name not in self._reported]
+            lines = FilesOutcome(followed).lines()
+            if followed and all(each.written for each in files.sets):
+                lines = [*lines, _READS_AGAIN]
         self._given.output.result(facts, *lines)
 
 
