@@ -61,13 +61,13 @@ def created_texts(created: Mapping[str, Any]) -> Iterable[str]:
     """The possible texts for the digest of a create entry: the record in the format of row_to_json.
 
     The record may have got new columns since then. They are at the end, so each text leaves out one more of them.
-    Such a column is null or an empty list, or it is the number that 044-issue-numbers.sql gave to an issue.
+    Such a column is null, false or an empty list, or it is the number that 044-issue-numbers.sql gave to an issue.
     """
     values = dict(created)
     while True:
         yield json.dumps(values, ensure_ascii=False, separators=(",", ":"))
         last = next(reversed(values), None)
-        if last is None or (values.pop(last) not in (None, []) and last != "number"):
+        if last is None or (values.pop(last) not in (None, False, []) and last != "number"):
             return
 
 

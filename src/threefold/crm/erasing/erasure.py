@@ -180,7 +180,8 @@ _PERSONS: Final = """
 """
 _CONTACT: Final = """
     UPDATE crm.contacts SET full_name = %(name)s, email = %(email)s, phone = '', role = '', language = 'en',
-        other_phones = '{}', do_not_contact = true, consent_mail = false, consent_phone = false WHERE id = %(id)s
+        other_phones = '{}', do_not_contact = true, do_not_contact_source = 'erasure', consent_mail = false,
+        consent_phone = false WHERE id = %(id)s
 """
 _QUERIES: Final = """
     UPDATE crm.queries SET subject = %(text)s, body = %(text)s WHERE contact_id = ANY(%(persons)s) RETURNING id

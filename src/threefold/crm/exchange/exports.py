@@ -16,7 +16,7 @@ from typing import Any, Final
 from psycopg import sql
 
 from threefold.crm.exchange import import_cells
-from threefold.crm.model import list_query, permissions, phone_numbers
+from threefold.crm.model import list_query, opt_outs, permissions, phone_numbers
 from threefold.crm.model.actor import Actor
 from threefold.crm.model.errors import Invalid
 from threefold.crm.model.list_query import ListQuery
@@ -26,7 +26,8 @@ from threefold.crm.sql import repository
 
 BOM: Final = "\ufeff".encode()
 _BATCH_SIZE: Final = 1_000
-_LAST: Final = ("number", "other_phones")  # the columns of released versions keep their positions
+# These columns come last, in this order, so that the columns of released versions keep their positions.
+_ADDED: Final = ("number", "other_phones", opt_outs.NO_ADVERTISING, opt_outs.NO_CALLS, *opt_outs.SOURCE_FIELDS.values())
 
 
 def columns_of(kind: RecordType, columns: Sequence[str] = ()) -> list[str]:
@@ -35,8 +36,8 @@ def columns_of(kind: RecordType, columns: Sequence[str] = ()) -> list[str]:
         raise Invalid("unknown column", {"columns": f"unknown column {unknown[0][:60]}"})
     if len(set(columns)) < len(columns):
         raise Invalid("duplicate column", {"columns": "must name each column once"})
-    own = [field.name for field in kind.fields]
-    return list(columns) or sorted([COMMON_FIELDS[0].name, *own, "created_at", "updated_at"], key=_LAST.__contains__)
+    first = [field.name for field in kind.fields if field.name not in _ADDED]
+    return list(columns) or [COMMON_FIELDS[0].name, *first, "created_at", "updated_at", *filter(kind.field, _ADDED)]
 
 
 async def export(

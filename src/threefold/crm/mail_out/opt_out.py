@@ -12,6 +12,7 @@ from typing import Final
 from uuid import UUID
 
 from threefold.crm.mail_out import outreach_mail
+from threefold.crm.model import opt_outs
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.request_context import Change, Connection, Row, Tx
 from threefold.crm.sql.database import Database
@@ -54,11 +55,12 @@ async def by_link(database: Database, allowed: Callable[[], bool], token: str) -
 async def record(tx: Tx, mail: Row) -> None:
     """Set Do not contact for the recipient of an e-mail, and for every contact with the address that it went to.
 
-    That includes contacts that were merged into the recipient, so the opt-out stays if the merge is undone.
+    That includes contacts that were merged into the recipient, so the opt-out stays if the merge is undone. The
+    customer becomes the source also of an opt-out that is already set, so that no undo removes it.
     """
     person = await outreach_mail.lock_person(tx, mail["contact_id"])
     values = {"person": person["id"], "contact": mail["contact_id"], "address": mail["to_address"]}
-    cursor = await tx.connection.execute(_OPT_OUT, values)
+    cursor = await tx.connection.execute(_OPT_OUT, values | {"source": opt_outs.CUSTOMER})
     tx.changed.update(Change("contacts", row["id"], row["id"]) for row in await cursor.fetchall())
 
 
@@ -66,8 +68,9 @@ _OPT_OUT: Final = """
     WITH RECURSIVE merged (id) AS (
         SELECT %(person)s::uuid
         UNION SELECT dropped_id FROM merged JOIN crm.merges ON kept_id = merged.id WHERE undone_at IS NULL)
-    UPDATE crm.contacts SET do_not_contact = true
-    WHERE NOT do_not_contact AND (id IN (%(person)s, %(contact)s) OR lower(email) = lower(%(address)s) AND (
+    UPDATE crm.contacts SET do_not_contact = true, do_not_contact_source = %(source)s
+    WHERE coalesce(do_not_contact_source, '') NOT IN (%(source)s, 'erasure') AND (
+      id IN (%(person)s, %(contact)s) OR lower(email) = lower(%(address)s) AND (
         id = ANY(ARRAY(TABLE merged)) OR deleted_at IS NULL AND crm.email_key(email) = crm.email_key(%(address)s)))
     RETURNING id
 """

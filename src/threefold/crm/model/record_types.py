@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
+from threefold.crm.model import opt_outs
+
 
 class FieldType(StrEnum):
     """The type of a field. JSON represents the values as strings, numbers and booleans, and times in ISO 8601."""
@@ -162,9 +164,13 @@ _KINDS: Final = (
             Field("role", default=""),
             Field("language", default="en", maximum=10),
             Field("account_id", FieldType.ID, refers="accounts"),
-            Field("do_not_contact", FieldType.BOOLEAN, default=False),
+            *(Field(name, FieldType.BOOLEAN, label=label, default=False) for name, label in opt_outs.LABELS.items()),
             Field("consent_mail", FieldType.BOOLEAN, label="Consents to mail", default=False),
             Field("consent_phone", FieldType.BOOLEAN, label="Consents to calls", default=False),
+            *(
+                Field(opt_outs.SOURCE_FIELDS[name], label=f"Source of “{label}”", kept=True)
+                for name, label in opt_outs.LABELS.items()
+            ),
         ),
         columns=("full_name", "email", "phone", "role", "account_id", "updated_at"),
         searched=("full_name", "email", "phone"),

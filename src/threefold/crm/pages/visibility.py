@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Any
 from uuid import UUID
 
-from threefold.crm.model import phone_numbers
+from threefold.crm.model import opt_outs, phone_numbers
 from threefold.crm.model.record_types import CASES, PRIORITIES, Field, FieldType, RecordType, list_name
 
 Titles = Mapping[UUID, str]
@@ -45,6 +45,8 @@ def readable(kind: RecordType, name: str, value: Any, titles: Titles) -> Any:
         return "yes" if value else "no"
     if field.type is FieldType.CENTS:
         return f"{int(value) // 100:,}.{int(value) % 100:02d}"
+    if field.name in opt_outs.SOURCE_FIELDS.values():
+        return value.partition(":")[0]  # without the id of the import
     if field.name == "priority":
         return PRIORITIES.get(int(value), value)
     if field.name == "record_kind":

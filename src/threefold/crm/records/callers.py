@@ -20,7 +20,8 @@ from threefold.crm.sql import matching, repository
 _CANDIDATES: Final = 50
 _MAX_WORDS: Final = 4  # of a text that is tried as a name together with a company
 _SHOWN: Final = """
-    SELECT c.id, c.full_name, c.phone, c.other_phones, c.email, c.do_not_contact, a.name AS account
+    SELECT c.id, c.full_name, c.phone, c.other_phones, c.email, c.do_not_contact, c.no_advertising, c.no_calls,
+           a.name AS account
     FROM crm.contacts c LEFT JOIN crm.accounts a ON a.id = c.account_id AND a.deleted_at IS NULL
     WHERE c.id = ANY({ids}) AND c.deleted_at IS NULL
     ORDER BY {whole} DESC, starts_with(crm.plain(c.full_name), crm.plain({text})) DESC, c.updated_at DESC, c.id

@@ -15,6 +15,7 @@ from uuid import UUID
 from psycopg import errors, sql
 from psycopg.types.json import Jsonb
 
+from threefold.crm.model import opt_outs
 from threefold.crm.model.errors import Conflict
 from threefold.crm.model.record_types import list_name
 from threefold.crm.request_context import Tx
@@ -52,31 +53,33 @@ async def move(tx: Tx, kind: str, column: str, old: UUID, new: UUID) -> list[Edi
     return [Edit(kind, tuple(row["id"] for row in rows), {column: str(old)}, {column: str(new)})]
 
 
-async def put(tx: Tx, kind: str, id_: UUID, new: Mapping[str, Any]) -> list[Edit]:
+async def put(
+    tx: Tx, kind: str, id_: UUID, new: Mapping[str, Any], untracked: Mapping[str, Any] | None = None
+) -> list[Edit]:
     """Change fields of one record, which the caller has locked.
 
-    ``new``: the values as JSON types. The edit contains only the fields whose value changes.
+    ``new``: the values as JSON types. The edit contains only the fields whose value changes. ``untracked``: further
+    values that are not part of the edit, so that a later change of them does not prevent its undo.
     """
-    if not new:
+    if not new and not untracked:
         return []
     statement = sql.SQL("SELECT to_jsonb(t) AS row, to_jsonb(r) AS wanted FROM {} t, {} r WHERE t.id = %s").format(
         table(kind), _populated(kind)
     )
     row = (await (await tx.connection.execute(statement, [Jsonb(dict(new)), id_])).fetchall())[0]
     changed = [name for name in new if row["row"][name] != row["wanted"][name]]
-    if not changed:
-        return []
     edit = Edit(
         kind, (id_,), {name: row["row"][name] for name in changed}, {name: row["wanted"][name] for name in changed}
     )
-    await _write(tx, kind, edit.ids, edit.new)
-    return [edit]
+    if changed or untracked:
+        await _write(tx, kind, edit.ids, {**edit.new, **(untracked or {})})
+    return [edit] if changed else []
 
 
 async def undo_one(tx: Tx, edit: Edit) -> None:
     """Undo one edit. The caller has locked its records and checked that they are unchanged."""
     try:
-        await _write(tx, edit.kind, edit.ids, edit.old)
+        await _write(tx, edit.kind, edit.ids, edit.old, is_undo=True)
     except errors.UniqueViolation:
         raise Conflict("a new record has the same unique value as the restored one") from None
 
@@ -103,7 +106,7 @@ async def undo(tx: Tx, edits: Sequence[Edit]) -> None:
         )
     try:
         for edit in reversed(edits):
-            await _write(tx, edit.kind, edit.ids, edit.old)
+            await _write(tx, edit.kind, edit.ids, edit.old, is_undo=True)
     except errors.UniqueViolation:
         raise Conflict(
             "it cannot be undone: a new record has the same unique value as a restored one",
@@ -126,10 +129,16 @@ async def _changed_since(tx: Tx, edit: Edit) -> list[str]:
     return [f"{', '.join(name for name in names if row[name])} of {list_name(edit.kind)} {row['id']}" for row in rows]
 
 
-async def _write(tx: Tx, kind: str, ids: Sequence[UUID], values: Mapping[str, Any]) -> None:
+async def _write(tx: Tx, kind: str, ids: Sequence[UUID], values: Mapping[str, Any], *, is_undo: bool = False) -> None:
+    """Store values in records. An undo keeps an opt-out that the customer has also asked for in the meantime."""
+    assignments = {name: sql.SQL("{0} = r.{0}").format(sql.Identifier(name)) for name in values}
+    if is_undo and opt_outs.NO_CONTACT in values:
+        assignments[opt_outs.NO_CONTACT] += sql.SQL(" OR t.do_not_contact_source IS NOT DISTINCT FROM {}").format(
+            opt_outs.CUSTOMER
+        )
     statement = sql.SQL("UPDATE {} t SET {} FROM {} r WHERE t.id = ANY(%s)").format(
         table(kind),
-        sql.SQL(", ").join(sql.SQL("{0} = r.{0}").format(sql.Identifier(name)) for name in values),
+        sql.SQL(", ").join(assignments.values()),
         _populated(kind),
     )
     await tx.connection.execute(statement, [Jsonb(dict(values)), list(ids)])

@@ -17,7 +17,7 @@ from psycopg import sql
 from psycopg.types.json import Jsonb
 
 from threefold.crm.clocks import case_clocks, case_states
-from threefold.crm.model import permissions, phone_numbers
+from threefold.crm.model import opt_outs, permissions, phone_numbers
 from threefold.crm.model.errors import Conflict, Invalid
 from threefold.crm.model.record_types import MERGEABLE, OTHER_PHONES, RECORD_TYPES, FieldType, RecordType
 from threefold.crm.notifications import unread
@@ -125,7 +125,9 @@ async def merge(tx: Tx, kind: RecordType, keep: UUID, drop: UUID, choices: Mappi
         applied += await _drop_duplicate_links(tx, name, column, keep, drop)
         applied += await edits.move(tx, name, column, drop, keep)
     applied += await edits.put(tx, kind.name, drop, {"deleted_at": tx.now.isoformat()})
-    applied += await edits.put(tx, kind.name, keep, _merged_values(kind, kept, dropped, choices or {}))
+    values = _merged_values(kind, kept, dropped, choices or {})
+    sources = opt_outs.merged_sources(kept, dropped) if kind.name == "contacts" else {}
+    applied += await edits.put(tx, kind.name, keep, values, untracked=sources)
     return await _store_merge(tx, kind, keep, drop, applied)
 
 
@@ -290,7 +292,7 @@ def _merged_values(kind: RecordType, kept: Row, dropped: Row, choices: Mapping[s
         unnamed = name == "full_name" and kept[name] == kept["phone"]  # a caller who left only a number
         empty = (unnamed or kept[name] in (None, "")) and dropped[name] not in (None, "")
         # An opt-out of either contact applies to the merged one, unless `choices` says "keep".
-        opted_out = name == "do_not_contact" and dropped[name]
+        opted_out = name in opt_outs.LABELS and dropped[name]
         if choices.get(name) == "drop" or empty or opted_out:
             values[name] = str(dropped[name]) if field.type is FieldType.ID and dropped[name] else dropped[name]
     if kind.name == "contacts":

@@ -16,7 +16,7 @@ from psycopg import sql
 
 from threefold.crm.clocks import case_clocks
 from threefold.crm.datalog.timeline import as_of, timeline
-from threefold.crm.model import permissions
+from threefold.crm.model import opt_outs, permissions
 from threefold.crm.model.actor import Actor
 from threefold.crm.model.errors import Forbidden, Invalid, Stale
 from threefold.crm.model.list_query import ListQuery
@@ -150,7 +150,7 @@ async def change(tx: Tx, kind: RecordType, id_: UUID, changes: Mapping[str, Any]
         raise stale(kind, row["version"], version)
     clean = validate_change(kind, changes, row)
     await check_references(tx.connection, kind, clean, tx.actor)
-    clean = await case_clocks.before_update(tx, kind, clean, row)
+    clean = await case_clocks.before_update(tx, kind, clean, row) | opt_outs.confirmed_sources(changes, row)
     if not clean:
         return row
     changed = await repository.change(tx, kind, id_, clean, version)

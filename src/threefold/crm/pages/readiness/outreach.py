@@ -32,7 +32,7 @@ router.include_router(outreach_compose.router)
 _TAB: Final = "/incidents/{incident}/outreach"
 _COLUMNS: Final = (
     *("contact_id", "name", "company", "email", "phone"),
-    *("wave", "state", "reason", "sent_at", "answered_at", "case_id"),
+    *("wave", "state", "reason", "sent_at", "answered_at", "case_id", "no_calls"),
 )
 _DONE: Final = {
     "pause": "The message is paused.",

@@ -99,7 +99,7 @@ _COUNTS: Final = f"""
     FROM ({_RECIPIENTS}) r WHERE %(wave)s::integer IS NULL OR wave = %(wave)s GROUP BY 1, 2, 3 ORDER BY 1, 2, 3
 """
 _LIST: Final = f"""
-    SELECT r.*, c.full_name AS name, c.phone, a.name AS company,
+    SELECT r.*, c.full_name AS name, c.phone, c.no_calls OR c.do_not_contact AS no_calls, a.name AS company,
            CASE WHEN reason = '{rules.ERASED}' THEN '' ELSE coalesce(r.to_address, c.email) END AS email
     FROM (SELECT * FROM ({_RECIPIENTS}) r WHERE %(state)s IN ('', state) {{where}}
           ORDER BY wave {{direction}}, contact_id {{direction}} LIMIT {{limit}}) r
