@@ -89,7 +89,7 @@ EXPORTS = {
             "Email Opt Out,Do Not Call"
         ),
         (
-            "Ms.,Anna,Berg,Buyer,Nordwind,+49 30 123456,+49 30 9999,+49 170 1,anna@x.example,Bob,0,"
+            "Ms.,Anna,Berg,Buyer,Nordwind,+49 30 123456,+49 30 9999,+49 170 1,anna@x.example,Bob,1,"
             "1\n\nContacts\nConfidential Information - Do Not Distribute\nAcme Inc."
         ),
     ),
@@ -120,7 +120,7 @@ EXPORTS = {
         "01t5,Hammer,,true,",
     ),
     "Pipedrive people": (
-        STOPPED,
+        ANNA,
         (
             "Person - Name,Person - First name,Person - Last name,Person - Organization,"
             "Person - Email - Work,Person - Email - Home,Person - Phone - Work,Person - Job title,"
@@ -294,9 +294,8 @@ async def test_a_dry_run_keeps_a_file_with_open_questions(env: Api) -> None:
 
 @pytest.mark.parametrize(
     "cell",
-    ["Do Not Call:1", "Opted out of email:true", "Subscribed:no", "Marketing consent:FALSE", "Nicht anrufen:x",
-     "Ne pas appeler:oui", "Einwilligung:nein", "No consent:yes", "Status:unsubscribed", "Unsubscribe date:2026-01-02"],
-)  # fmt: skip
+    ["Opted out of email:true", "Nicht kontaktieren:x", "Status:unsubscribed", "Unsubscribe date:2026-01-02"],
+)
 async def test_opt_outs_are_kept_for_new_skipped_and_updated_contacts(env: Api, cell: str) -> None:
     name, value = cell.split(":")
     for policy in ("skip", "update", "create"):
@@ -363,9 +362,21 @@ async def test_the_notes_count_opt_outs_that_are_passed_over(env: Api) -> None:
     assert "In 1 row, an opt-out is not saved because the row is passed over." in done["notes"]
 
 
-async def test_the_notes_name_unknown_columns_of_yes_and_no(env: Api) -> None:
-    file = "Name,Ring inte,Floor,Empty,Created by\n" + "Anna,,1,,1\n" * 201 + "Bo,ja,2,,1"
-    assert (await send(env, "contacts", file)).json()["notes"][-1].endswith("opt-out or a consent: Ring inte.")
+async def test_a_doubtful_column_is_refused_until_the_parameter_answers_it(env: Api) -> None:
+    file = "Name,Ring inte,Floor,Created by\n" + "Anna,,1,1\n" * 201 + "Bo,ja,2,1"
+    refused = await send(env, "contacts", file, bad_rows="skip")
+    assert (refused.status, list(refused.json()["fields"]), await stored(env, "contacts")) == (422, ["Ring inte"], [])
+    assert "`meanings`" in refused.json()["fields"]["Ring inte"]
+    for wrong in ("{", '{"Ring inte": {"ja": "maybe"}}', '{"Name": {"Bo": "no_calls"}}'):
+        assert (await send(env, "contacts", file, meanings=wrong)).status == 422
+    asked = (await send(env, "contacts", file, dry_run="true")).json()
+    assert [(each["value"], each["count"]) for each in asked["value_columns"][0]["values"]] == [("", 201), ("ja", 1)]
+    path = f"/imports/{asked['id']}"
+    assert (asked["status"], (await env.ask("POST", f"{path}/run")).status) == ("refused", 422)
+    checked = await env.ask("POST", f"{path}/check", {"meanings": {"Ring inte": {"ja": "no_calls"}}})
+    assert checked.json()["status"] == "checked"
+    assert (await send(env, "contacts", file, meanings='{"Ring inte": {"*": "no_calls"}}')).status == 201
+    assert await stored(env, "contacts", "full_name, no_calls") == [("Anna", False), ("Bo", True)]
 
 
 async def test_uuids_of_another_program_link_its_files(env: Api) -> None:
@@ -427,7 +438,9 @@ async def test_an_export_comes_back_the_same(env: Api, kind: str) -> None:
         await env.make("products", {"sku": text, "name": text, "price_cents": 1234, "description": f"{text}\nmore"})
         deal = {"name": text, "account_id": account["id"], "contact_id": contact["id"], "owner_id": owner}
         await env.make("deals", {**deal, "stage": "proposal", "value_cents": 5, "close_on": "2026-03-04"})
-    shown = f"to_jsonb({kind}) - '{{id,version,created_at,updated_at,updated_by,updated_on}}'::text[]"
+    shown = (
+        f"to_jsonb({kind}) - '{{id,version,created_at,updated_at,updated_by,updated_on,do_not_contact_source}}'::text[]"
+    )
     before = await stored(env, kind, shown)
     file = (await env.ask("GET", f"/exports/{kind}.csv", sort="created_at")).body
     assert kind == "accounts" or b"'0301234567" in file
@@ -474,7 +487,7 @@ async def test_contacts_without_an_address_stay_apart(env: Api) -> None:
     assert (await send(env, "contacts", file)).json()["created"] == 4
     again = await send(env, "contacts", "Name,Email,Do not call\nEmil,,yes\n", duplicates="update")
     assert (again.json()["created"], again.json()["updated"]) == (1, 0)
-    stopped = [name for name, stop in await stored(env, "contacts", "full_name, do_not_contact") if stop]
+    stopped = [name for name, stop in await stored(env, "contacts", "full_name, no_calls") if stop]
     assert stopped == ["Bob", "Emil"]
 
 

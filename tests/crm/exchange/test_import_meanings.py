@@ -10,7 +10,6 @@ import pytest
 
 from tests.crm.exchange.test_import_variants import only, read
 from threefold.crm.exchange import column_mapping, column_names, file_reading
-from threefold.crm.model.record_types import RECORD_TYPES
 
 RECORDS: dict[str, dict[str, object]] = {
     "contacts": {
@@ -108,70 +107,6 @@ def test_the_hidden_sheet_of_dynamics_explains_any_language() -> None:
 
 
 @pytest.mark.parametrize(
-    ("column", "stop", "go"),
-    [
-        ("Massen-E-Mails nicht zulassen", "Nicht zulassen", "Zulassen"),
-        ("Ne pas autoriser les appels téléphoniques", "Ne pas autoriser", "Autoriser"),
-        ("No permitir correo electrónico", "No permitir", "Permitir"),
-        ("Non consentire chiamate telefoniche", "Non consentire", "Consenti"),
-        ("Opção de não receber e-mail", "1", "0"),
-        ("Bulk Email", "Do Not Allow", "Allow"),
-        ("Kein Newsletter gewünscht", "ja", "nein"),
-        ("Newsletter (oui/non)", "non", "oui"),
-    ],
-)
-def test_an_odd_cell_spoils_only_its_own_opt_out(column: str, stop: str, go: str) -> None:
-    rows, _ = read("contacts", f"Name,{column}\nAnna,{stop}\nBob,{go}\nCarl,ask Dora")
-    assert [row.get("do_not_contact") for row in rows] == [True, None, None]
-    assert [row["faults"] for row in rows] == [[], [], ["must be yes or no"]]
-
-
-@pytest.mark.parametrize(
-    ("column", "cells", "warns"),
-    [
-        ("(Do Not Modify) Contact", "1", False),
-        ("Do not merge", "yes", False),
-        ("Share data", "Do Not Allow", False),
-        ("Opt-out last modified", "2026-01-02", False),
-        ("No of emails", "1", False),
-        ("Pension opt out", "yes", True),
-        ("Photo consent", "no", True),
-        ("DNC checked", "yes", True),
-        ("Not blacklisted", "yes", True),
-        ("Can unsubscribe", "yes", True),
-        ("Opt-in/Opt-out", "yes", True),
-        ("Opt-out/Opt-in", "yes", True),
-        ("Subscribed/Unsubscribed", "yes", True),
-        ("Opt-out revoked", "yes", True),
-        ("Without opt-out", "yes", True),
-        ("Sans opposition marketing", "oui", True),
-        ("Werbesperre aufgehoben", "ja", True),
-        ("Abmeldung widerrufen", "ja", True),
-        ("Customer blocked", "yes", True),
-        ("Fecha de baja", "12/03/2025", True),
-        ("Motivo de baja", "no quiere correos", True),
-        ("Could not be contacted", "yes", False),
-        ("Gewünscht", "nein", False),
-        ("Consent requested", "no", True),
-        ("Credit rating", "Good,Blacklisted", False),
-        ("Duplicate", "Kept,Suppressed", False),
-        ("Call recording opt out", "yes", True),
-        ("Call declined", "yes", True),
-        ("Newsletter opened", "no", True),
-        ("Member status", "no", True),
-        ("Stop date", "2026-01-02", False),
-        ("Restriction", "Do not call,no", False),
-        ("Unsubscribes", "1,5,12", True),
-        ("Do not call", "before nine,on Mondays", True),
-    ],
-)
-def test_columns_that_are_no_opt_outs(column: str, cells: str, warns: bool) -> None:
-    kind = RECORD_TYPES["contacts"]
-    (proposed,) = column_mapping.propose(kind, [column], [[cell] for cell in cells.split(",")])
-    assert (proposed.field, bool(column_mapping.ignored_opt_outs(kind, [column], [""]))) == ("", warns)
-
-
-@pytest.mark.parametrize(
     ("header", "cells"),
     [
         ("Fax,Tél. mobile,Téléphone (bureau),Home phone", "030 999999,0171 222222,030 111111,+49 30 111111"),
@@ -186,35 +121,15 @@ def test_all_telephone_numbers_are_read(header: str, cells: str) -> None:
     assert (row["phone"], row["other_phones"]) == ("030 111111", ["0171 222222"])
 
 
-@pytest.mark.parametrize(
-    ("header", "yes", "expected"),
-    [("Nom,Ne pas contacter", "O", True), ("Nombre,No llamar", "S", True), ("Name,Do not call", "O", None)],
-)
-def test_one_letter_is_yes_in_the_language_of_the_file(header: str, yes: str, expected: bool | None) -> None:
-    (first, second), _ = read("contacts", f"{header}\nAnna,{yes}\nBob,N")
-    assert (first.get("do_not_contact"), bool(first["faults"])) == (expected, not expected)
-    assert (second.get("do_not_contact"), second["faults"]) == (None, [])
-
-
 @pytest.mark.parametrize("cell", ["Do Not Allow", "do not call"])
 def test_an_opt_out_is_no_telephone_number(cell: str) -> None:
     rows, _ = read("contacts", f"Name,Phone\nAnna,030 111111\nBob,030 222222\nCy,{cell}")
-    assert [(row.get("phone"), row.get("do_not_contact")) for row in rows[1:]] == [("030 222222", None), (None, True)]
+    assert [(row.get("phone"), row.get("no_calls")) for row in rows[1:]] == [("030 222222", None), (None, True)]
 
 
 def test_the_staff_of_one_company_keep_their_names_and_account() -> None:
     rows, _ = read("contacts", 'Name,Is Company,Company\n"Berg, Anna",no,Acme\n"Roy, Luc",no,Acme')
     assert [("Berg" in row["full_name"], row["account"]) for row in rows] == [(True, "Acme"), (False, "Acme")]
-
-
-def test_a_blacklist_counts_among_tags_that_hold_opt_outs() -> None:
-    rows, _ = read("contacts", "Name,Tags\nAnna,do not contact\nBob,vip;blacklist\nCy,vip")
-    assert [row.get("do_not_contact") for row in rows] == [True, True, None]
-
-
-def test_o_is_ambiguous_beside_x() -> None:
-    rows, _ = read("contacts", "Nom,Ne pas contacter\nAnna,O\nBob,X")
-    assert [(row.get("do_not_contact"), bool(row["faults"])) for row in rows] == [(None, True), (True, False)]
 
 
 def test_a_refusal_among_addresses_spoils_only_its_own_row() -> None:

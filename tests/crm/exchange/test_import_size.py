@@ -37,9 +37,7 @@ async def _follow(env: Api, path: str, until: str) -> tuple[dict[str, Any], set[
         await next_poll(0.5)
 
 
-async def import_and_undo(env: Api, rows: int, earlier_rows: int = 0) -> None:
-    """An undo keeps one contact in 50, which has opted out, and its account. The next import finds them."""
-    old, opt_outs = earlier_rows // 50, rows // 50
+async def import_and_undo(env: Api, rows: int) -> None:
     file, started = large_export(rows), time.monotonic()
     env.people["employee"].timeout = 900
     assert env.process is not None
@@ -52,13 +50,14 @@ async def import_and_undo(env: Api, rows: int, earlier_rows: int = 0) -> None:
     assert (await env.ask("POST", f"{path}/run")).status == 202
     done, seen, wait = await _follow(env, path, "finished_at")
     print(f"imported in {time.monotonic() - started:.0f} s, {peak_mb(env)} MB, responses in {wait * 1000:.0f} ms")
-    assert (done["created"], done["accounts_created"]) == (rows - rows // 1000 - old, rows // 20 - old)
+    assert (done["created"], done["accounts_created"]) == (rows - rows // 1000, rows // 20)
     assert any(phase == "writing" and 0 < many < rows for phase, many in seen), "no response during the import"
     started = time.monotonic()
     assert (await env.ask("POST", f"{path}/undo")).status in (200, 202)
     undone, _, _ = await _follow(env, path, "undone_at")
     print(f"undone in {time.monotonic() - started:.0f} s, {peak_mb(env)} MB")
-    assert undone["undo"]["deleted"] == done["created"] + done["accounts_created"] - 2 * (opt_outs - old)
+    assert undone["undo"]["deleted"] == done["created"] + done["accounts_created"]
+    assert undone["undo"]["opt_outs_removed"] == rows // 50
 
 
 @pytest.mark.extra
@@ -66,5 +65,5 @@ async def test_memory_does_not_grow_with_the_file() -> None:
     async with api() as env:
         await import_and_undo(env, csv_reading.MAX_ROWS // 10)
         small = peak_mb(env)
-        await import_and_undo(env, csv_reading.MAX_ROWS, csv_reading.MAX_ROWS // 10)
+        await import_and_undo(env, csv_reading.MAX_ROWS)
         assert peak_mb(env) < small + 25

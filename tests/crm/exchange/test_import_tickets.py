@@ -1,4 +1,4 @@
-"""Tickets of other programs, files of another kind, and opt-outs in an undo, through the API."""
+"""Tickets of other programs, and files of another kind, through the API."""
 
 from __future__ import annotations
 
@@ -237,10 +237,18 @@ async def test_a_file_of_another_kind_is_refused_unless_the_client_insists(env: 
     assert (await imported(env, FRESHDESK, "contacts", other_kind="import"))["created"] == 1
 
 
-async def test_opt_outs_survive_an_undo(env: Api) -> None:
-    await env.make("contacts", {"full_name": "Ilka Brenner", "email": "ilka@x.example", "consent_mail": True})
-    file = "Name,Email,Job title,Subscribed\nIlka Brenner,ilka@x.example,Buyer,no\nNew One,new@x.example,,no\n"
-    undo = await undone(env, await imported(env, file, "contacts", duplicates="update"))
-    assert ["the opt-out stays" in each["why"] for each in undo["kept_records"]] == [True, True]
-    left = "SELECT role, consent_mail FROM crm.contacts WHERE do_not_contact AND deleted_at IS NULL"
-    assert await env.pg.sql(left) == [("", False), ("", False)]
+async def test_an_unknown_status_and_a_lost_date_are_questions(env: Api) -> None:
+    file = (
+        "Subject,From,From Email,Current Status,Priority,Raised\nJam,Pia Kalt,pia@x.example,Parked,Emergency,05/Nov/25"
+    )
+    refused = (await send(env, file)).json()
+    assert list(refused["fields"]) == ["Current Status"]
+    assert 'meanings={"Current Status": {"Parked": "?"}}' in refused["hint"]
+    meanings = json.dumps({"Current Status": {"parked": "waiting"}})
+    assert "dated today" in (await send(env, file, meanings=meanings)).json()["fields"]["incomplete"]
+    assert await issues(env, "q.id") == []
+    await imported(env, file, meanings=meanings, incomplete="import")
+    await imported(env, file.replace("Raised", "Created").replace("Jam", "Leak") + " 2:05 PM")
+    assert await issues(env, "c.full_name, c.email, q.status, q.priority, q.created_at::date = '2025-11-05'") == [
+        ("Pia Kalt", "pia@x.example", "waiting", 1, is_dated) for is_dated in (True, False)
+    ]

@@ -73,66 +73,38 @@ def test_a_name_beside_a_contact_person_is_a_question() -> None:
         ("Sales rep email", "bob@x.example"),
         ("Phone", "<NA>"),
         ("Phone", "k.A."),
+        ("Phone", "ask Tom"),
+        ("Phone", "20095 Hamburg"),
+        ("Privat: PLZ", "20095"),
+        ("Privat", "Hauptstr. 12"),
+        ("CEP", "01310-100"),
+        ("Asst Phone", "040 5550198"),
+        ("Telefone do assistente", "011 5550198"),
+        ("Guardian phone", "040 5550198"),
     ],
 )
 def test_values_that_are_not_the_contacts_own(column: str, cell: str) -> None:
     assert not {"email", "phone"} & set(only("contacts", f"Name,{column}\nAnna,{cell}"))
 
 
+def test_a_column_that_may_be_of_another_person_fills_no_gap_and_is_asked_about() -> None:
+    header = ["Name", "Email", "Phone", "Guardian email", "Guardian phone"]
+    columns = column_mapping.propose(RECORD_TYPES["contacts"], header, [["Anna", "", "", "g@x.example", "040 5550198"]])
+    assert [(each.field, each.question) for each in columns[3:]] == [("", ""), ("", "phone")]
+
+
 @pytest.mark.parametrize(
-    ("column", "stop", "go"),
+    ("column", "cell"),
     [
-        ("Marketing", "No", "Yes"),
-        ("Gesperrt", "ja", "nein"),
-        ("Keine Werbung erwünscht", "ja", "nein"),
-        ("Abmeldung gewünscht", "ja", "nein"),
-        ("Consent denied/withdrawn", "yes", "no"),
-        ("DND", "true", "false"),
-        ("Allow emails", "No", "Yes"),
-        ("Do not allow Emails", "Do Not Allow", "Allow"),
-        ("Send marketing materials", "Do Not Send", "Send"),
-        ("Kontakt erlaubt", "nein", "ja"),
-        ("Permission to contact", "no", "yes"),
-        ("Exclude from mailings", "yes", "no"),
-        ("Unsubscribed", "-1", "0"),
-        ("Opt in/out", "out", "in"),
-        ("DNC list", "yes", "no"),
-        ("is_dnc", "1", "0"),
-        ("On suppression list", "yes", "no"),
-        ("Telefon auf der schwarzen Liste", "True", ""),
-        ("Exclusion Email", "1", "0"),
-        ("Não fazer chamada", "1", "0"),
-        ("Newsletter abgelehnt", "ja", "nein"),
-        ("Marketing consent declined", "yes", "no"),
-        ("Uncontactable", "yes", "no"),
-        ("Acepta publicidad", "no", "sí"),
-        ("E-Mail erwünscht", "nein", "ja"),
-        ("hs_email_optout", "true", "false"),
-        ("phone_sanitized_blacklisted", "True", "False"),
-        ("Unsubscribe requested", "yes", "no"),
-        ("Do Not Call checkbox", "yes", "no"),
-        ("Opt-in/Opt-out", "Opt-out", "Opt-in"),
-        ("Blacklist", "Blacklisted", "Not blacklisted"),
-        ("unsubscribed_at", "2025-01-02 10:00:00", "0000-00-00 00:00:00"),
-        ("Tags", "vip; do not contact", "vip"),
-        ("Email Status", "Unsubscribed", "Verified"),
-        ("UNSUB_CAMPAIGN_TITLE", "Spring news", ""),
+        ("Organization Name", "Accounts::::Birch Marine"),
+        ("Company", "Accounts::::accountname====Birch Marine"),
+        ("Company", "12;#Birch Marine"),
+        ("Organização - Nome", "Birch Marine"),
+        ("Nome organizzazione", "Birch Marine"),
     ],
 )
-def test_opt_outs(column: str, stop: str, go: str) -> None:
-    rows, _ = read("contacts", f"Name,Email,{column}\nAnna,a@x.example,{stop}\nBob,b@x.example,{go}")
-    assert [(row.get("do_not_contact"), row["faults"]) for row in rows] == [(True, []), (None, [])]
-
-
-@pytest.mark.parametrize(("column", "cell"), [("Lawful Basis", "Withdrawn"), ("Segment", "DNC")])
-def test_an_opt_out_in_a_column_that_is_left_out_is_reported(column: str, cell: str) -> None:
-    _, notes = read("contacts", f"Name,{column}\nAnna,{cell}\nBob,No\nCarl,VIP")
-    assert notes == [f"the column “{column}” mentions an opt-out and is not imported"]
-
-
-def test_an_opt_out_below_the_sample_or_in_a_note_is_reported() -> None:
-    _, notes = read("contacts", "Name,Status,Notes\n" + "Anna,Lead,\n" * 300 + "Bob,Unsubscribed,Asks: do not call me")
-    assert notes == [f"the column “{name}” mentions an opt-out and is not imported" for name in ("Status", "Notes")]
+def test_the_company_has_only_its_name(column: str, cell: str) -> None:
+    assert only("contacts", f"Name,{column}\nAnna,{cell}")["account"] == "Birch Marine"
 
 
 @pytest.mark.parametrize("cell", ["-104", "2020-01-02", "#¡VALOR!", "#ЗНАЧ!"])

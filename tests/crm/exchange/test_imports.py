@@ -305,10 +305,9 @@ async def test_undo_keeps_the_data_log_verifiable(env: Crm) -> None:
     row = await _upload(env, f"name,email,role,company,opt out\nA,{old['email']},Chief,Undone Ltd,yes\nB,,,,\n")
     await _write_as(env, EMPLOYEE, imports.run, row["id"], Choices(duplicates="update"))
     undone = await _write_as(env, EMPLOYEE, imports.undo, row["id"])
-    kept = [{"kind": "contacts", "id": str(old["id"]), "why": "the opt-out stays"}]
-    assert undone["undo"] == {"deleted": 2, "restored": 1, "kept": 1, "kept_records": kept}
+    assert undone["undo"] == {"deleted": 2, "restored": 1, "kept": 0, "kept_records": [], "opt_outs_removed": 1}
     back = await env.get("contacts", old["id"])
-    assert [field.name for field in CONTACTS.fields if back[field.name] != old[field.name]] == ["do_not_contact"]
+    assert [field.name for field in CONTACTS.fields if back[field.name] != old[field.name]] == []
     async with env.database.read() as connection:
         assert (await verification.verify(connection)).sound
 
@@ -388,7 +387,7 @@ async def test_import_rules_match_the_rules_for_single_records(env: Crm, name: s
         if field.name not in import_rules.targets(kind) or field.type in (FieldType.CENTS, FieldType.ID):
             continue
         columns = [*{**needed, field.name: ""}, "filled"]
-        table = [[{**needed, field.name: cell, "filled": "x"}[column] for column in columns] for cell in CELLS]
+        table = [[{**needed, field.name: cell, "filled": "text"}[column] for column in columns] for cell in CELLS]
         out = io.StringIO(newline="")
         csv.writer(out).writerows([columns, *table])
         row = await _upload(env, out.getvalue(), kind)

@@ -64,6 +64,7 @@ def test_what_a_file_holds(kind: str, header: str, other: str) -> None:
         "2025-03-24T02:30:00.000+0000",
         "2025/03/24 08:00:00 +0530",
         "24.03.25 3:30",
+        "24/Mar/25 3:30 AM",
         "Mon, 24 Mar, 2025 at 3:30 AM",
         "March 23, 2025 10:30 PM EDT",
         "1742783400000",

@@ -24,6 +24,7 @@ from threefold.kernel.clock import SystemClock
 RELEASED = {
     "3e737fb": (22, 11, "087bcdb60842c498d0bd63a451490ff56a728135bfec465d5ff070c3036c94ba"),
     "900c2b04": (43, 13, "91fd3d2bd1560d5b33b350f5d5ba06fe23e6b452e658b05bc2bac6103aab9e5e"),
+    "72964a72": (56, 13, "309b8151ccdb289b730c17a1a79f3655c69f1e710f74785b8a8ad2eba4456741"),
 }
 MAJORS = [18, pytest.param(15, marks=[pytest.mark.postgres15, pytest.mark.long])]
 ACCOUNT, CONTACT, QUERY, MESSAGE, FILE, DELETED_FILE = (UUID(int=number) for number in range(101, 107))
@@ -136,6 +137,31 @@ async def test_mail_imports_and_outreach_survive_and_issues_are_numbered(major: 
             await desk.restore("requests", OLDEST)
             async with database.read() as connection:
                 assert (await verification.verify(connection)).broken == []
+
+
+@pytest.mark.parametrize("major", MAJORS)
+async def test_an_opt_out_stays_no_contact_at_all_also_when_its_import_is_undone(major: int) -> None:
+    opted_out = """
+        UPDATE crm.contacts SET do_not_contact = true, role = 'Buyer';
+        UPDATE crm.import_records SET versions = '{3}';
+    """
+    async with cluster(major) as pg:
+        install(pg.dsn(), "72964a72", DATA + DESK_DATA + opted_out)
+        upgrade(pg.dsn())
+        async with Database(pg.dsn(), SystemClock(), size=2) as database, world(database, EMPLOYEE) as pages:
+            await pages.ask("POST", f"/api/v1/imports/{IMPORT}/undo")
+            assert "the opt-out stays" in (await pages.ask("GET", f"/import/{IMPORT}")).body.decode()
+            for path, text in {
+                f"/records/contacts/{CONTACT}": "Do not contact",
+                f"/records/queries/{QUERY}": "An old answer",
+                "/mail/incoming": "Away",
+            }.items():
+                assert text in (await pages.ask("GET", path)).body.decode(), path
+            async with database.read() as connection:
+                assert (await verification.verify(connection)).broken == []
+        assert await pg.sql("SELECT role, do_not_contact, no_advertising, no_calls FROM crm.contacts") == [
+            ("", True, False, False)
+        ]
 
 
 @pytest.mark.long

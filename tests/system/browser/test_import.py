@@ -77,6 +77,34 @@ async def test_the_page_asks_and_maps_columns_by_position(crm: CrmServer, emil: 
     assert found == [("asa@import.example", "1234567", "Buyer")]
 
 
+async def test_the_page_asks_about_consent_once(crm: CrmServer, emil: Person, tmp_path: Path) -> None:
+    page, file = emil.page, tmp_path / "shop.csv"
+    header = "Name,Email,Company,Accepts Email Marketing,Accepts SMS Marketing,Group"
+    file.write_text(f"{header}\nEdda Lund,edda@import.example,Accounts::::Birch,yes,no,A\nFinn Holt,,,no,no,B\n")
+    await choose(emil, file)
+    await emil.sees_heading("Please say what these values mean")
+    await expect(page.get_by_role("group", name="Accepts SMS Marketing")).to_contain_text("2 rows")
+    await emil.check_accessibility()
+    await emil.check_layout("employee-import-values")
+    await page.get_by_label("“no” in “Accepts SMS Marketing” means").select_option("nothing")
+    await page.get_by_text("1 further column with few values").click()
+    await page.get_by_label("“B” in “Group” means").select_option("no_calls")
+    await emil.press("Confirm and check")
+    await emil.sees_heading("Ready to import")
+    finished = page.get_by_role("region", name="As they will look").get_by_role("listitem")
+    await expect(finished.first.get_by_text("Birch", exact=True)).to_be_visible()
+    await expect(finished.last).to_contain_text("No calls")
+    await emil.check_layout("employee-import-finished")
+    await emil.press("Import 2 rows")
+    await emil.sees_heading("Import complete")
+    found = (
+        "SELECT consent_mail, no_advertising, no_calls, do_not_contact FROM crm.contacts WHERE full_name ~ 'Edda|Finn'"
+    )
+    assert await crm.cluster.sql(f"{found} ORDER BY id") == [(True, False, False, False), (False, True, True, False)]
+    await choose(emil, file)
+    await emil.sees_heading("Ready to import")
+
+
 async def test_another_kind_of_file_is_named(emil: Person, tmp_path: Path) -> None:
     file = tmp_path / "people.pdf"
     file.write_bytes(b"%PDF-1.7\n")

@@ -14,6 +14,7 @@ from uuid import UUID
 
 from fastapi import Response
 from pydantic import Field as Constraint
+from pydantic import Json
 from starlette.responses import StreamingResponse
 
 from threefold.crm.api import models, params, replies, uploads
@@ -24,12 +25,15 @@ from threefold.crm.exchange import (
     csv_reading,
     file_kinds,
     file_reading,
+    import_answers,
     import_files,
     import_kinds,
     import_rules,
     imports,
     text_encoding,
+    value_questions,
 )
+from threefold.crm.exchange.import_choices import Choices
 from threefold.crm.model import permissions
 from threefold.crm.model.errors import Invalid
 from threefold.crm.model.record_types import RECORD_TYPES, RecordType
@@ -49,6 +53,12 @@ _OPTIONS: Final = {
     "dates": "The order of day and month in dates such as 03/04/2026. Default: detect it from the whole column.",
 }
 _OTHER_KIND: Final = "`refuse` (default) a file that holds another kind of records, or `import` what fits."
+_INCOMPLETE: Final = "`refuse` (default) tickets that would lack their customer or their date, or `import` them."
+_MEANINGS: Final = (
+    'What the values of columns mean, as in `{"Newsletter": {"no": "no_advertising"}}`. `*` is any other value.'
+    + "".join(f" For {topic}: `{'`, `'.join(each)}`." for topic, each in value_questions.MEANINGS.items())
+)
+_Meanings = dict[str, dict[str, str]]
 _ZONE: Final = "The time zone of tickets' times that name none, such as Europe/Berlin. Default: that of the office."
 _MAX_FAULTS_IN_ERROR: Final = 50  # a dry run returns up to a thousand
 _DELIMITERS: Final = {"comma": ",", "semicolon": ";", "tab": "\t", "bar": "|"}
@@ -91,6 +101,8 @@ class Map(RequestModel):
     dates: Annotated[Literal["detect", "dmy", "mdy"] | None, Constraint(default=None, description=_OPTIONS["dates"])]
     other_kind: Annotated[Literal["refuse", "import"] | None, Constraint(default=None, description=_OTHER_KIND)]
     zone: Annotated[Zone | None, Constraint(default=None, description=_ZONE)]
+    incomplete: Annotated[Literal["refuse", "import"] | None, Constraint(default=None, description=_INCOMPLETE)]
+    meanings: Annotated[_Meanings | None, Constraint(default=None, description=_MEANINGS)]
 
 
 class Fault(ResponseModel):
@@ -134,7 +146,23 @@ class Listed(ResponseModel):
 class ImportColumn(ResponseModel):
     field: Annotated[str, Constraint(description="Empty if the column is left out.")]
     reason: str
-    question: Annotated[str, Constraint(description="A field that this column and another one both fit.")]
+    question: Annotated[str, Constraint(description="A field that the column must be given or denied.")]
+
+
+class ColumnValue(ResponseModel):
+    value: Annotated[str, Constraint(description="`(a date)` stands for all dates, and `*` for all other values.")]
+    count: int
+    meaning: Annotated[str, Constraint(description="Empty if there is not even a suggestion.")]
+    basis: Annotated[value_questions.Basis, Constraint(description="Where the meaning comes from.")]
+
+
+class ValueColumn(ResponseModel):
+    at: Annotated[int, Constraint(description="The position in `header`, from 0.")]
+    column: Annotated[str, Constraint(description="Its name in `meanings`.")]
+    topic: Literal["consent", "status", "priority"]
+    is_asked: bool
+    needs_answer: bool
+    values: list[ColumnValue]
 
 
 class PassedRow(ResponseModel):
@@ -152,12 +180,16 @@ class ImportUndo(ResponseModel):
     deleted: int
     restored: int
     kept: int
+    opt_outs_removed: Annotated[int, Constraint(description="Contacts that lost an opt-out which the import had set.")]
     kept_records: Annotated[list[KeptRecord], Constraint(description="The first thousand.")]
 
 
 class Import(Listed):
     faults: Annotated[list[Fault], Constraint(description="The first thousand.")]
     columns: Annotated[list[ImportColumn], Constraint(description="One for each entry of `header`.")]
+    value_columns: Annotated[
+        list[ValueColumn], Constraint(description="The columns that are read by their values, until the import ends.")
+    ]
     header_row: Annotated[int, Constraint(description="The row with the column names; 0 if there is none.")]
     options: dict[str, str]
     notes: Annotated[list[str], Constraint(description="Values that are left out or replaced, and guesses.")]
@@ -174,6 +206,9 @@ class Imports(ResponseModel):
 
 
 def _import_error(row: Row) -> Invalid:
+    if losses := [fault for fault in row["faults"] if fault["row"] == 0]:
+        what = "; ".join(fault["what"] for fault in losses)
+        return Invalid(what, {losses[0]["column"]: what}, hint=losses[0]["hint"])
     problems: dict[str, str] = {}
     for fault in row["faults"][:_MAX_FAULTS_IN_ERROR]:
         place = f"row {fault['row']}" + (f", {fault['column']}" if fault["column"] else "")
@@ -185,11 +220,12 @@ def _import_error(row: Row) -> Invalid:
     )
 
 
-def _choices(given: dict[str, Any]) -> imports.Choices:
+def _choices(given: dict[str, Any]) -> Choices:
     options = {name: given[name] for name in import_kinds.OPTIONS if given.get(name)}
     if given.get("columns") or given.get("mapping"):  # the client knows the file
         options.setdefault("other_kind", "import")
-    return imports.Choices(given.get("columns"), given.get("mapping"), given.get("duplicates"), options)
+    meanings = given.get("meanings") or {}
+    return Choices(given.get("columns"), given.get("mapping"), given.get("duplicates"), options, meanings=meanings)
 
 
 def _upload_handler(kind: RecordType) -> Handler:
@@ -242,6 +278,7 @@ async def _start_import(call: Call) -> Response:
     async with call.ctx.read() as connection:
         row = await imports.get(connection, call.ctx.actor, call.id)
     permissions.check(call.ctx.actor, permissions.Permission.BULK, row["kind"])
+    import_kinds.refuse_open_values(row)
     imports.start(services_of(call.request).run_import, call.ctx.actor, call.id)
     return replies.response(replies.value(row, status=202))
 
@@ -317,7 +354,9 @@ def _describe(kind: RecordType) -> None:
     # SKUs are unique, so "create" cannot add a second product with the same SKU.
     policies = [each for each in import_rules.POLICIES if (kind.name, each) != ("products", "create")]
     duplicates = Param("duplicates", "How to handle a row whose record already exists.", params.choice(*policies))
-    zone = [Param("zone", _ZONE, Zone)] if kind.name == import_kinds.TICKETS else []
+    own = [Param("meanings", f"JSON. {_MEANINGS}", Json[_Meanings])] if kind.name in import_answers.KINDS else []
+    if kind.name == import_kinds.TICKETS:
+        own += [Param("zone", _ZONE, Zone), Param("incomplete", _INCOMPLETE, params.choice(*import_kinds.OTHER_KIND))]
     add(
         Operation(
             "POST",
@@ -329,7 +368,7 @@ def _describe(kind: RecordType) -> None:
             handler=_upload_handler(kind),
             needs=permissions.Permission.BULK,
             request_body=CSV,
-            params=(*_UPLOAD_PARAMETERS, duplicates, *zone),
+            params=(*_UPLOAD_PARAMETERS, duplicates, *own),
             responses=(
                 SuccessResponse(201, "The rows are imported, or checked by a dry run.", Import, headers=("Location",)),
             ),

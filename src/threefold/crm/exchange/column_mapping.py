@@ -1,6 +1,7 @@
 """Proposes the record type of a file and the field of each column, from the column names and the values together.
 
 Each proposal has a reason. If two columns fit a field equally well, both get a question instead of the field.
+A column that may be about consent gets its field later, from all its values (value_questions.py).
 Reasons and questions never quote a cell, because they are stored. Pure.
 """
 
@@ -11,9 +12,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from threefold.crm.exchange import column_names, import_cells, import_rules, import_words, permission_names
-from threefold.crm.exchange.column_words import UNKNOWN, folded, terms
+from threefold.crm.exchange import column_names, consent_words, import_cells, import_rules, import_words
+from threefold.crm.exchange.column_words import UNKNOWN, folded, terms, words_of
 from threefold.crm.exchange.import_rules import ESTIMATED, FIRST_FILLED, OPT_OUTS, PHONES
+from threefold.crm.model import opt_outs
 from threefold.crm.model.record_types import RECORD_TYPES, RecordType
 
 _EMAIL: Final = r".*\S@\S+\.\w.*"
@@ -49,9 +51,11 @@ _EVIDENT: Final = {
 }
 _OF_OTHERS: Final = re.compile(
     f"{column_names.OF_OTHERS}|(?:ed|t)(?:by|von)|reportsto|referr|(?:id|nr|code|iban)$|account"
-    "|konto|customern|kundenn|zip|plz|displayname|angezeigter|linkedin|facebook|twitter|asistente|telex"
+    "|konto|customern|kundenn|zip|plz|post[ac]|displayname|angezeigter|linkedin|facebook|twitter|asistente|telex"
 )
-_OF_PHONE: Final = re.compile("^$|phon|tel|mobil|cell|gsm|handy|whatsapp|festnetz|landline")
+_OF_PHONE: Final = re.compile("^$|phon|^tel|tele|tel$|mobil|cell|gsm|handy|whatsapp|festnetz|landline")
+_CODE: Final = re.compile(r"\d+|\d{4,5}-\d{3,4}")
+CHOSEN: Final = "Chosen by a user."
 _PERSON: Final = column_names.Meaning("full_name")
 _MAY_BE_NAMES: Final = "No field has this name, but the values may be names."
 _BY_VALUES: Final = 50  # the rank of a column without a known name
@@ -66,7 +70,7 @@ _SIGNS_OF_KIND: Final[Mapping[str, Mapping[str, float]]] = {
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """``field``: empty if the column is left out. ``question``: the field that this column and another one both fit."""
+    """``field``: empty if the column is left out. ``question``: a field that the user must give or deny it."""
 
     field: str = ""
     reason: str = ""
@@ -126,21 +130,18 @@ def questions(header: Sequence[str], columns: Sequence[Column]) -> dict[str, str
     for at, column in enumerate(columns):
         if column.question:
             asked.setdefault(column.question, []).append(import_rules.column_label(header, at))
-    return {field: f"the columns {' and '.join(names)} fit equally well: choose one" for field, names in asked.items()}
+    return {field: _question(field, names) for field, names in asked.items()}
+
+
+def _question(field: str, names: Sequence[str]) -> str:
+    if len(names) > 1 and field not in PHONES:
+        return f"the columns {' and '.join(names)} fit equally well: choose one"
+    return f"{' and '.join(names)} may be about another person: choose this field for it, or leave it out"
 
 
 def has_unread_names(columns: Sequence[Column]) -> bool:
     """Whether a column that is left out may hold the names of the contacts."""
     return any(column.reason == _MAY_BE_NAMES for column in columns)
-
-
-def ignored_opt_outs(kind: RecordType, header: Sequence[str], fields: Sequence[str]) -> list[str]:
-    """A warning for each column that is left out although its name marks an opt-out or a consent."""
-    return [
-        f"The column “{import_rules.column_label(header, at)}” may hold opt-outs and is not imported."
-        for at, name in enumerate(header)
-        if not fields[at] and (meant := column_names.meaning(kind.name, name)) and meant.target in OPT_OUTS
-    ]
 
 
 def is_unknown(name: str) -> bool:
@@ -162,13 +163,11 @@ def _candidates(
     meant = _by_values(column_names.meaning(kind, name, source), name, filled)
     if meant is None and column_names.meaning(kind, name):
         return {}, "The name has another meaning in this file."
-    if meant and meant.target in OPT_OUTS and meant.vague:
-        return {}, "The name does not say clearly that the column holds opt-outs of emails or calls."
     if meant and _fits(meant.target, name, filled):
         why = "The name matches and the values fit." if filled and meant.target in _SHAPES else "The name matches."
-        why = "The name marks an opt-out or a consent." if meant.target in OPT_OUTS else why
+        why = "The name marks an opt-out." if meant.target in OPT_OUTS else why
         return {meant.target: _Candidate(at, meant.rank, why, values)}, "No field has this name."
-    found = {target: _Candidate(at, _BY_VALUES, why, values) for target, why in _evident(kind, name, filled).items()}
+    found = {target: _Candidate(at, _BY_VALUES, why, values) for target, why in _evident(name, filled).items()}
     if meant is None:
         unknown = "No field has this name." if name else "The column has no name."
         return found, _MAY_BE_NAMES if kind == "contacts" and _may_be_names(name, filled) else unknown
@@ -179,13 +178,11 @@ def _candidates(
 
 def _by_values(meant: column_names.Meaning | None, name: str, filled: Sequence[str]) -> column_names.Meaning | None:
     """The values decide between address and permission, a company's name and id, job title and level of access."""
-    is_flag = permission_names.is_channel(name) and any(import_words.allowed(each) is not None for each in filled)
-    if is_flag and _share(f"{_EMAIL}|{_PHONE}", filled) < 0.5:
-        return meant if meant and meant.target in OPT_OUTS else column_names.Meaning("do_not_contact")
     if meant is None or not filled:
         return meant
-    if permission_names.needs_words(name) and any(import_words.yes_no(each) is not None for each in filled):
-        return replace(meant, vague=True)
+    if meant.target in ("email", *PHONES) and _share(f"{_EMAIL}|{_PHONE}", filled) < 0.5:
+        answers = [each for each in filled if not each.isdigit() and consent_words.is_answer(each)]
+        return None if 2 * len(answers) > len(filled) else meant
     if meant.target == "account" and _share(_KEY, filled) > 0.8:
         return replace(meant, target="account_id")
     if meant.target == "account_id" and _share(rf"(?!(?:{_KEY})$)(?:\D+|[^;]*\w [^;]*)", filled) > 0.8:
@@ -193,12 +190,10 @@ def _by_values(meant: column_names.Meaning | None, name: str, filled: Sequence[s
     return None if folded(name) == "role" and _share(_ACCESS, filled) > 0.8 else meant
 
 
-def _evident(kind: str, name: str, filled: Sequence[str]) -> dict[str, str]:
+def _evident(name: str, filled: Sequence[str]) -> dict[str, str]:
     """The fields that the values alone show, with the reason."""
     if not filled or "fax" in terms(name):
         return {}
-    if kind == "contacts" and any(map(import_words.is_opt_out, filled)) and len(set(filled)) < 12:
-        return {} if any(map(import_words.is_no, filled)) else {"subscribed": "The values include opt-outs."}
     if _OF_OTHERS.search(folded(name)) or ") (" in name:  # Dynamics: "Email (Primary Contact) (Contact)"
         return {}
     return {
@@ -211,19 +206,33 @@ def _evident(kind: str, name: str, filled: Sequence[str]) -> dict[str, str]:
 def _may_be_names(name: str, filled: Sequence[str]) -> bool:
     if (name and not terms(name) & {UNKNOWN, "name", "user"}) or re.search("(?i)source|tags?$|group|note", name):
         return False
-    names = {each for each in filled if re.fullmatch(r"[^\d@_]{1,60}", each) and not import_words.is_permission(each)}
+    if (phrase := consent_words.phrase_of(name)) and phrase.has_stem:
+        return False
+    names = {each for each in filled if re.fullmatch(r"[^\d@_]{1,60}", each) and not _is_flag(each)}
     return 2 * len(names) > len(filled)
 
 
 def _is_code(name: str, filled: Sequence[str]) -> bool:
-    """Digits alone can also be a tax number or an order number."""
-    return all(map(str.isdigit, filled)) and not _OF_PHONE.search(folded(name))
+    """Digits alone can also be a tax number or an order number, and 01310-100 is a postcode."""
+    return all(map(_CODE.fullmatch, filled)) and not _OF_PHONE.search(folded(name))
+
+
+def _is_flag(value: str) -> bool:
+    """Whether a value can be the cell of an opt-out: yes, no, a day, or a word such as "unsubscribed"."""
+    is_word = consent_words.is_consent(value) or consent_words.refusal_in(value) is not None
+    return is_word or consent_words.is_answer(value) or re.fullmatch(f"{_DATE}|[oO]", value) is not None
+
+
+def _is_about_something_else(name: str, target: str) -> bool:
+    """Whether a name has an unknown word beside that of the field, as "Guardian phone" has."""
+    return UNKNOWN in terms(name) and len(words_of(name)) > 1 and target in ("email", "phone")
 
 
 def _fits(target: str, name: str, filled: Sequence[str]) -> bool:
-    if target in ("do_not_contact", "subscribed", "may_call"):  # an odd cell makes only its own row bad
-        answers = list(filter(import_words.is_permission, filled))
-        return 2 * len(answers) >= len(filled) or not all(map(str.isdigit, answers))  # 0, 1, 5, 12 are counts
+    if target in opt_outs.LABELS:  # an odd cell makes only its own row bad
+        return 2 * sum(map(_is_flag, filled)) >= len(filled)
+    if target == "phone" and filled and not terms(name) & {"phone", "mobile"}:  # "Home" can also be a street
+        return _share(r"(?:[^\w@]*\d){7}.*", filled) >= 0.3
     if target == "sku" and len(set(filled)) == 1 < len(filled):  # a code of a group of products
         return False
     if read := import_words.mark_reader(target, name):
@@ -242,10 +251,14 @@ def _is_evident(target: str, several: Sequence[_Candidate], at: int) -> bool:
 
 def _decided(target: str, several: list[_Candidate], header: Sequence[str]) -> dict[int, Column]:
     """Choose among the columns that can be one field."""
-    if target in PHONES and any(each.rank < _BY_VALUES and any(each.values) for each in several):
-        several = [each for each in several if each.rank < _BY_VALUES or _OF_PHONE.search(folded(header[each.at]))]
-    if target in (*OPT_OUTS, *PHONES, "deleted"):
+    if target in PHONES:
+        return _decided_phones(target, several, header)
+    if target in (*OPT_OUTS, "deleted"):
         return {each.at: Column(target, each.reason) for each in several}
+    if any(each.rank < _BY_VALUES for each in several):
+        several = [
+            each for each in several if each.rank != _BY_VALUES or not _is_about_something_else(header[each.at], target)
+        ]
     by_row = target in FIRST_FILLED or (
         target in ESTIMATED and any(terms(header[each.at]) & {"actual", "close"} for each in several)
     )
@@ -264,6 +277,20 @@ def _decided(target: str, several: list[_Candidate], header: Sequence[str]) -> d
             found[each.at] = Column(target, f"Used in rows where “{first}” is empty.")
         else:
             found[each.at] = Column("", f"The column “{first}” fits better.")
+    return found
+
+
+def _decided_phones(target: str, several: list[_Candidate], header: Sequence[str]) -> dict[int, Column]:
+    """Take every column that has the contact's own numbers. Ask about one whose name has an unknown word."""
+    has_named = any(each.rank < _BY_VALUES and any(each.values) for each in several)
+    found = {}
+    for each in several:
+        name = header[each.at]
+        if each.rank == _BY_VALUES and _is_about_something_else(name, target):
+            reason = "The values may be the numbers of another person, or no telephone numbers."
+            found[each.at] = Column("", reason, "" if has_named else target)
+        elif each.rank < _BY_VALUES or not has_named or _OF_PHONE.search(folded(name)):
+            found[each.at] = Column(target, each.reason)
     return found
 
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Final
 
-from threefold.crm.exchange import permission_names
+from threefold.crm.exchange import consent_words
 from threefold.crm.exchange.column_words import UNKNOWN, key_of, terms
 from threefold.crm.exchange.column_words import folded as folded  # noqa: PLC0414 - exported
 
@@ -158,7 +158,7 @@ _PREFIXES: Final = {
 }
 # Words that make a column one of another person or of another device, as in "Email (owner)".
 OF_OTHERS: Final = (
-    "owner|assistant|assistent|manager|supervisor|secretar|sekretar|spouse|ehepartner|emergency|notfall|salesrep|agent"
+    "owner|as+is+tent|as+is+tant|asst|manager|supervisor|secretar|sekretar|spouse|ehepartner|emergency|notfall|salesrep|agent"
     "|betreuer|fax|pager"
 )
 _CHANGES_MEANING: Final = re.compile(
@@ -215,13 +215,16 @@ def meaning(kind: str, name: str, source: str = "") -> Meaning | None:
     found = known.get(folded(name)) or known.get(folded(short))
     if found is None and (technical := re.search(r" \{(\w+)\}$", name)):  # see workbook_reading.py
         return meaning(kind, technical[1])
-    if found is None and kind == "contacts" and (flag := permission_names.permission(short.removesuffix("__c"))):
-        found = Meaning(flag[0], vague=flag[1])
+    if found is None and kind == "contacts" and (opt_out := consent_words.plain_opt_out(name)):
+        found = Meaning(opt_out)
     found = found or _composed(kind, terms(short))
     if found or bare == short or bare.endswith(")") or _CHANGES_MEANING.search(short[len(bare) :]):
         return found
     close = known.get(folded(bare)) or _composed(kind, terms(bare))
-    return close and Meaning(close.target, close.rank + 1, vague=close.vague)
+    # Three capitals are a currency only after an amount: "Privat: PLZ" is a postcode.
+    if close is None or (close.target not in ("price", "value") and not short.endswith((")", "]"))):
+        return None
+    return Meaning(close.target, close.rank + 1, vague=close.vague)
 
 
 def known_names(cells: Sequence[str]) -> int:

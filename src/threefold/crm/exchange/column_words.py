@@ -30,6 +30,7 @@ _VOCABULARY: Final = """
     customer client cliente kunde kunden klant partner partenaire parceiro
     potential potenzieller potentiel potencial potenziale potentiële
     company organization organisation org firma firmen unternehmen société entreprise empresa compañía organización
+    company organização organizzazione companhia
     company azienda società bedrijf organisatie företag virksomhed yritys firmy společnost компания организация
     account konto compte cuenta conta relatie
     related associated parent verbundenes zugehöriges associée liée relacionada collegata gerelateerd
@@ -115,8 +116,9 @@ _VOCABULARY: Final = """
     send senden envoyer enviar inviare invia verzenden receive erhalten recevoir recibir ricevere receber ontvangen
     send fazer empfangen
     call anruf anrufe anrufen appel appeler llamar llamada chiamare chiamate bellen gesprekken ligar telefonar chamada
-    call dzwonić sms
+    call dzwonić
     marketing werbung werbe newsletter mailing campaign mailen anschreiben publicité publicidad promotion promotional
+    marketing advertising
     bulk mass massen masse masa massa masivo blocco bulksgewijs material materiale materialien message text
 """
 _FILLER_WORDS: Final = (

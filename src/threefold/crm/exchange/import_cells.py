@@ -25,6 +25,8 @@ _NO_VALUE: Final = frozenset(
     | {"<NA>", "<null>", "<NULL>", "(NULL)", "[NULL]", "NaT", "(blank)", "(empty)", "(leer)", "(Leer)", "k.A.", "k. A."}
     | {"0000-00-00", "0000-00-00 00:00:00"}  # MySQL
 )
+# Vtiger also writes "Accounts::::accountname====", and SharePoint "12;#".
+_LINK_PREFIX: Final = re.compile(r"^(?:[A-Z][A-Za-z]+:{3,4}(?:\w+====)?(?=[^:\s])|\d+;#)")
 _ERRORS: Final = re.compile(r"#[¡¿]?[A-ZÀ-ÞА-Я][A-ZÀ-ÞА-Я0/. ]+[!?]|#{3,}|Err:\d{3}")
 
 
@@ -51,6 +53,11 @@ def clean(cell: str) -> str:
     if text.startswith('="') and (inner := _TEXT_CELL.fullmatch(text)):
         return inner[1].replace('""', '"').strip()
     return "" if text in _NO_VALUE else text
+
+
+def without_prefix(name: str) -> str:
+    """Remove what an exporter writes before the name of a linked record, such as Vtiger's "Accounts::::"."""
+    return _LINK_PREFIX.sub("", name) if "::" in name or ";#" in name else name
 
 
 def is_error(cell: str) -> bool:

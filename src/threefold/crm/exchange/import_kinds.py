@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from threefold.crm.clocks.sla import Office
-from threefold.crm.exchange import column_mapping, file_kinds, import_rules, ticket_columns
+from threefold.crm.exchange import column_mapping, file_kinds, import_rules, ticket_columns, value_questions
 from threefold.crm.exchange.column_mapping import Column
+from threefold.crm.exchange.import_rules import RowError
 from threefold.crm.model.errors import Invalid
 from threefold.crm.model.record_types import RECORD_TYPES, Field, RecordType
 
 TICKETS: Final = "queries"
 OTHER_KIND: Final = ("refuse", "import")
-OPTIONS: Final = (*import_rules.OPTIONS, "other_kind", "zone")
+# These options are present only if they are given. The page sets ``confirm``, which the API does not offer.
+_OPTIONAL: Final = {"other_kind": OTHER_KIND, "incomplete": OTHER_KIND, "confirm": ("all",)}
+OPTIONS: Final = (*import_rules.OPTIONS, *_OPTIONAL, "zone")
+_MEANINGS_HINT: Final = "say what its values mean with the parameter `meanings`"
 
 
 def recognised(header: Sequence[str], sample: Sequence[Sequence[str]]) -> RecordType:
@@ -39,11 +44,11 @@ def check_mapping(kind: RecordType, header: Sequence[str], fields: Sequence[str]
 
 
 def options_with_defaults(given: Mapping[str, str]) -> dict[str, str]:
-    """Raises Invalid. ``zone`` and ``other_kind`` are present only if they are given."""
-    own = {name: given[name] for name in ("other_kind", "zone") if name in given}
+    """Check the options of an import, and add the defaults. Raises Invalid."""
+    own = {name: given[name] for name in (*_OPTIONAL, "zone") if name in given}
     Office(own.get("zone", "UTC"))  # checks the name
-    if own.get("other_kind", "refuse") not in OTHER_KIND:
-        raise Invalid("invalid options", {"other_kind": "is not a valid option"})
+    if wrong := [name for name, values in _OPTIONAL.items() if own.get(name, values[0]) not in values]:
+        raise Invalid("invalid options", dict.fromkeys(wrong, "is not a valid option"))
     return import_rules.options_with_defaults({name: given[name] for name in given.keys() - own.keys()}) | own
 
 
@@ -55,12 +60,16 @@ def other_kind(row: Mapping[str, Any]) -> str:
     return "" if other == "companies" and sets_companies else other
 
 
+def is_refused_kind(row: Mapping[str, Any]) -> bool:
+    return row["options"].get("other_kind") != "import" and bool(other_kind(row))
+
+
 def open_points(row: Mapping[str, Any]) -> dict[str, str]:
     """What the user must decide before the file can be imported, by field; "kind" is the record type."""
     kind, columns = RECORD_TYPES[row["kind"]], [Column(**each) for each in row["columns"]]
     fields = [each.field for each in columns]
-    if row["options"].get("other_kind") != "import" and (other := other_kind(row)):
-        return {"kind": file_kinds.sentence(other, kind.name)}
+    if is_refused_kind(row):
+        return {"kind": file_kinds.sentence(other_kind(row), kind.name)}
     if kind.name == TICKETS:
         missing = ticket_columns.missing(fields)
     else:
@@ -80,3 +89,36 @@ def refuse_open_points(row: Mapping[str, Any]) -> None:
     if points:
         hint = "upload with dry_run=true, then send `columns` to POST /imports/{id}/check"
         raise Invalid("invalid column mapping", points, hint=hint)
+
+
+def open_values(row: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Return the columns for whose values the user must give a meaning before the file can be imported."""
+    return [] if is_refused_kind(row) else [each for each in row["value_columns"] if each["needs_answer"]]
+
+
+def open_faults(row: Mapping[str, Any]) -> list[RowError]:
+    """Return everything that the user must decide, as faults of the whole file."""
+    points = [RowError(0, name, what) for name, what in open_points(row).items()]
+    return points + [RowError(0, each["column"], _question(each), _MEANINGS_HINT) for each in open_values(row)]
+
+
+def _question(column: Mapping[str, Any]) -> str:
+    if column["topic"] == import_rules.CONSENT:
+        return "may be about consent, and its values can mean several things"
+    return f"has a {column['topic']} that is not known"
+
+
+def refuse_open_values(row: Mapping[str, Any]) -> None:
+    """Raise Invalid with each column that needs an answer, and with the parameter that gives it."""
+    if not (columns := open_values(row)):
+        return
+    first, topic = columns[0], columns[0]["topic"]
+    unclear = [each for each in first["values"] if each["basis"] in ("suggestion", "")]
+    example = json.dumps(
+        {first["column"]: {each["value"]: each["meaning"] or "?" for each in unclear}}, ensure_ascii=False
+    )
+    raise Invalid(
+        f"the values of the column “{first['column']}” need an answer",
+        {each["column"][:60]: f"{_question(each)}: {_MEANINGS_HINT}" for each in columns},
+        hint=f"add meanings={example}; a value can mean: {'; '.join(value_questions.MEANINGS[topic])}",
+    )

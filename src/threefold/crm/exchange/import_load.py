@@ -5,11 +5,13 @@ The statements are built from the names of record_types.py and contain no data o
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 from uuid import UUID
 
 from threefold.crm.exchange import import_plan, import_rules
 from threefold.crm.exchange.import_plan import ImportPlan, Progress
+from threefold.crm.model import opt_outs
 from threefold.crm.model.record_types import OTHER_PHONES, Field, FieldType
 
 _BATCH: Final = 10_000
@@ -27,19 +29,17 @@ _ADDED_PHONES: Final = f"""CASE WHEN t.other_phones = '{{}}' OR s.phone IS NULL 
     ) || s.other_phones) WITH ORDINALITY n (number, place)
     WHERE number <> '' AND crm.national_number(number) <> crm.national_number(s.phone)
     GROUP BY crm.national_number(number) ORDER BY min(place) LIMIT {OTHER_PHONES.maximum}) END"""
-_OPT_OUTS: Final = """
-    UPDATE crm.contacts t SET do_not_contact = t.do_not_contact OR o.stop,
-        consent_mail = t.consent_mail AND o.mail, consent_phone = t.consent_phone AND o.phone
-    FROM (
-        SELECT found.id, bool_or(s.do_not_contact IS TRUE) AS stop, bool_and(s.consent_mail IS NOT FALSE) AS mail,
-               bool_and(s.consent_phone IS NOT FALSE) AS phone
-        FROM planned s, LATERAL (SELECT s._id AS id UNION SELECT id FROM ({lookup}) t WHERE NOT s._by_id) found
-        WHERE (s.do_not_contact OR NOT s.consent_mail OR NOT s.consent_phone)
-          AND s.verdict <> 'bad' AND (s.verdict <> 'create' OR s._id IS NOT NULL)
-        GROUP BY found.id
-    ) o
-    WHERE t.id = o.id
-      AND (o.stop AND NOT t.do_not_contact OR t.consent_mail AND NOT o.mail OR t.consent_phone AND NOT o.phone)
+_OPT_OUT_FIELDS: Final = (*opt_outs.LABELS, *opt_outs.SOURCE_FIELDS.values(), *opt_outs.WITHDRAWN_CONSENTS.values())
+# What the file refuses for each existing contact: also in skipped rows, and for every contact with the address.
+_REFUSALS: Final = f"""
+    SELECT found.id, bool_or(s.do_not_contact) AS do_not_contact, bool_or(s.no_advertising) AS no_advertising,
+           bool_or(s.no_calls) AS no_calls, nullif(bool_and(s.consent_mail), true) AS consent_mail,
+           nullif(bool_and(s.consent_phone), true) AS consent_phone
+    FROM planned s, LATERAL (
+        SELECT s._id AS id UNION SELECT id FROM ({import_plan.lookup("contacts")}) t WHERE NOT s._by_id) found
+    WHERE ({import_plan.HAS_OPT_OUT} OR NOT s.consent_mail OR NOT s.consent_phone)
+      AND s.verdict <> 'bad' AND (s.verdict <> 'create' OR s._id IS NOT NULL)
+    GROUP BY found.id
 """
 
 
@@ -47,8 +47,9 @@ class ImportLoader:
     def __init__(self, plan: ImportPlan, import_id: UUID) -> None:
         self._plan = plan
         self._kind = plan.kind
-        self._fields = [field for field in plan.reading.kind.fields if not field.kept]
+        self._fields = [field for field in plan.reading.kind.fields if not field.kept or field.name in _OPT_OUT_FIELDS]
         self._import_id = import_id
+        self._source = f"'{opt_outs.IMPORT_PREFIX}{import_id}'"
         self._step = 0
         self._new_id = plan.new_id("s.row")
 
@@ -72,19 +73,42 @@ class ImportLoader:
             await self._merge_search_index()
         if plan.last_row > _BATCH:  # the next queries need statistics before autovacuum has them
             await plan.run(f"ANALYZE (SKIP_LOCKED) crm.{self._kind}")
-        if self._kind == "contacts":  # also from skipped rows, and for every contact with the address
-            await self._noted("contacts", _OPT_OUTS.replace("{lookup}", import_plan.lookup("contacts")), created=False)
+        if self._kind == "contacts":
+            await self._save_refusals()
         if self._kind == "accounts":
             await self._remember_keys()
 
-    async def _create(self, rows: str) -> None:
+    def planned_records(self) -> str:
+        """SQL: the records that `write` would save, each with its ``row`` and ``verdict``, for the preview."""
+        created = _named(self._created_values())
+        updated = _named({field.name: self._updated(field) for field in self._fields})
+        return f"""
+            SELECT s.row, s.verdict, {created} FROM shown s WHERE s.verdict = 'create'
+            UNION ALL SELECT s.row, s.verdict, {updated} FROM shown s JOIN crm.{self._kind} t ON t.id = s._id
+            WHERE s.verdict = 'update'""" + (self._skipped_with_opt_out() if self._kind == "contacts" else "")
+
+    def _skipped_with_opt_out(self) -> str:
+        values = {
+            field.name: self._refused(field.name) if field.name in _OPT_OUT_FIELDS else f"t.{field.name}"
+            for field in self._fields
+        }
+        return f"""
+            UNION ALL SELECT s.row, s.verdict, {_named(values)} FROM shown s JOIN crm.contacts t ON t.id = s._id
+            WHERE s.verdict = 'skip'"""
+
+    def _created_values(self) -> dict[str, str]:
+        """SQL: the value of each field of a new record."""
         values = {field.name: f"coalesce({_staged(field)}, {_default(field)})" for field in self._fields}
         if self._kind == "deals":
             values["account_id"] = "coalesce(s._account, s._substitute)"
-        if self._kind == "contacts":  # a duplicate of a contact who has opted out
-            values["do_not_contact"] += (
-                " OR s._id IS NOT NULL AND (SELECT do_not_contact FROM crm.contacts WHERE id = s._id)"
-            )
+        for name, source in opt_outs.SOURCE_FIELDS.items() if self._kind == "contacts" else ():
+            # The duplicate of a contact who has opted out has that opt-out too.
+            values[name] += f" OR s._id IS NOT NULL AND (SELECT {name} FROM crm.contacts WHERE id = s._id)"
+            values[source] = f"CASE WHEN {values[name]} THEN {self._source} END"
+        return values
+
+    async def _create(self, rows: str) -> None:
+        values = self._created_values()
         await self._noted(
             self._kind,
             f"INSERT INTO crm.{self._kind} AS t (id, {', '.join(values)})"
@@ -92,6 +116,30 @@ class ImportLoader:
             f" WHERE {rows} AND s.verdict = 'create' ORDER BY s.row",
             created=True,
         )
+
+    async def _save_refusals(self) -> None:
+        old = ", ".join(f"t.{name}" for name in _OPT_OUT_FIELDS)
+        new = ", ".join(map(self._refused, _OPT_OUT_FIELDS))
+        await self._noted(
+            "contacts",
+            f"UPDATE crm.contacts t SET ({', '.join(_OPT_OUT_FIELDS)}) = ({new}) FROM ({_REFUSALS}) s"
+            f" WHERE t.id = s.id AND ({old}) IS DISTINCT FROM ({new})",
+            created=False,
+        )
+
+    def _refused(self, name: str) -> str:
+        """SQL: the value of an opt-out, its source or a consent after the refusals of the row ``s``.
+
+        An import never removes an opt-out. It becomes the source of one that an earlier import has set, so that the
+        opt-out stays until both are undone (import_undo.py).
+        """
+        if name in opt_outs.LABELS:
+            return f"t.{name} OR s.{name} IS TRUE"
+        if name in opt_outs.WITHDRAWN_CONSENTS.values():
+            return f"t.{name} AND s.{name} IS NOT FALSE"
+        opt_out = name.removesuffix("_source")
+        takes_over = f"NOT t.{opt_out} OR starts_with(t.{name}, '{opt_outs.IMPORT_PREFIX}')"
+        return f"CASE WHEN s.{opt_out} AND ({takes_over}) THEN {self._source} ELSE t.{name} END"
 
     async def _update(self, rows: str) -> None:
         names = ", ".join(field.name for field in self._fields)
@@ -108,8 +156,11 @@ class ImportLoader:
         """SQL: the value of a field after an update."""
         name, new, reading = field.name, _staged(field), self._plan.reading
         clears = reading.options.get("empty_cells") == "clear"
-        if name == "do_not_contact":
-            return "t.do_not_contact OR s.do_not_contact IS TRUE"
+        for opt_out, consent in opt_outs.WITHDRAWN_CONSENTS.items():
+            if name == consent:  # a file's consent does not outweigh an opt-out
+                return f"CASE WHEN t.{opt_out} THEN {self._refused(name)} ELSE coalesce({new}, t.{name}) END"
+        if name in _OPT_OUT_FIELDS:
+            return self._refused(name)
         if name == "full_name":
             new = "CASE WHEN s.name_is IS NULL OR s.name_is = 'part' AND t.full_name = t.email THEN s.full_name END"
         elif name == "phone":  # a spreadsheet drops the leading zeros and the plus sign
@@ -165,6 +216,10 @@ class ImportLoader:
         await self._plan.run(
             f"SELECT count(*) FROM (SELECT FROM crm.{kind} WHERE id IN ({ids}) ORDER BY id FOR {strength}) held"
         )
+
+
+def _named(values: Mapping[str, str]) -> str:
+    return ", ".join(f"{value} AS {name}" for name, value in values.items())
 
 
 def _staged(field: Field) -> str:

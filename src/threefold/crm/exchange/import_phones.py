@@ -7,11 +7,12 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any, Final
 
-from threefold.crm.exchange import import_cells, import_rules, import_words
+from threefold.crm.exchange import consent_words, import_cells, import_consent, import_rules
 from threefold.crm.exchange.column_words import terms
 from threefold.crm.exchange.import_rules import RowError
 from threefold.crm.model import phone_numbers, validation, written_numbers, written_values
 from threefold.crm.model.errors import InvalidValue
+from threefold.crm.model.opt_outs import NO_CALLS
 from threefold.crm.model.record_types import PHONE, Field
 
 FORMAT_AS_TEXT: Final = "format the column as text in the spreadsheet and enter the value again"
@@ -23,6 +24,8 @@ _PLAIN: Final = re.compile(r"(?!\d{4}-\d\d-\d\d$|.{9,}/)[+(\d][\d ()/-]{3,38}\d"
 _DIGITS: Final = r"(?:[^\d,/]{0,9}\d){7}"
 # A comma also precedes an extension, and a slash also follows an area code.
 _SEPARATOR: Final = re.compile(rf":::|;(?!ext)|[,|\n](?={_DIGITS})|(?<=[\d ().-]{{8}}\d) ?/(?= ?[+(0]{_DIGITS})")
+_WORD: Final = re.compile(r"(?i)\b(?!ext|tel|durchwahl|poste|app)[^\W\d]{3}")  # other than one for an extension
+_MIN_DIGITS_BESIDE_WORDS: Final = 6
 _MAX_CELL: Final = 2_000
 
 
@@ -41,9 +44,9 @@ class PhoneReader:
         for at, label_at in self._columns:
             if not cells[at] or not (text := import_cells.clean(cells[at])):
                 continue
-            if text[0].isalpha() and (import_words.is_opt_out(text) or import_words.allowed(text) is False):
-                values["do_not_contact"] = True
-                self._notes["an opt-out stands in the place of a telephone number, and sets Do not contact"] += 1
+            if text[0].isalpha() and (opt_out := _opt_out_in(text)):
+                import_consent.add_meaning(values, opt_out)
+                self._notes["an opt-out stands in the place of a telephone number, and is saved"] += 1
                 continue
             label = "" if label_at is None else cells[label_at]
             try:
@@ -55,9 +58,7 @@ class PhoneReader:
                 self._notes[f"the number in “{column}” cannot be read and is left out"] += 1
                 continue
             numbers = found + numbers if label.startswith("*") else numbers + found  # Google marks the preferred one
-        if len(numbers) > 1:  # "unknown" is no number
-            numbers = [each for each in numbers if each[-1:].isdigit() or any(map(str.isdigit, each))]
-        if numbers and numbers[0]:
+        if numbers:
             values["phone"] = numbers[0]
         if len(numbers) > 1:
             values["other_phones"] = self._further(numbers) or None
@@ -81,4 +82,19 @@ class PhoneReader:
         parts = list(filter(None, map(str.strip, _SEPARATOR.split(text[:_MAX_CELL]))))
         voice = [part for part in parts if "fax" not in terms(label) and not re.search("(?i)(?<!/)fax", part)]
         self._notes["a fax number is left out"] += len(voice) < len(parts)
-        return [part if _PLAIN.fullmatch(part) else str(validation.parse_text(PHONE, part)) for part in voice]
+        read = [part if _PLAIN.fullmatch(part) else str(validation.parse_text(PHONE, part)) for part in voice]
+        numbers = list(filter(is_phone, read))
+        self._notes["a text that is no telephone number is left out"] += len(numbers) < len(list(filter(None, read)))
+        return numbers
+
+
+def is_phone(text: str) -> bool:
+    """Whether a text can be a telephone number. "Unknown", an e-mail address and "20095 Hamburg" cannot."""
+    digits = sum(map(str.isdigit, text))
+    return "@" not in text and (digits >= _MIN_DIGITS_BESIDE_WORDS or (digits > 0 and not _WORD.search(text)))
+
+
+def _opt_out_in(text: str) -> str:
+    if refusal := consent_words.refusal_in(text):
+        return "" if refusal.is_vague else refusal.opt_out or NO_CALLS
+    return NO_CALLS if consent_words.allowed(text) is False else ""

@@ -34,7 +34,7 @@ _MAX_BLANK_LISTED: Final = 100
 _STAGED: Final = {
     "contacts": "full_name text, name_is text, email text, phone text, role text, language text, account text,"
     " account_id text, do_not_contact boolean, consent_mail boolean, consent_phone boolean, id text,"
-    " other_phones text[]",
+    " other_phones text[], no_advertising boolean, no_calls boolean",
     "accounts": "name text, industry text, country text, city text, employees integer, website text,"
     " owner uuid, no_owner boolean, id text",
     "products": "sku text, name text, category text, description text, price_cents bigint, currency text, id text",
@@ -49,6 +49,12 @@ _PROBLEMS: Final = {
     "required": ("is required", ""),
 }
 _NOT_SAVED: Final = "the row's opt-out is not saved"
+HAS_OPT_OUT: Final = "(do_not_contact OR no_advertising OR no_calls)"  # SQL, for a staged contact
+_OPT_OUT_NOTES: Final = {
+    "do_not_contact": "“Do not contact” (which stops notices of incidents)",
+    "no_advertising": "“No advertising” (which does not stop notices of incidents)",
+    "no_calls": "“No calls” (not “Do not contact”: it does not stop e-mail)",
+}
 _KEY_WORDS: Final = {
     "contacts": "email address",
     "accounts": "name",
@@ -132,10 +138,10 @@ class ImportPlan:
                 self._pass_over(number, passed)
                 continue
             if not error and (why := self._reader.why_passed(cells)):
-                self._pass_over(number, f"{why}; {_NOT_SAVED}" if self._reader.may_opt_out(cells) else why)
+                self._pass_over(number, f"{why}; {_NOT_SAVED}" if self._reader.consent.may_opt_out(cells) else why)
                 continue
             if error:
-                values: import_values.Values = {"do_not_contact": self._reader.may_opt_out(cells)}
+                values: import_values.Values = {"do_not_contact": self._reader.consent.may_opt_out(cells)}
                 faults = [RowError(number, "", error, csv_reading.QUOTE_HINT)]
             else:
                 values, faults = self._reader.read(number, cells)
@@ -284,11 +290,10 @@ class ImportPlan:
                 "account_id IS NOT NULL AND _account IS NULL"
             )
         if self.kind == "contacts":
-            conditions["the contact has opted out; this is also saved if the contact already exists"] = (
-                "do_not_contact AND verdict <> 'bad'"
-            )
+            for name, what in _OPT_OUT_NOTES.items():
+                conditions[f"the contact gets {what}, also if it already exists"] = f"{name} AND verdict <> 'bad'"
             conditions["an opt-out is not saved because the row is bad; correct the row and import it"] = (
-                "do_not_contact AND verdict = 'bad'"
+                f"{HAS_OPT_OUT} AND verdict = 'bad'"
             )
         if self.kind == "deals":
             conditions["the contact is not found or not unique, and is left out"] = "contact <> '' AND _contact IS NULL"
@@ -299,9 +304,11 @@ class ImportPlan:
         for text, condition in conditions.items():
             counted[text] = (await self.run(f"SELECT count(*) n FROM planned WHERE {condition}"))[0]["n"]
         notes = [f"In {plural(many, 'row')}, {text}." for text, many in counted.items() if many]
-        notes += self.column_note(self._reader.lost_columns())
-        hint = "These columns hold yes or no and are left out; map those that mean an opt-out or a consent"
-        return notes + self.column_note(self._reader.unread_answers(), hint)
+        return notes + self.column_note(self._reader.lost_columns())
+
+    async def unaccepted_losses(self) -> list[RowError]:
+        """Return what the records would lose, if the user must accept that first."""
+        return []
 
     @staticmethod
     def column_note(names: list[str], text: str = "These columns have values, but are not imported") -> list[str]:
@@ -311,7 +318,7 @@ class ImportPlan:
     async def reasons(self, verdict: str) -> AsyncIterator[list[RowError]]:
         """The reasons for the rows with the verdict "bad" or "skip", in batches and in the order of the file."""
         key = import_rules.KEYS[self.kind]
-        lost = "do_not_contact" if (self.kind, verdict) == ("contacts", "bad") else "false"
+        lost = HAS_OPT_OUT if (self.kind, verdict) == ("contacts", "bad") else "false"
         for start in range(0, self.last_row + 1, _BATCH):
             rows = await self.run(
                 f"SELECT row, faults, problem, _first, _by_id, {key} IS NULL AS no_key, {lost} AS lost FROM planned"
@@ -339,7 +346,7 @@ _DELETE_COMPANIES: Final = """
     DELETE FROM staged WHERE ctid = ANY(ARRAY(
         SELECT unnest(array_remove(array_agg(place), NULL)) FROM (
             SELECT full_name AS name, ctid AS place FROM staged
-            WHERE num_nonnulls(account, account_id, role, faults, do_not_contact) = 0
+            WHERE num_nonnulls(account, account_id, role, faults, do_not_contact, no_advertising, no_calls) = 0
             UNION ALL SELECT DISTINCT account COLLATE "C", NULL::tid FROM staged WHERE account <> full_name
         ) names GROUP BY name COLLATE "C" HAVING bool_or(place IS NULL)
     )) RETURNING row

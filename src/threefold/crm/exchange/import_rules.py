@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from threefold.crm.model import opt_outs
 from threefold.crm.model.errors import Invalid
 from threefold.crm.model.record_types import Field, FieldType, RecordType
 
@@ -21,7 +22,9 @@ OPTIONS: Final = {  # the first value is the default
     "decimal": ("detect", "point", "comma"),
     "dates": ("detect", "dmy", "mdy"),
 }
-OPT_OUTS: Final = ("do_not_contact", "opt_out_note", "subscribed", "may_call")  # every such column counts
+CONSENT: Final = "consent"  # the user says what each value means (value_questions.py)
+API_ONLY: Final = ("opt_out_note", "subscribed", "may_call")  # the page offers `CONSENT` instead
+OPT_OUTS: Final = (*opt_outs.LABELS, CONSENT, *API_ONLY)  # every such column counts
 PHONES: Final = ("phone", "other_phones")  # the numbers of all such columns are imported
 ESTIMATED: Final = ("value", "close_on")  # the estimate counts where the actual figure is missing
 FIRST_FILLED: Final = ("email", "account", "account_id", "contact", "owner", "city", "country", "website", "outcome")
@@ -39,6 +42,7 @@ _EXTRAS: Final[Mapping[str, tuple[Field, ...]]] = {
         Field("middle_name"),
         Field("last_name"),
         *_ACCOUNT,
+        Field(CONSENT, label="Consent, by its values"),
         Field("opt_out_note", label="Do not contact, if filled"),
         Field("subscribed", label="Subscribed (no: do not contact)"),
         Field("may_call", label="May be called (no: do not contact)"),
@@ -145,7 +149,7 @@ def missing(
     Contacts are named by their addresses, unless a column that is left out may hold their names (``unread_names``).
     """
     key = KEYS[kind.name]
-    if key in columns and (duplicates == "update" or set(columns) & set(OPT_OUTS)):
+    if key in columns and (duplicates == "update" or set(columns) & (set(OPT_OUTS) - {CONSENT})):
         return []
     if kind.name == "contacts" and key in columns and not unread_names:
         return []

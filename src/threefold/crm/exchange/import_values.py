@@ -8,14 +8,14 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from typing import Any, Final
 from uuid import UUID
 
-from threefold.crm.exchange import column_mapping, column_names, import_cells, import_rules, import_words, table_layout
-from threefold.crm.exchange.column_words import folded, terms, words_of
+from threefold.crm.exchange import column_mapping, import_cells, import_rules, import_words, table_layout
+from threefold.crm.exchange.column_words import folded, terms
+from threefold.crm.exchange.import_consent import ConsentReader, has_opt_out
 from threefold.crm.exchange.import_phones import ERROR, FORMAT_AS_TEXT, SHORTENED, PhoneReader
 from threefold.crm.exchange.import_rules import OPT_OUTS, PHONES, RowError
 from threefold.crm.model import phone_numbers, validation, written_dates, written_numbers, written_values
@@ -25,6 +25,7 @@ from threefold.crm.model.record_types import PHONE, Field, FieldType, RecordType
 NO_COMPANY: Final = "(No company)"
 Values = dict[str, Any]
 _WRITTEN_BY_COLUMN: Final = ("price", "value", "employees", "close_on")
+_LINKED: Final = frozenset({"account", "contact", "owner", "name", "full_name", "category"})  # can have a prefix
 _UUID: Final = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 _FOREIGN_ID: Final = re.compile(r"[\w.]{9,60}")  # shorter ids are counters, which differ between programs
 _PLAIN_EMAIL: Final = re.compile(r"[a-z0-9_.+-]{1,64}@(?:[a-z0-9-]{1,30}\.){1,3}[a-z]{2,20}")
@@ -35,7 +36,6 @@ COMPANY: Final = "the record is a company, not a person; import it as an account
 _PERSON: Final = "the record is a person, not a company; import it as a contact"
 _DELETED: Final = "the record is marked as deleted"
 _GROUP: Final = re.compile(r"[^\t]+ \(\d+\)\t[\d.,\t-]*")  # "New (2)" and its sums, above the records of a group
-_MEANING_OF_O: Final = {"o": "oui", "x": "not x"}  # beside an X, an O can be an empty box
 _TWO_AMOUNTS: Final = "has a mark that can separate thousands or decimals, and the column does not show which"
 _TWO_DATES: Final = "can have the day or the month first, and the column does not show which"
 HINTS: Final = {
@@ -49,7 +49,11 @@ HINTS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """How to read the rows of a file. ``staff``: the ids of employees by their id, email address and name."""
+    """How to read the rows of a file.
+
+    ``staff``: the ids of employees by their id, email address and name. ``meanings``: by the position of a column, the
+    meaning of each of its values (value_questions.py).
+    """
 
     kind: RecordType
     header: Sequence[str]
@@ -58,24 +62,18 @@ class Reading:
     source: str = ""
     options: Mapping[str, str] = field(default_factory=dict)
     staff: Mapping[str, UUID] = field(default_factory=dict)
+    meanings: Mapping[int, Mapping[str, str]] = field(default_factory=dict)
 
 
 def needs_survey(reading: Reading) -> bool:
-    return any(target in _WRITTEN_BY_COLUMN for target in reading.columns) or bool(_french_opt_outs(reading))
-
-
-def _french_opt_outs(reading: Reading) -> list[int]:
-    is_french = any({"nom", "prenom"}.intersection(words_of(name)) for name in reading.header)
-    return [at for at, target in enumerate(reading.columns) if is_french and target in OPT_OUTS]
+    return any(target in _WRITTEN_BY_COLUMN for target in reading.columns)
 
 
 def survey(reading: Reading, rows: Iterable[Sequence[str]]) -> dict[str, str]:
-    """What the whole file shows: each column's decimal mark or order of dates, and under "o" the meaning of O."""
+    """What the whole file shows: each column's decimal mark or order of dates."""
     shown: dict[str, set[str]] = {target: set() for target in _WRITTEN_BY_COLUMN}
     columns = [(at, target) for at, target in enumerate(reading.columns) if target in shown]
-    french, shown["o"] = _french_opt_outs(reading), set()
     for cells in rows:
-        shown["o"].update(_MEANING_OF_O.get(cells[at].strip().lower(), "") for at in french)
         for at, target in columns:
             if cells[at]:
                 shown[target].add(_shown_by(cells[at][:60], target == "close_on"))
@@ -98,13 +96,13 @@ class RowReader:
         self._shown = shown
         self._labels: dict[str, str] = {}
         self._steps: list[tuple[str, int, Callable[[str], Any]]] = []
-        for target in dict.fromkeys(filter(None, reading.columns)):
+        for target in dict.fromkeys(each for each in reading.columns if each not in ("", *OPT_OUTS)):
             positions = [at for at, each in enumerate(reading.columns) if each == target]
             ranked = column_mapping.ranked(reading.kind.name, reading.header, positions)
             self._labels[target] = import_rules.column_label(reading.header, ranked[0])
             self._steps += [(target, at, self._parser(target, reading.header[at])) for at in ranked]
-        if shown.get("o") == "oui":
-            self._steps = [(to, at, _in_french(read) if to in OPT_OUTS else read) for to, at, read in self._steps]
+        of_contacts = reading.columns if reading.kind.name == "contacts" else ()
+        self.consent = ConsentReader(reading.header, of_contacts, reading.meanings, self.notes)
         self._phones = self._phone_reader()
         self._marks = [step for step in self._steps if step[0] in ("deleted", "is_company")]
         self._marks += [
@@ -117,14 +115,12 @@ class RowReader:
         self._owners = [at for at, target in enumerate(reading.columns) if target == "owner"]
         self._left_out = [at for at, target in enumerate(reading.columns) if not target]
         self._empty_so_far = self._left_out
-        self._unread = self._left_out if reading.kind.name == "contacts" else []  # these can mention an opt-out
-        # Columns of unknown meaning that have held only yes or no so far
-        self._answers = [at for at in self._unread if column_mapping.is_unknown(reading.header[at])]
         self._has_bare_name = folded(self._labels.get("full_name", "")) in ("name", "naam", "navn", "namn")
         self._has_display_names = reading.source == "Odoo" and (
             "account" not in self._labels or bool(terms(self.label("full_name")) & {"display", "full"})
         )
         self._has_names = bool(self.label("full_name"))
+        self._is_own_export = reading.source == "Threefold" and "account_id" in reading.header
         self._is_foreign = reading.source not in ("", "Threefold")
         self._finish = {"contacts": self._contact, "products": self._product, "deals": self._deal}.get(
             reading.kind.name
@@ -153,16 +149,6 @@ class RowReader:
                 return COMPANY if mark else _PERSON
         return ""
 
-    def may_opt_out(self, cells: Sequence[str]) -> bool:
-        """Whether a row that is not read has an opt-out, also if surplus cells have moved it."""
-        values: Values = {}
-        surplus = max(len(cells) - len(self._reading.header), 0)
-        for target, at, parse in self._steps:
-            for cell in cells[at : at + surplus + 1] if target in OPT_OUTS else ():
-                with suppress(InvalidValue):
-                    _note_permission(values, target, parse(text) if (text := import_cells.clean(cell)) else None)
-        return "do_not_contact" in values
-
     def label(self, name: str) -> str:
         """The column that supplies a field; empty if there is none."""
         others = ("last_name", "first_name") if name == "full_name" else (name.removesuffix("_cents"),)
@@ -173,14 +159,7 @@ class RowReader:
         filled = sorted(set(self._left_out) - set(self._empty_so_far))
         return [import_rules.column_label(self._reading.header, at) for at in filled]
 
-    def unread_answers(self) -> list[str]:
-        """The columns that are left out and hold yes or no. They can be opt-outs under a name that is not known."""
-        filled = (at for at in self._answers if at not in self._empty_so_far)
-        return [import_rules.column_label(self._reading.header, at) for at in filled]
-
     def _note_losses(self, cells: Sequence[str]) -> None:
-        if not all(map(import_words.is_answer, map(cells.__getitem__, self._answers))):
-            self._answers = [at for at in self._answers if import_words.is_answer(cells[at])]
         if any(map(cells.__getitem__, self._empty_so_far)):
             self._empty_so_far = [at for at in self._empty_so_far if not cells[at]]
         if len(self._emails) > 1 and len({cells[at].strip().lower() for at in self._emails if "@" in cells[at]}) > 1:
@@ -194,34 +173,28 @@ class RowReader:
         self.notes["the email address is internal to Exchange and is left out"] += 1
         return ""
 
-    def _note_unread_opt_outs(self, cells: Sequence[str], values: Values) -> None:
-        for at in self._unread:
-            if cells[at] and not values.get("do_not_contact") and import_words.mentions_opt_out(cells[at]):
-                label = import_rules.column_label(self._reading.header, at)
-                self.notes[f"the column “{label}” mentions an opt-out and is not imported"] += 1
-
     def read(self, number: int, cells: Sequence[str]) -> tuple[Values, list[RowError]]:
         values: Values = {}
         faults = self._phones.read(number, cells, values) if self._phones else []
         for target, at, parse in self._steps:
             cell = cells[at]
-            if not cell or (target in values and target not in OPT_OUTS) or not (text := import_cells.clean(cell)):
+            if not cell or target in values or not (text := import_cells.clean(cell)):
                 continue
             try:
                 if text[0] in "#E" and import_cells.is_error(cell):
                     raise InvalidValue(ERROR)
-                is_internal = text[0] == "/" and target == "email" and text[1:3].lower() == "o="
+                if target in _LINKED and not self._is_own_export:
+                    text = import_cells.without_prefix(text)
+                is_internal = text[:1] == "/" and target == "email" and text[1:3].lower() == "o="
                 value = parse(self._exchange_address(at, cells) if is_internal else text)
             except InvalidValue as error:
                 label = import_rules.column_label(self._reading.header, at)
                 faults.append(RowError(number, label, str(error), HINTS.get(str(error), "")))
                 values[target] = values.get(target)
                 continue
-            if target in OPT_OUTS:
-                _note_permission(values, target, value)
-            elif value is not None and value != "":
+            if value is not None and value != "":
                 values[target] = value
-        self._note_unread_opt_outs(cells, values)
+        faults += self.consent.read(number, cells, values)
         self._note_losses(cells)
         if self._owners:
             values["no_owner"] = not any(cells[at].strip() for at in self._owners)
@@ -231,8 +204,6 @@ class RowReader:
         return values, faults
 
     def _parser(self, target: str, name: str) -> Callable[[str], Any]:
-        if target == "subscribed" and (column_names.meaning("contacts", name) is None or "status" in name.lower()):
-            return import_words.permission_in_status
         if read := import_words.mark_reader(target, name):
             return read
         if target == "value" and "actual" in terms(name):  # 0 until the deal is won
@@ -249,10 +220,6 @@ class RowReader:
             "website": self._domain
             if "domain" in terms(name)
             else lambda text: _text(of, text.removesuffix("http://")),
-            "do_not_contact": import_words.opt_out,
-            "opt_out_note": _any_opt_out,
-            "subscribed": import_words.permission,
-            "may_call": import_words.permission,
             "id": _identifier,
             "account_id": _identifier,
             "account": self._account,
@@ -386,7 +353,7 @@ class RowReader:
         return company if is_company and _words(person) & _words((contact or "").partition("@")[0]) else ""
 
     def _is_named_by_address(self, values: Values) -> bool:
-        return not self._has_names and (self._reading.duplicates != "update" or "do_not_contact" in values)
+        return not self._has_names and (self._reading.duplicates != "update" or has_opt_out(values))
 
     def _product(self, values: Values) -> tuple[str, str] | None:
         if self._is_foreign and "sku" not in values and values.get("name"):
@@ -443,27 +410,6 @@ def _words(name: str) -> set[str]:
 
 def _text(of: Field, text: str) -> Any:
     return text if len(text) <= of.maximum and text.isprintable() else validation.validate_value(of, text)
-
-
-def _note_permission(values: Values, target: str, value: object) -> None:
-    """One opt-out in any column is enough."""
-    if target in ("subscribed", "may_call") and value is not None:
-        consent = "consent_mail" if target == "subscribed" else "consent_phone"
-        values[consent] = bool(value) and values.get(consent) is not False
-        value = not value
-    if value:
-        values["do_not_contact"] = True
-
-
-def _in_french(read: Callable[[str], Any]) -> Callable[[str], Any]:
-    return lambda text: read("oui" if text in ("O", "o") else text)
-
-
-def _any_opt_out(text: str) -> bool:
-    try:
-        return import_words.opt_out(text)
-    except InvalidValue:
-        return True
 
 
 def _identifier(text: str) -> str | None:

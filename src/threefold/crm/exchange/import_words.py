@@ -1,4 +1,4 @@
-"""Reads the words that other programs use for permissions, deal stages, languages and currencies.
+"""Reads the words that other programs use for deleted records, deal stages, languages and currencies.
 
 Pure.
 """
@@ -11,27 +11,10 @@ from functools import cache, lru_cache
 from typing import Final
 
 from threefold.crm.exchange.column_words import folded, terms
-from threefold.crm.model import written_numbers, written_values
+from threefold.crm.exchange.consent_words import yes_no
+from threefold.crm.model import written_numbers
 from threefold.crm.model.errors import InvalidValue
 
-_OPTED_OUT: Final = re.compile(
-    "unsubscribed?|opt(?:ed)?out|donot(?:contact|call|e?mail)|dnc(?:list)?|abgemeldet|abbestellt|widersprochen|werbesperre"
-    "|nicht(?:anrufen|kontaktieren)|desabonnee?|desinscrite?|afgemeld|uitgeschreven|dadodebaja"
-    "|optedoutof\\w+|keinewerbung|disiscritto|optouporsair|nomarketing"
-)
-_MENTION: Final = re.compile(
-    r"unsubscribe|opt(?:ed)?.?out|(?:do not|don.t) (?:contact|call|e?-?mail)|dnc\b(?<!\wdnc)|abgemeldet|werbesperre"
-    r"|keine werbung|nicht (?:mehr )?(?:anrufen|kontaktieren)|blacklist|suppressed|withdrawn|ne pas contacter"
-)
-_LISTED: Final = re.compile("bl[ao]cklist(?:ed)?|suppressed")  # only in a column that is known to hold opt-outs
-_REFUSED: Final = re.compile(
-    f"withdrawn|revoked|denied|declined|refused|widerrufen|abgelehnt|blocked|spam|complained|out|{_LISTED.pattern}"
-)
-_AGREED: Final = re.compile("subscribed|(?:opt|opted)?in|granted|given|confirmed|angemeldet|erteilt|abonnee?")
-_UNDECIDED: Final = re.compile(
-    "(?:in)?active|noconsent|(?:not|non|never)subscribed|pending.*|bounced|cleaned|archived|unknown|notspecified"
-    "|transactional|unbekannt"
-)
 _DATE: Final = re.compile(r"\d{1,4}[./-]\d{1,2}[./-]\d{2,4}.*")
 _LOCALES: Final = ("pt", "nl", "it", "es", "fr", "de", "en")
 _OPEN: Final = re.compile("open|offen|ouverte?|abiert[oa]|apert[oa]|abert[oa]|pending|inprogress|onhold")
@@ -59,91 +42,20 @@ _STAGES: Final = (  # the first match counts
 )
 
 
-def is_opt_out(text: str) -> bool:
-    """Whether the text, or one entry of a list of tags, says that the person has opted out."""
-    return any(map(_OPTED_OUT.fullmatch, _entries(text)))
-
-
-def _entries(text: str) -> list[str]:
-    return [folded(each) for each in re.split("[,;|]|:::", text[:300]) if len(each) < 30]
-
-
-def mentions_opt_out(text: str) -> bool:
-    """Whether a free text may speak of an opt-out."""
-    return _MENTION.search(text.lower()) is not None
-
-
-def is_permission(text: str) -> bool:
-    try:
-        permission(text)
-    except InvalidValue:
-        return False
-    return True
-
-
-def is_no(text: str) -> bool:
+def _is_no(text: str) -> bool:
     return yes_no(text) is False
-
-
-@lru_cache(maxsize=256)
-def is_answer(cell: str) -> bool:
-    """Whether a cell is empty, yes, no or an opt-out."""
-    return len(cell) < 30 and (yes_no(cell) is not None or allowed(cell) is not None or is_opt_out(cell))
-
-
-@lru_cache(maxsize=256)
-def permission(text: str) -> bool | None:
-    """A cell of a column such as "Subscribed": whether the person agrees; None if the person has not decided."""
-    word = folded(text)
-    if (answer := allowed(text)) is not None:
-        return answer
-    if any(each.fullmatch(word.removeprefix("not")) for each in (_OPTED_OUT, _REFUSED)):
-        return None if word.startswith("not") else False
-    if _UNDECIDED.fullmatch(word):
-        return None
-    return bool(_AGREED.fullmatch(word) or _DATE.fullmatch(text)) or written_values.read_yes_no(text)
-
-
-def permission_in_status(text: str) -> bool | None:
-    """Like `permission`, for a column such as "Status" that also has other words."""
-    if is_permission(text):
-        return permission(text)
-    return False if is_opt_out(text) or any(map(_LISTED.fullmatch, _entries(text))) else None
-
-
-@lru_cache(maxsize=256)
-def opt_out(text: str) -> bool:
-    """A cell of a column such as "Do not call": whether the person has opted out. A date is the day of the opt-out."""
-    if _DATE.fullmatch(text):
-        return True
-    answer = yes_no(text)
-    return permission(text) is False if answer is None else answer
-
-
-def allowed(text: str) -> bool | None:
-    """Reads "Allow" and "Do Not Allow", which mean the same under any column name."""
-    words = terms(text)
-    return "not" not in words if words - {"not"} in ({"allow"}, {"send"}) else None
-
-
-@lru_cache(maxsize=256)
-def yes_no(text: str) -> bool | None:
-    try:
-        return written_values.read_yes_no(text)
-    except InvalidValue:
-        return None
 
 
 def mark_reader(target: str, name: str) -> Callable[[str], bool | str | None] | None:
     """The reader for a column that says what a row is; None for other fields. It gives None for an unknown word."""
     if target == "deleted" and folded(name) == "active":
-        return lambda text: bool(text) and is_no(text)
+        return lambda text: bool(text) and _is_no(text)
     if target == "deleted":
         return lambda text: is_deleted(text) or bool(_DATE.fullmatch(text)) or yes_no(text)
     if target == "is_company":
         return _is_company if "type" in terms(name) else lambda text: _is_company(text) or yes_no(text)
     if target == "outcome" and "reason" in terms(name) and "lost" in terms(name):  # Odoo keeps a lost deal's stage
-        return lambda text: "open" if is_no(text) else "lost"
+        return lambda text: "open" if _is_no(text) else "lost"
     if target == "outcome":
         return lambda text: _outcome(_STATE_CODES.get(text, text) if "statecode" in folded(name) else text)
     return None

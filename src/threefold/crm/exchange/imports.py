@@ -10,34 +10,36 @@ from __future__ import annotations
 import asyncio
 import io
 import tempfile
-from collections.abc import Callable, Coroutine, Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from collections.abc import Callable, Coroutine, Mapping
+from dataclasses import asdict
 from typing import Any, Final
 from uuid import UUID
 
 from psycopg import sql
 from psycopg.types.json import Jsonb
 
-from threefold.crm.clocks import policies
 from threefold.crm.exchange import (
-    column_mapping,
     file_kinds,
     file_reading,
+    import_answers,
+    import_choices,
     import_files,
     import_kinds,
+    import_preview,
     import_rules,
     import_undo,
 )
 from threefold.crm.exchange.column_mapping import Column
-from threefold.crm.exchange.csv_reading import Sheet
 from threefold.crm.exchange.file_reading import OpenedFile
-from threefold.crm.exchange.import_kinds import TICKETS, open_points, refuse_open_points
+from threefold.crm.exchange.import_choices import Choices, Configured, fields_of, sheet_of
+from threefold.crm.exchange.import_kinds import TICKETS
 from threefold.crm.exchange.import_load import ImportLoader
 from threefold.crm.exchange.import_plan import LISTED, ImportPlan, Progress
 from threefold.crm.exchange.import_rules import RowError
 from threefold.crm.exchange.import_values import Reading
 from threefold.crm.exchange.ticket_load import TicketLoader
 from threefold.crm.exchange.ticket_plan import TicketPlan
+from threefold.crm.exchange.value_counts import key_of
 from threefold.crm.model import permissions
 from threefold.crm.model.actor import Actor
 from threefold.crm.model.errors import Conflict, Invalid
@@ -57,28 +59,18 @@ _LISTED_COLUMNS: Final = (
     " CASE WHEN progress_at > now() - interval '1 minute' THEN phase ELSE '' END AS phase"
 )
 _COLUMNS: Final = (
-    f"{_LISTED_COLUMNS}, faults, columns, header_row, options, file_notes || notes AS notes, passed_over, undo,"  # noqa: S608
+    f"{_LISTED_COLUMNS}, faults, columns, header_row, options, file_notes || notes AS notes, passed_over,"  # noqa: S608
+    """ '{"opt_outs_removed": 0}' || undo AS undo, coalesce(value_columns, '[]') AS value_columns,"""
     " ARRAY(SELECT file FROM crm.import_chunks c WHERE c.import_id = imports.id AND number = 0 AND file <> 'upload'"
     f" AND (finished_at IS NULL OR finished_at > now() - interval '{import_files.KEPT_DAYS} days') ORDER BY 1) AS files"
 )
 _NO_TIMEOUT: Final = "SET LOCAL statement_timeout = 0; SET LOCAL idle_in_transaction_session_timeout = '15min'"
-_NO_RESULT: Final = {"created": 0, "updated": 0, "skipped": 0, "faulty": 0, "accounts_created": 0, "notes": []}
+_NO_RESULT: Final = {
+    **dict.fromkeys(("created", "updated", "skipped", "faulty", "accounts_created"), 0),
+    "notes": [],
+    "finished_records": [],
+}
 _PROGRESS_INTERVAL_S: Final = 1.0
-_CHOSEN: Final = "Chosen by a user."
-
-
-@dataclass(frozen=True, slots=True)
-class Choices:
-    """Changes to how a file is read. What is omitted stays as it is.
-
-    ``columns``: the field of each column; None keeps a column as it is. ``mapping``: the fields by column name.
-    """
-
-    columns: Sequence[str | None] | None = None
-    mapping: Mapping[str, str] | None = None
-    duplicates: str | None = None
-    options: Mapping[str, str] = field(default_factory=dict)
-    kind: str | None = None
 
 
 def _no_progress(_phase: str, _done: int) -> None:
@@ -112,7 +104,7 @@ async def upload(tx: Tx, kind: RecordType, filename: str, file: OpenedFile | byt
     if not small:
         await import_files.store(tx, import_id, import_files.UPLOAD, opened.file)
     found = {"source": opened.source, "rows": opened.rows, "file_notes": opened.notes}
-    return await _update(tx, import_id, {**found, **_stored_columns(sheet.header, columns)})
+    return await _update(tx, import_id, {**found, **import_choices.stored_columns(sheet.header, columns)})
 
 
 async def imports(connection: Connection, actor: Actor, limit: int = 50) -> list[Row]:
@@ -143,9 +135,7 @@ async def get(connection: Connection, actor: Actor, import_id: UUID) -> Row:
 
 async def preview(connection: Connection, actor: Actor, import_id: UUID) -> list[list[str]]:
     """The first rows of the file, to help with mapping the columns."""
-    row = await get(connection, actor, import_id)
-    start = await import_files.chunk(connection, import_id, import_files.UPLOAD, 0)
-    return await asyncio.to_thread(file_reading.sample, io.BytesIO(start), _sheet(row))
+    return await import_choices.sample(connection, await get(connection, actor, import_id))
 
 
 async def former_id(connection: Connection, issue: UUID) -> str | None:
@@ -154,92 +144,60 @@ async def former_id(connection: Connection, issue: UUID) -> str | None:
     return row["number"] if (row := await cursor.fetchone()) else None
 
 
-async def _configured(tx: Tx, import_id: UUID, choices: Choices | None) -> tuple[Row, dict[str, Any]]:
-    """Lock an unfinished import. Returns its row with the choices applied, and the changes to store."""
+async def finished_records(connection: Connection, import_id: UUID) -> list[Row]:
+    """Return the first records of the last check, as the import would save them (import_preview.py)."""
+    cursor = await connection.execute("SELECT finished_records FROM crm.imports WHERE id = %s", [import_id])
+    return (await cursor.fetchall())[0]["finished_records"] or []
+
+
+async def _configured(tx: Tx, import_id: UUID, choices: Choices | None) -> Configured:
+    """Lock an unfinished import, apply the choices, and count the values of its file."""
     row = await _lock(tx, import_id)
-    if row["status"] in ("done", "cancelled"):
-        raise Conflict(f"this import is {row['status']}", hint="upload the file again")
-    choices = choices or Choices()
-    kind = RECORD_TYPES[choices.kind or row["kind"]]
-    if kind.name == row["kind"]:
-        columns = _chosen_columns(row, choices)
-    else:
-        permissions.check(tx.actor, permissions.Permission.BULK, kind.name)
-        sample = await preview(tx.connection, tx.actor, import_id)
-        columns = await asyncio.to_thread(import_kinds.propose, kind, row["header"], sample)
-    duplicates = choices.duplicates or row["duplicates"]
-    options = import_kinds.options_with_defaults({**row["options"], **choices.options})
-    if kind.name == TICKETS and "zone" not in options:
-        options["zone"] = (await policies.office_of(tx.connection)).zone
-    import_kinds.check_mapping(kind, row["header"], [each.field for each in columns], duplicates)
-    changes = {
-        "kind": kind.name,
-        "duplicates": duplicates,
-        "options": options,
-        **_stored_columns(row["header"], columns),
-    }
-    return {**row, **changes}, changes
-
-
-def _chosen_columns(row: Row, choices: Choices) -> list[Column]:
-    old = [Column(**each) for each in row["columns"]]
-    chosen = choices.columns
-    if chosen is None and choices.mapping is not None:
-        chosen = import_rules.by_position(row["header"], choices.mapping, _fields(row))
-    if chosen is None:
-        return old
-    if len(chosen) != len(old):
-        raise Invalid("invalid column mapping", {"columns": f"must have {len(old)} entries, one for each column"})
-    columns = []
-    for column, target in zip(old, chosen, strict=True):
-        if target is None:
-            columns.append(Column("", _CHOSEN) if column.question and column.question in chosen else column)
-        else:
-            columns.append(column if target == column.field and not column.question else Column(target, _CHOSEN))
-    return columns
+    tx.bulky = True
+    await tx.connection.execute(_NO_TIMEOUT)
+    return await import_choices.apply(tx, row, choices or Choices(), reads_file=True)
 
 
 async def dry_run(tx: Tx, import_id: UUID, choices: Choices | None = None, progress: Progress = _no_progress) -> Row:
     """Check the file without writing records. Stores the choices, the counts and the faults."""
-    row, changes = await _configured(tx, import_id, choices)
-    if points := open_points(row):
+    configured = await _configured(tx, import_id, choices)
+    if faults := [asdict(each) for each in import_kinds.open_faults(configured.row)]:
         await import_files.delete_rows(tx, import_id)
-        faults = [asdict(RowError(0, name, what)) for name, what in points.items()]
         result: dict[str, Any] = {**_NO_RESULT, "status": "refused", "faults": faults, "passed_over": []}
     else:
-        result = await _process(tx, row, progress, write=False)
-    return await _update(tx, import_id, {**changes, **result, "done": 0, "phase": ""})
+        result = await _process(tx, configured.row, progress, write=False)
+    return await _update(tx, import_id, {**configured.changes, **result, "done": 0, "phase": ""})
 
 
 async def run(tx: Tx, import_id: UUID, choices: Choices | None = None, progress: Progress = _no_progress) -> Row:
     """Import the rows. If bad rows are not to be skipped and there is one, the status is 'refused' instead."""
-    row, changes = await _configured(tx, import_id, choices)
-    refuse_open_points(row)
+    configured = await _configured(tx, import_id, choices)
+    import_kinds.refuse_open_points(configured.row)
+    import_kinds.refuse_open_values(configured.row)
     await tx.connection.execute("SELECT set_config('crm.reason', 'import', true)")
-    result = await _process(tx, row, progress, write=True) | {"done": 0, "phase": ""}
+    result = await _process(tx, configured.row, progress, write=True) | {"done": 0, "phase": ""}
     if result["status"] == "done":
+        await import_answers.remember(tx, import_id, configured.survey)
         until = tx.now + import_files.KEPT
         result |= {"done": result["rows"], "data": None, "finished_at": tx.now, "undo_until": until}
-    return await _update(tx, import_id, {**changes, **result})
+    return await _update(tx, import_id, {**configured.changes, **result})
 
 
 async def _process(tx: Tx, row: Row, progress: Progress, *, write: bool) -> dict[str, Any]:
-    tx.bulky = True
-    await tx.connection.execute(_NO_TIMEOUT)
-    kind, sheet = RECORD_TYPES[row["kind"]], _sheet(row)
-    staff = await _staff(tx.connection) if {"owner", "author"} & set(_fields(row)) else {}
-    planner, loader = (TicketPlan, TicketLoader) if kind.name == TICKETS else (ImportPlan, ImportLoader)
-    plan = planner(
-        tx, Reading(kind, sheet.header, _fields(row), row["duplicates"], row["source"], row["options"], staff)
-    )
+    sheet = sheet_of(row)
+    planner, loader = (TicketPlan, TicketLoader) if row["kind"] == TICKETS else (ImportPlan, ImportLoader)
+    plan = planner(tx, await _reading(tx.connection, row))
     with tempfile.TemporaryFile() as file:
         await import_files.load(tx.connection, row["id"], file)
         await plan.copy(file, sheet, progress)
         await plan.decide()
-        counts = await plan.counts()
-        refused = counts["faulty"] > 0 and row["options"]["bad_rows"] == "refuse"
+        counts, losses = await plan.counts(), await plan.unaccepted_losses()
+        refused = bool(losses) or (counts["faulty"] > 0 and row["options"]["bad_rows"] == "refuse")
+        records = []
         if write and not refused:
             await loader(plan, row["id"]).write(progress)
+        else:
+            records = await import_preview.finished_records(plan, loader(plan, row["id"]).planned_records())
         await import_files.delete_rows(tx, row["id"])
         for verdict, many in (("bad", counts["faulty"]), ("skip", counts["skipped"])):
             if many:
@@ -249,19 +207,34 @@ async def _process(tx: Tx, row: Row, progress: Progress, *, write: bool) -> dict
     return {
         **counts,
         "status": "refused" if refused else "done" if write else "checked",
-        "faults": [asdict(each) for each in await _first(plan, "bad")] if counts["faulty"] else [],
+        "faults": [asdict(each) for each in [*losses, *(await _first(plan, "bad") if counts["faulty"] else [])]],
         "passed_over": [{"row": at, "why": why} for at, why in sorted([*plan.passed, *skipped][:LISTED])],
         "notes": [*await plan.notes(), *_column_notes(row)],
+        "finished_records": records,
     }
+
+
+async def _reading(connection: Connection, row: Row) -> Reading:
+    fields = fields_of(row)
+    staff = await _staff(connection) if {"owner", "author"} & set(fields) else {}
+    meanings = {
+        column["at"]: {key_of(each["value"]): each["meaning"] for each in column["values"] if each["meaning"]}
+        for column in row["value_columns"]
+    }
+    kind = RECORD_TYPES[row["kind"]]
+    return Reading(kind, row["header"], fields, row["duplicates"], row["source"], row["options"], staff, meanings)
 
 
 def _column_notes(row: Row) -> list[str]:
     held, wanted = file_kinds.held(row["header"]), file_kinds.IMPORTED[row["kind"]]
     is_other = held not in ("", wanted) and (held not in ("contacts", "companies") or wanted == "companies")
     notes = [f"The file seems to hold {held}. Only {wanted} are taken from it."] if is_other else []
-    if row["kind"] == "contacts":
-        notes += column_mapping.ignored_opt_outs(RECORD_TYPES["contacts"], row["header"], _fields(row))
-    return notes
+    remembered = [
+        column["column"]
+        for column in row["value_columns"]
+        if any(each["basis"] == "remembered" for each in column["values"])
+    ]
+    return notes + ImportPlan.column_note(remembered, "These columns are read by the answers of an earlier import")
 
 
 async def _first(plan: ImportPlan, verdict: str) -> list[RowError]:
@@ -288,6 +261,7 @@ async def undo(tx: Tx, import_id: UUID, progress: Progress = _no_progress) -> Ro
     tx.bulky = True
     await tx.connection.execute(f"{_NO_TIMEOUT}; SELECT set_config('crm.reason', 'undo of an import', true)".encode())
     result = await import_undo.reverse(tx, import_id, progress)
+    await import_answers.forget(tx, import_id)
     ended = {"undone_at": tx.now, "undone_by": tx.actor.user, "phase": ""}
     return await _update(tx, import_id, {"undo": result, "done": row["rows"], **ended})
 
@@ -316,7 +290,8 @@ async def announce(tx: Tx, import_id: UUID, action: str, choices: Choices | None
         check_undoable(await _lock(tx, import_id))
         changes: dict[str, Any] = {"phase": "undoing"}
     else:
-        changes = (await _configured(tx, import_id, choices))[1] | {"status": "running", "phase": "checking"}
+        configured = await import_choices.apply(tx, await _lock(tx, import_id), choices or Choices(), reads_file=False)
+        changes = configured.changes | {"status": "running", "phase": "checking"}
     return await _update(tx, import_id, {**changes, "done": 0, "progress_at": tx.now})
 
 
@@ -426,21 +401,8 @@ async def _lock(tx: Tx, import_id: UUID) -> Row:
     return row
 
 
-def _sheet(row: Row) -> Sheet:
-    return Sheet(row["encoding"], row["delimiter"], tuple(row["header"]), row["header_row"])
-
-
-def _fields(row: Row) -> list[str]:
-    return [column["field"] for column in row["columns"]]
-
-
-def _stored_columns(header: Sequence[str], columns: Sequence[Column]) -> dict[str, Any]:
-    mapping = import_rules.by_name(header, [column.field for column in columns])
-    return {"columns": [asdict(column) for column in columns], "mapping": mapping}
-
-
 async def _update(tx: Tx, import_id: UUID, changes: Mapping[str, Any]) -> Row:
-    as_json = ("columns", "mapping", "options", "faults", "passed_over", "undo")
+    as_json = ("columns", "mapping", "options", "faults", "passed_over", "undo", "value_columns", "finished_records")
     statement = sql.SQL("UPDATE crm.imports SET {} WHERE id = %(id)s").format(
         sql.SQL(", ").join(sql.SQL("{} = {}").format(sql.Identifier(name), sql.Placeholder(name)) for name in changes)
     )

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
-from threefold.crm.exchange import column_names, import_cells
+from threefold.crm.exchange import column_names, import_cells, ticket_words
 from threefold.crm.exchange.column_mapping import Column
 from threefold.crm.exchange.column_words import UNKNOWN, folded, key_of, terms
 from threefold.crm.model.record_types import Field
@@ -22,7 +23,7 @@ _NAMES: Final = {
     "record": "ID of the record, case id, id, record id, do not modify case, external id, =parent id",
     "subject": "Subject, case title, ticket name, title, summary",
     "body": "Description, description text, details",
-    "status": "Status, stage, stage id, state",
+    "status": "Status, current status, stage, stage id, state",
     "reason": "Status reason",
     "priority": "Priority, severity, urgency",
     "created_at": "Created, date time opened, opened, requested, request, create, entered, submitted, angefragt, date,"
@@ -74,6 +75,7 @@ _OF_MESSAGE: Final = {  # the field of a column such as "Comment date", by the f
     "created_at": "message_at",
     "body": "message",
 }
+_MESSAGE_FLAGS: Final = frozenset({"public", "private", "incoming"})  # only a file of messages has these fields
 _SOURCES: Final = {
     "Threefold": "pausedseconds",
     "Zendesk": "summationcolumn|requesterdomain|solvedat|requested",
@@ -90,7 +92,10 @@ PUBLIC: Final = r"public\w*|external|offentlich|reply|discussions"
 _OF_CUSTOMER: Final = re.compile("request|reporter|customer|conta[ct]t|kontakt|kunde|anfrag|demandeur|client|solicit")
 _OF_OTHERS: Final = re.compile(f"{column_names.OF_OTHERS}|assign|particip|follow|watch|approv|^b?cc|ccs?(?:e?mails?)?$")
 _COUNT: Final = re.compile(r"\d{1,4}(?:\.0)?")
-_DAY: Final = re.compile(r"\d[-/.] ?\d+[-/.] ?\d|[^\W\d]{3}.*\d{4}|\d-[^\W\d]{3}-\d|^\d{10}|^[34]\d{4}(?:\.|$)")
+# Anything that may be a date: if it cannot be read, its row is bad, and the date is not lost without a word.
+_DAY: Final = re.compile(
+    r"\d[-/.] ?\d+[-/.] ?\d|[^\W\d]{3}.*\d{4}|\d[-/. ]+[^\W\d]{3,}[-/. ]+\d|^\d{8}|^[34]\d{4}(?:\.|$)"
+)
 
 
 def source_of(header: Sequence[str]) -> str:
@@ -134,17 +139,32 @@ def propose(header: Sequence[str], sample: Sequence[Sequence[str]]) -> list[Colu
     for name, target, values in zip(header, named, filled, strict=True):
         if not target and values and (shown := _by_values(folded(name), values, named)):
             columns.append(Column(shown, "The values fit."))
+        elif not target and "email" not in named and _may_be_customers(folded(name), values):
+            columns.append(Column("", "The values are email addresses.", "email"))
         elif target.endswith("_at") and values and not any(map(_DAY.search, values)):
             columns.append(Column("", "The name could match, but the values are no dates."))
         else:
             columns.append(Column(target, "The name matches." if target else "No field has this name."))
+    if any(each.field == "email" for each in columns):
+        return [replace(each, question="") for each in columns]
     return columns
+
+
+def _may_be_customers(name: str, values: list[str]) -> bool:
+    return bool(values) and not _OF_OTHERS.search(name) and all(re.fullmatch(r"[^@]*@[^@]*", each) for each in values)
 
 
 def _by_values(name: str, values: list[str], fields: list[str]) -> str:
     words = set(map(folded, values))
     if "message" in fields and all(re.fullmatch(f"{PRIVATE}|{PUBLIC}", word) for word in words):
         return "private" if any(re.fullmatch(PRIVATE, word) for word in words) else ""
+    for topic in ("status", "priority"):  # such as "Ticket state" or "Priority level"
+        if (
+            topic not in fields
+            and re.search(topic[:4], name)
+            and any(ticket_words.suggestion(topic, each, "") for each in values)
+        ):
+            return topic
     of_customer = _OF_CUSTOMER.search(name) and not _OF_OTHERS.search(name)
     return "email" if "email" not in fields and of_customer and all("@" in each for each in values) else ""
 
@@ -156,8 +176,9 @@ def _in_context(header: Sequence[str], fields: list[str], sample: Sequence[Seque
     texts = [at for at, field in enumerate(fields) if field in ("body", "message", "note")]
     rows = {tuple(row[at] for at in key + texts) for row in sample if key and row[key[0]]}
     repeats = len({row[0] for row in rows}) < len(rows)  # one ID with different texts
-    has_messages = repeats or bool({"author", "public", "private", "incoming"} & set(fields))
-    other = {"parentid": ""}
+    senders = {} if repeats else _senders_as_customers(fields)
+    has_messages = repeats or bool(_MESSAGE_FLAGS & set(fields)) or ("author" in fields and not senders)
+    other = {"parentid": "", **senders}
     if "parentid" in names and "message" in fields and "number" not in fields:  # Salesforce's comments and e-mails
         other = {"id": "", "subject": "", "status": ""}
     elif "subject" not in fields and {"partnerid", "customer", "accountname", "accountid"} & set(names):
@@ -177,6 +198,14 @@ def _in_context(header: Sequence[str], fields: list[str], sample: Sequence[Seque
     if "ticket title" in keys:  # the subject is a category in Dynamics
         other["topic"] = ""
     return [other.get(name, other.get(key, field)) for name, key, field in zip(names, keys, fields, strict=True)]
+
+
+def _senders_as_customers(fields: Sequence[str]) -> dict[str, str]:
+    """Return the fields for names such as "From", in a file with one row for each ticket and no other customer."""
+    if "subject" not in fields or (_MESSAGE_FLAGS | {"email", "full_name", "contact"}) & set(fields):
+        return {}
+    names = dict.fromkeys(("from", "fromname", "sender", "author", "authorname", "autor"), "full_name")
+    return names | dict.fromkeys(("fromemail", "fromaddress", "authoremail"), "email")
 
 
 def missing(fields: Sequence[str]) -> list[str]:

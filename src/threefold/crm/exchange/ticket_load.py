@@ -16,23 +16,32 @@ from threefold.crm.exchange.ticket_plan import NEW_CONTACTS
 
 _BATCH: Final = 5_000
 _WITH_MESSAGES: Final = """
-    tickets s, LATERAL (
+    LATERAL (
         SELECT min(text) FILTER (WHERE is_body) AS body, max(at) AS last_at,
                min(at) FILTER (WHERE NOT incoming AND NOT internal AND is_dated
                                AND (at > s._created OR NOT s.is_ticket)) AS answered_at
         FROM messages WHERE place = s.place) m
 """
-# Without the time of creation, the other times would give false durations.
+# The fields of a new issue. Without the time of creation, the other times would give false durations.
+_NEW_ISSUE: Final = {
+    "contact_id": "_contact",
+    "account_id": "coalesce(_account, (SELECT account_id FROM crm.contacts WHERE id = _contact))",
+    "subject": "coalesce(subject, nullif(left(split_part(m.body, E'\\n', 1), 80), ''), '(No subject)')",
+    "body": "coalesce(m.body, '')",
+    "status": "coalesce(status, CASE WHEN resolved_at IS NULL THEN 'open' ELSE 'closed' END)",
+    "priority": "coalesce(priority, 3)",
+    "assignee_id": "_owner",
+    "first_responded_at": "CASE WHEN _created IS NOT NULL THEN coalesce(s.answered_at, m.answered_at) END",
+    "resolved_at": (
+        "CASE WHEN _created IS NOT NULL AND (status IN ('answered', 'closed')) IS NOT FALSE THEN resolved_at END"
+    ),
+    "created_at": "coalesce(_created, now())",
+    "updated_at": "greatest(coalesce(_created, now()), resolved_at, updated_at, last_at)",
+}
 _CREATE: Final = f"""
-    INSERT INTO crm.queries AS t (id, contact_id, account_id, subject, body, status, priority, assignee_id,
-                                  first_responded_at, resolved_at, created_at, updated_at, created_by, created_on)
-    SELECT _query, _contact, coalesce(_account, (SELECT account_id FROM crm.contacts WHERE id = _contact)),
-           coalesce(subject, nullif(left(split_part(m.body, E'\\n', 1), 80), ''), '(No subject)'), coalesce(m.body, ''),
-           coalesce(status, CASE WHEN resolved_at IS NULL THEN 'open' ELSE 'closed' END), coalesce(priority, 3), _owner,
-           CASE WHEN _created IS NOT NULL THEN coalesce(s.answered_at, m.answered_at) END,
-           CASE WHEN _created IS NOT NULL AND (status IN ('answered', 'closed')) IS NOT FALSE THEN resolved_at END,
-           coalesce(_created, now()), greatest(coalesce(_created, now()), resolved_at, updated_at, last_at), NULL, NULL
-    FROM {_WITH_MESSAGES} WHERE verdict = 'create'
+    INSERT INTO crm.queries AS t (id, created_by, created_on, {", ".join(_NEW_ISSUE)})
+    SELECT _query, NULL, NULL, {", ".join(_NEW_ISSUE.values())}
+    FROM tickets s, {_WITH_MESSAGES} WHERE verdict = 'create'
 """
 _UPDATED: Final = """(
     coalesce(s.status, t.status), coalesce(s.priority, t.priority), coalesce(s._owner, t.assignee_id),
@@ -44,9 +53,24 @@ _UPDATED: Final = """(
 """
 _UPDATE: Final = f"""
     UPDATE crm.queries t SET (status, priority, assignee_id, first_responded_at, resolved_at, paused_at) = {_UPDATED}
-    FROM (SELECT s.*, m.answered_at AS reply_at FROM {_WITH_MESSAGES} WHERE verdict = 'update') s
+    FROM (SELECT s.*, m.answered_at AS reply_at FROM tickets s, {_WITH_MESSAGES} WHERE verdict = 'update') s
     WHERE t.id = s._id AND t.deleted_at IS NULL AND {_UPDATED}
         IS DISTINCT FROM (t.status, t.priority, t.assignee_id, t.first_responded_at, t.resolved_at, t.paused_at)
+"""
+_PLANNED_RECORDS: Final = f"""
+    SELECT r.*, concat_ws(', ', coalesce(c.full_name, n.full_name),
+        nullif(nullif(coalesce(c.email, n.email), ''), coalesce(c.full_name, n.full_name))) AS customer
+    FROM (
+        SELECT s.row, s.verdict, {", ".join(f"{value} AS {name}" for name, value in _NEW_ISSUE.items())}
+        FROM shown s, {_WITH_MESSAGES} WHERE s.verdict = 'create'
+        UNION ALL
+        SELECT s.row, s.verdict, t.contact_id, t.account_id, t.subject, t.body, u.status, u.priority, u.assignee,
+               u.answered, u.resolved, t.created_at, now()
+        FROM (SELECT s.*, m.answered_at AS reply_at FROM shown s, {_WITH_MESSAGES} WHERE verdict = 'update') s
+            JOIN crm.queries t ON t.id = s._id,
+            LATERAL (VALUES {_UPDATED}) u (status, priority, assignee, answered, resolved, paused)
+    ) r LEFT JOIN crm.contacts c ON c.id = r.contact_id
+        LEFT JOIN ({NEW_CONTACTS}) n (id, full_name, email) ON n.id = r.contact_id
 """
 # The queue's filters read whether an issue is open, and whether the customer wrote last, from crm.case_activity.
 NOTE_ACTIVITY: Final = """
@@ -84,6 +108,9 @@ class TicketLoader(ImportLoader):
         if plan.last_row > _BATCH:
             await plan.run("ANALYZE (SKIP_LOCKED) crm.queries, crm.interactions, crm.imported_tickets")
         await plan.run(NOTE_ACTIVITY.format(issues=updated))
+
+    def planned_records(self) -> str:
+        return _PLANNED_RECORDS
 
     def _messages(self, batch: str, verdict: str) -> str:
         return f"""

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Iterator
 from dataclasses import astuple
 from typing import IO, Any, Final
 
-from threefold.crm.exchange import csv_reading, import_rules
+from threefold.crm.exchange import column_names, csv_reading, import_rules
 from threefold.crm.exchange.csv_reading import Sheet
 from threefold.crm.exchange.import_plan import LISTED, ImportPlan, Progress, _next_batch, as_uuid, lookup, same_name
 from threefold.crm.exchange.import_rules import RowError
@@ -38,10 +38,18 @@ _PROBLEMS: Final = {
     "two": ("rows with this ID have different subjects and customers", "give each ticket its own ID"),
     "exists": ("the issue already exists", "choose to skip or update existing issues"),
 }
+INCOMPLETE: Final = "incomplete"  # the option that accepts losses, and the column of their faults
+_NO_CUSTOMER: Final = "full_name IS NULL AND _known IS NULL"
+_NO_DATE: Final = "_created IS NULL"
+_LOSSES: Final = {  # the words for each loss, and the fields that show that the file should have the value
+    _NO_CUSTOMER: ("have no customer", {"email", "full_name", "contact", "contact_id", "last_name", "author"}),
+    _NO_DATE: ("have no time of creation, and be dated today", {"created_at", "resolved_at", "updated_at"}),
+}
+_LOSS_HINT: Final = "map the columns that have these values, or add incomplete=import"
 _REMARKS: Final = {  # about new issues
     "the customer has no email address and is found by name": "_by_name",
-    f"the customer is missing and is the contact “{NO_CUSTOMER}”": "full_name IS NULL AND _known IS NULL",
-    "the time of creation is missing and is the time of the import": "_created IS NULL",
+    f"the customer is missing and is the contact “{NO_CUSTOMER}”": _NO_CUSTOMER,
+    "the time of creation is missing and is the time of the import": _NO_DATE,
     "the time of resolution is missing, so the numbers do not count it as solved": (
         "status IN ('answered', 'closed') AND resolved_at IS NULL"
     ),
@@ -134,6 +142,21 @@ class TicketPlan(ImportPlan):
         notes += [f"In {plural(many, 'row')}, {text}." for text, many in self._tickets.notes.items()]
         lost = [import_rules.column_label(self.reading.header, at) for at in sorted(self._tickets.unread)]
         return notes + self.column_note(lost)
+
+    async def unaccepted_losses(self) -> list[RowError]:
+        """Return how many new issues would lack their customer or their date, unless the user has accepted that."""
+        options = self.reading.options
+        if options.get("incomplete") == "import":
+            return []
+        unread = {self.reading.header[at] for at in self._tickets.unread} - set(column_names.ERROR_COLUMNS)
+        losses = []
+        for condition, (what, fields) in _LOSSES.items():
+            # The API does not ask if no column of the file can have the missing value.
+            may_have = options.get("confirm") == "all" or unread or fields & set(self.reading.columns)
+            many = (await self.run(f"SELECT count(*) n FROM tickets WHERE verdict = 'create' AND {condition}"))[0]["n"]
+            if many and may_have:
+                losses.append(RowError(0, INCOMPLETE, f"{plural(many, 'ticket')} would {what}", _LOSS_HINT))
+        return losses
 
     async def reasons(self, verdict: str) -> AsyncIterator[list[RowError]]:
         for start in range(0, self.last_row + 1, LISTED):

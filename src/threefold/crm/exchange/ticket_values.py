@@ -5,54 +5,28 @@ from __future__ import annotations
 import hashlib
 import re
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime, time, timedelta
 from functools import lru_cache, partial
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
-from threefold.crm.exchange import import_cells, import_rules, ticket_columns
+from threefold.crm.exchange import import_cells, import_phones, import_rules, ticket_columns, ticket_words, value_counts
 from threefold.crm.exchange.column_names import folded
 from threefold.crm.exchange.import_rules import RowError
 from threefold.crm.exchange.import_values import Reading, Values
 from threefold.crm.mail_in import html_text
 from threefold.crm.model import validation, written_dates, written_numbers, written_values
 from threefold.crm.model.errors import InvalidValue
-from threefold.crm.model.record_types import Field, FieldType
+from threefold.crm.model.record_types import PRIORITIES, Field, FieldType
 from threefold.kernel.errors import BadInput
 from threefold.kernel.time_text import read_clock
 from threefold.kernel.zones import resolve_zone
 
 NO_CUSTOMER: Final = "(No customer)"
 _MAX_LINE: Final = 200
-_STATES: Final = {  # the first match counts; "waiting" means waiting for the customer
-    "deleted": "^deleted|^spam|^geloscht",
-    "open": "(?:un|not|non|nicht)(?:re|ge)?(?:sol|lost|answered|closed|done)|reopen|hold|third|onus$|forsupport|vendor"
-    "|progress|escalated|working|research|bearbeitung|angehalten|encours"
-    "|assigne|zugewiesen|asignad|toegewezen|atribuid|inarbeit|progreso|incorso|behandeling|andamento"
-    "|^(?:open|active|aktiv|offen|ouvert|abierto|aberto|aperto)$",
-    "closed": "closed|cancel|reject|dupli|merged|geschlossen|storniert|ferme|^clos$|cerrad|fechad|gesloten|chius"
-    "|abgebrochen|abgelehnt|annul|rejei?t|doublon|rechazad|respint|afgewezen",
-    "waiting": "pending|waiting|wart|ausstehend|attente|pendiente|pendente|wacht|attesa|espera|aguard",
-    "answered": "solved|answered|done|^complete|provided|gelost|erledigt|resolu|resuelt|resolvid|risolt"
-    "|^(?:termine|hecho|fatto|gedaan|concluido)$",
-    "new": "^(?:open)?(?:new|neu|nouveau|nuevo|nov[oa]|nieuw|nuovo)$",
-}
-_PRIORITIES: Final = {
-    "1": "urgent|critical|(?:very|sehr|tres|muy|molto|zeer|muito)(?:h|alt)|highest|blocker|dringend|kritisch|^p1$",
-    "2": "high|hoch|haute|elevee|alt[ao]|hoog|^p2$",
-    "3": "normal|medium|moderate|mittel|moyen|medi[ao]|midde|^p3$",
-    "4": "low|niedrig|gering|basse|faible|baja|baixa|laag|bass[ao]|^p4$",
-}
-CODES: Final = {  # programs count in different directions
-    ("Freshdesk", "status"): {"2": "open", "3": "pending", "4": "resolved", "5": "closed"},
-    ("Zendesk", "status"): {"0": "new", "1": "open", "2": "pending", "3": "solved", "4": "closed"},
-    ("Freshdesk", "priority"): {"1": "low", "2": "normal", "3": "high", "4": "urgent"},
-    ("Zendesk", "priority"): {"0": "normal", "1": "low", "2": "normal", "3": "high", "4": "urgent"},
-    ("Odoo", "priority"): {"0": "low", "1": "normal", "2": "high", "3": "urgent"},
-    ("SuiteCRM", "priority"): {"p1": "high", "p2": "normal", "p3": "low"},
-    ("Threefold", "priority"): {"1": "urgent", "2": "high", "3": "normal", "4": "low"},
-}
+_PRIORITY_NUMBERS: Final = {name: str(number) for number, name in PRIORITIES.items()}
 _FLAGS: Final = {  # the words for yes and for no
     "private": (ticket_columns.PRIVATE, ticket_columns.PUBLIC),
     "public": (ticket_columns.PUBLIC, ticket_columns.PRIVATE),
@@ -81,7 +55,7 @@ class TicketReader:
         self._order = order
         self._remarks: set[str] = set()
         ranked = sorted(enumerate(reading.columns), key=lambda each: ticket_columns.meaning(reading.header[each[0]])[1])
-        self._steps = [(at, target, self._parser(target, reading.header[at])) for at, target in ranked]
+        self._steps = [(at, target, self._parser(target, at)) for at, target in ranked]
 
     def read(self, number: int, cells: Sequence[str]) -> tuple[Values, list[RowError]]:
         values: Values = {}
@@ -104,7 +78,11 @@ class TicketReader:
         self.notes.update(sorted(self._remarks))
         return values, faults
 
-    def _parser(self, target: str, name: str) -> Callable[[str], Any]:
+    def _parser(self, target: str, at: int) -> Callable[[str], Any]:
+        name = self._reading.header[at]
+        if target in ticket_words.TOPICS:
+            meanings = self._reading.meanings.get(at, {})
+            return lru_cache(maxsize=64)(partial(self._word, ticket_words.TOPICS[target], meanings))
         if target.endswith("_at"):
             return partial(self._time, "UTC" if re.search(r"\b(?:UTC|GMT)\b", name) else "")
         if target == "private" and re.search("(?:visibility|type)$", folded(name)):  # "no" or 0 can mean either
@@ -114,27 +92,35 @@ class TicketReader:
         own: dict[str, Callable[[str], Any]] = {
             **dict.fromkeys(("subject", "body", "message", "note"), _long_text),
             **dict.fromkeys(("number", "record"), _identifier),
-            **dict.fromkeys(("status", "reason"), partial(self._word, "status", _STATES)),
-            "priority": partial(self._word, "priority", _PRIORITIES),
+            **dict.fromkeys(("account", "contact", "full_name"), lambda text: _line(import_cells.without_prefix(text))),
             "email": partial(validation.parse_text, _EMAIL),
             "phone": self._phone,
             "owner": self._owner,
         }
         return own.get(target, _line)
 
-    def _word(self, target: str, words: dict[str, str], text: str) -> str | None:
-        word = CODES.get((self._reading.source, target), {}).get(text.lower()) or folded(text)
-        return next((value for value, pattern in words.items() if re.search(pattern, word)), None)
+    def _word(self, topic: str, meanings: Mapping[str, str], text: str) -> str | None:
+        """Return the stored value for a status or a priority; None if the word has no meaning."""
+        meaning = (
+            meanings.get(value_counts.key_of(value_counts.value_of(text)))
+            or ticket_words.suggestion(topic, text, self._reading.source)
+            or meanings.get(value_counts.OTHER, "nothing")
+        )
+        return None if meaning == "nothing" else _PRIORITY_NUMBERS.get(meaning, meaning)
 
     def _owner(self, text: str) -> Any:
-        return "" if folded(text) in ("noagent", "unassigned") else self._reading.staff.get(text.casefold())
+        return (
+            ""
+            if folded(text) in ("noagent", "unassigned")
+            else self._reading.staff.get(import_cells.without_prefix(text).casefold())
+        )
 
     def _phone(self, text: str) -> Any:
-        try:
-            return validation.parse_text(Field("phone", maximum=40), text)
-        except InvalidValue:
-            self._remarks.add("the telephone number is invalid and is left out")
-            return None
+        with suppress(InvalidValue):
+            if import_phones.is_phone(text):
+                return validation.parse_text(Field("phone", maximum=40), text)
+        self._remarks.add("the telephone number is invalid and is left out")
+        return None
 
     def _time(self, zone: str, text: str) -> datetime:
         if re.fullmatch(r"1[0-9]{9}(?:[0-9]{3})?", text):  # seconds or milliseconds since 1970

@@ -66,7 +66,7 @@ _DATES: Final = tuple(
         r"(?P<year>[0-9]{4})(?P<mark>[-/.])(?P<month>[0-9]{1,2})(?P=mark)(?P<day>[0-9]{1,2})",
         r"(?P<year>(?:19|20)[0-9]{2})(?P<month>[0-9]{2})(?P<day>[0-9]{2})",
         r"(?P<first>[0-9]{1,2})(?P<mark>[-/.]) ?(?P<second>[0-9]{1,2})(?:(?P=mark)(?P<year> ?[0-9]{4}|[0-9]{2})|\.)?",
-        rf"{_DAY}(?: of |[ -]?){_MONTH}(?P<year>,?[ -]?[0-9]{{4}}|-[0-9]{{2}})?",
+        rf"{_DAY}(?: of |[ /-]?){_MONTH}(?P<year>,?[ /-]?[0-9]{{4}}|[/-][0-9]{{2}})?",
         rf"{_MONTH} ?{_DAY}(?:,? (?P<year>[0-9]{{4}}))?",
     )
 )
@@ -250,7 +250,7 @@ def _shifted(today: date, count: int, unit: str) -> date | None:
 
 def _calendar_day(parts: dict[str, str | None], today: date | None, order: str, *, past: bool) -> date | None:
     month, day = _month_and_day(parts, order)
-    if written := (parts["year"] or "").strip(" ,-"):
+    if written := (parts["year"] or "").strip(" ,-/"):
         year = int(written) if len(written) == 4 else int(written) + (2000 if int(written) < 70 else 1900)
         _check_year(year)
         years = [year]

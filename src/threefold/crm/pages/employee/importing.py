@@ -19,9 +19,12 @@ from threefold.crm.exchange import (
     imports,
     text_encoding,
 )
+from threefold.crm.exchange.import_choices import Choices
+from threefold.crm.exchange.ticket_plan import INCOMPLETE
 from threefold.crm.model import permissions
 from threefold.crm.model.errors import Conflict, Invalid
 from threefold.crm.model.record_types import RECORD_TYPES
+from threefold.crm.pages.employee import import_values_form
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
 from threefold.crm.pages.staff import error_alert, form_of, id_of, require_staff, text_fields
 from threefold.crm.records import related
@@ -34,6 +37,7 @@ _MAX_LISTED: Final = 200
 _HISTORY: Final = 20
 _MAX_HISTORY: Final = 1_000
 _WAIT_S: Final = 1.5  # a small file is finished by then, and the response shows the result
+_MAX_FIELDS: Final = 10 * csv_reading.MAX_COLUMNS  # of the form: one for each column, and one for each value
 _UNANSWERED: Final = "?"
 _DUPLICATE_OPTIONS: Final = {
     "skip": ("Skip the row", "The existing record stays as it is."),
@@ -97,7 +101,7 @@ async def _upload(request: Request, ctx: RequestContext, file: UploadFile, texts
 
     async def work(tx: Tx) -> Reply:
         row = await imports.upload(tx, kind, file.filename or "", opened)
-        await imports.announce(tx, row["id"], "check", imports.Choices(options={"bad_rows": "skip"}))
+        await imports.announce(tx, row["id"], "check", Choices(options={"bad_rows": "skip", "confirm": "all"}))
         stored.append(row["id"])
         return redirect_reply(f"/import/{row['id']}")
 
@@ -134,6 +138,7 @@ async def _import_page(
         row = await imports.get(connection, ctx.actor, id_)
         is_open = row["status"] not in ("done", "cancelled") and not row["phase"]
         sample = await imports.preview(connection, ctx.actor, id_) if is_open else []
+        shown = await import_values_form.context(connection, row, sent or {}) if is_open else {}
         kept = (row["undo"] or {}).get("kept_records", [])[:_MAX_LISTED]
         names = {each["kind"] for each in kept}
         titles = await related.titles(connection, {name: {UUID(each["id"]) for each in kept} for name in names})
@@ -141,11 +146,14 @@ async def _import_page(
     targets = {name: import_rules.title(field) for name, field in import_kinds.targets(kind).items()}
     points = import_kinds.open_points(row) if is_open else {}
     context = {
+        **shown,
         "row": row,
         "kind": kind,
         "kinds": file_kinds.IMPORTED,
         "columns": _columns(row, sample, sent or {}) if is_open else [],
         "targets": targets,
+        "api_only": import_rules.API_ONLY,
+        "losses": [fault["what"] for fault in row["faults"] if (fault["row"], fault["column"]) == (0, INCOMPLETE)],
         "points": [
             f"{what.capitalize()}." if name == "kind" else f"{targets[name].removesuffix(' in cents')}: {what}."
             for name, what in points.items()
@@ -183,27 +191,29 @@ def _columns(row: Row, sample: Sequence[Sequence[str]], sent: Mapping[str, str])
     ]
 
 
-def _choices(row: Row, texts: Mapping[str, str]) -> imports.Choices:
+def _choices(row: Row, texts: Mapping[str, str], meanings: Mapping[str, Mapping[str, str]]) -> Choices:
     """``map.<number>``: the field for a column; an empty value skips the column."""
     chosen = [texts.get(f"map.{at}", _UNANSWERED) for at in range(len(row["header"]))]
-    return imports.Choices(
+    return Choices(
         columns=[None if each == _UNANSWERED else each for each in chosen],
         duplicates=texts.get("duplicates"),
         options={name: texts[name] for name in import_kinds.OPTIONS if texts.get(name)},
         kind=texts["kind"] if texts.get("kind") in file_kinds.IMPORTED else None,
+        meanings=meanings,
     )
 
 
 async def _act(request: Request, ctx: RequestContext, record: str, action: str) -> Response:
     id_ = id_of(record)
     require_staff(ctx.actor)
-    texts = text_fields(await request.form(max_files=0, max_fields=csv_reading.MAX_COLUMNS + 20))
+    texts = text_fields(await request.form(max_files=0, max_fields=_MAX_FIELDS))
     begun: list[str] = []
 
     async def work(tx: Tx) -> Reply:
         before = await imports.get(tx.connection, tx.actor, id_)
-        row = await imports.announce(tx, id_, action, _choices(before, texts))
-        needs_preview = action == "run" and (row["kind"] != before["kind"] or import_kinds.open_points(row))
+        meanings = await import_values_form.meanings(tx.connection, before, texts)
+        row = await imports.announce(tx, id_, action, _choices(before, texts, meanings))
+        needs_preview = action == "run" and (row["kind"] != before["kind"] or import_kinds.open_faults(row))
         begun.append("check" if needs_preview else action)
         return Reply(204)
 
@@ -236,7 +246,7 @@ async def undo(request: Request, ctx: CurrentContext, record: str) -> Response:
 async def cancel(request: Request, ctx: CurrentContext, record: str) -> Response:
     id_ = id_of(record)
     require_staff(ctx.actor)
-    await request.form(max_files=0, max_fields=csv_reading.MAX_COLUMNS + 20)
+    await request.form(max_files=0, max_fields=_MAX_FIELDS)
 
     async def work(tx: Tx) -> Reply:
         await imports.cancel(tx, id_)
