@@ -213,6 +213,13 @@ async def test_access_needs_the_current_link_and_tls_and_incidents_need_no_crm(t
         origin = pages.link.rpartition("/")[0]
         for wrong in ("", "/incidents", "/static/app.css", "/abcde-abcde"):
             assert (await pages.request(Request(origin + wrong))).status == 403
+        entrance = await pages.request(Request(f"{origin}/open"))
+        assert entrance.status == 200
+        assert pages.link.rpartition("/")[2].encode() not in entrance.body
+        assert (await pages.request(Request(f"{origin}/open/incidents"))).status == 404
+        assert (await pages.request(Request(f"{origin}/open", b"link=abcde-abcde"))).status == 403
+        opened = await pages.request(Request(f"{origin}/open?to=incidents", f"link={pages.link}".encode()))
+        assert "Open an incident" in opened.words
         assert (await pages.get(Origin="https://other.example")).status == 403
         assert (await pages.get("/incidents/unknown")).status == 404
 

@@ -28,13 +28,15 @@ _WAIT_AT_START_S: Final = 10.0
 async def deny(current_site: Callable[[], PlanSite], exposure: Exposure, request: Request) -> Response | None:
     """The routes find the site in ``request.state.site``, and the path with the secret in ``request.state.base``."""
     site, (secret, rest) = current_site(), split_link(request)
-    denial = (
-        check_origin(request, exposure, "threefold plan serve", "use 127.0.0.1 or localhost, or set [plan] public_url")
-        or check_size(request)
-        or await _check_link(site, secret.lower())
-    )
+    denial = check_request(request, exposure) or await check_link(site, secret.lower())
     request.scope.update(path=f"/{rest.rstrip('/')}", state={"site": site, "base": f"/{secret.lower()}"})
     return denial.as_text() if denial else None
+
+
+def check_request(request: Request, exposure: Exposure) -> Denial | None:
+    """Check the host, the origin and the size of a request."""
+    host_hint = "use 127.0.0.1 or localhost, or set [plan] public_url"
+    return check_origin(request, exposure, "threefold plan serve", host_hint) or check_size(request)
 
 
 async def refresh_for_page(site: PlanSite, max_age_s: float = _MAX_AGE_S) -> None:
@@ -42,7 +44,8 @@ async def refresh_for_page(site: PlanSite, max_age_s: float = _MAX_AGE_S) -> Non
     await site.refresh(max_age_s=max_age_s, wait_s=_WAIT_FOR_STORES_S if site.loaded else _WAIT_AT_START_S)
 
 
-async def _check_link(site: PlanSite, secret: str) -> Denial | None:
+async def check_link(site: PlanSite, secret: str) -> Denial | None:
+    """Check that ``secret`` is that of the current link."""
     await refresh_for_page(site, _MAX_AGE_S if matches(secret, site.link.secret) else _MAX_AGE_FOR_WRONG_LINK_S)
     if site.link.secret is None and len(site.answering) >= QUORUM:  # at the very first start
         with suppress(ThreefoldError, TimeoutError):

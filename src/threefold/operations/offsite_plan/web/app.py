@@ -1,4 +1,4 @@
-"""The application that answers the plan's link. It has the plan's pages and nothing else, and uses no scripts."""
+"""The application that answers the plan's link. It has the plan's pages and their entrance, and uses no scripts."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
-from starlette.types import ASGIApp
+from starlette.types import ASGIApp, Receive, Scope, Send
 
 from threefold.kernel.errors import NotFound, ThreefoldError
 from threefold.operations.offsite_plan.site import PlanSite
+from threefold.operations.offsite_plan.web import PLAN_ENTRANCE, entrance
 from threefold.operations.offsite_plan.web.access import deny
 from threefold.operations.offsite_plan.web.pages import PAGES, Handler
 from threefold.operations.offsite_plan.web.visit import STYLES, TEMPLATES, PlanVisit
@@ -32,7 +33,13 @@ def create_app(site: Callable[[], PlanSite], exposure: Exposure) -> ASGIApp:
     ]
     app = Starlette(routes=routes, exception_handlers={ThreefoldError: _problem, HTTPException: _problem})
     app.router.redirect_slashes = False
-    return guarded(app, partial(deny, site, exposure))
+    with_link, without_link = guarded(app, partial(deny, site, exposure)), entrance.create_entrance(site, exposure)
+
+    async def serve(scope: Scope, receive: Receive, send: Send) -> None:
+        at_entrance = f"{scope['path']}/".startswith(f"{PLAN_ENTRANCE}/")
+        await (without_link if at_entrance else with_link)(scope, receive, send)
+
+    return serve
 
 
 async def _answer(handler: Handler, request: Request) -> Response:
