@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator
 
 import pytest
@@ -70,6 +71,8 @@ async def test_an_administrator_switches_to_read_only_and_back(carla: Person, ad
     await carla.check_layout("customer-read-only")
     await expect_no_internals(carla)
     await ada.check_layout("admin-read-only-on")
+    available = await (await page.request.get("/connect/availability")).json()
+    assert available == {"outage": None, "detail": None, "read_only": True}  # signing in works
 
     await page.get_by_role("button", name="Accept changes").click()
     await expect(page.get_by_role("heading", name="The CRM accepts changes")).to_be_visible()
@@ -116,19 +119,24 @@ async def test_an_issue_is_accepted_without_the_database_and_filed_later(
     await expect(ada.page.locator("[data-site]").first).to_contain_text("south")
     await ada.check_accessibility()
     await ada.check_layout("employee-intake-waiting")
+    await ada.page.goto("/incidents/new")
+    await expect(ada.page.locator("[data-outage]")).to_contain_text("can only be read")
 
     # Without any database, the page still accepts issues, and keeps them on the device.
     await world.two.standby.server.stop("immediate")
     await page.goto("/")
     await expect(page.get_by_role("heading", name="Report an issue")).to_be_visible(timeout=30_000)
+    await expect(page.locator("#away-state")).to_contain_text(
+        re.compile("The system is not available.*printed", re.DOTALL)
+    )
     await carla.check_layout("customer-nothing-answers")
     await expect_no_internals(carla)
     for path in ("/signin", "/join#an-invitation"):
-        await page.goto(path, wait_until="networkidle")
+        await page.goto(path)
+        await expect(page.locator("[data-outage]")).to_contain_text("with the system's data does not answer")
         await expect_no_internals(carla)
-    await expect(page.locator("#join-why")).to_have_text(
-        "The system is not available at the moment: please try again later."
-    )
+    await expect(page.get_by_role("heading", name="Your invitation cannot be checked now")).to_be_visible()
+    await carla.check_layout("join-nothing-answers")
     await page.goto("/")
     await world.two.standby.server.start()
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
@@ -45,7 +46,7 @@ async def world(browser: Browser) -> AsyncIterator[World]:
         crm = CrmServer(here.primary, free_port())
         here.configure(
             more=f'[crm]\nlisten = "127.0.0.1:{crm.port}"\npublic_url = "{crm.origin}"\ndsn = "{here.login()}"\n'
-            'password = "env:PRIMARY_PASSWORD"\n[alerts]\ninterval = "1s"\n'
+            'password = "env:PRIMARY_PASSWORD"\n[alerts]\ninterval = "1s"\n[plan]\nlisten = "127.0.0.1:8095"\n'
         )
         leader = await here.protect()
         server = here.run("crm", "serve", log="crm")
@@ -171,6 +172,38 @@ async def test_a_form_of_htmx_waits_for_a_suspended_draas_server(world: World) -
     await world.shows("protected", "green")
 
 
+async def test_a_sign_in_and_a_new_incident_lead_to_the_plan_while_commits_wait(world: World) -> None:
+    ada, carla = world.ada.page, world.carla.page
+    await world.ada.open_live("/incidents/new")
+    await ada.get_by_label("Scenario").select_option(index=1)
+    await ada.get_by_label("Title").fill("Two stores are silent")
+    await world.carla.context.clear_cookies()
+    async with carla.expect_response("**/connect/availability"):
+        await carla.goto("/signin")
+    await expect(carla.locator("[data-outage]")).to_be_hidden()
+    world.leader.signal(signal.SIGSTOP)
+    try:
+        async with carla.expect_response("**/connect/signin/options") as refused:
+            await world.carla.press("Sign in with a passkey")
+        assert (await (await refused.value).json())["detail"].startswith("cannot sign in: ")
+        await expect(carla.locator("#signin-error")).to_contain_text("You are not signed in")
+        await expect(carla.locator("[data-outage]")).to_contain_text("backup does not confirm changes")
+        await expect(carla.locator("[data-outage] a")).to_have_attribute("href", "http://127.0.0.1:8095/open")
+        await expect_no_internals(world.carla)
+        await world.carla.check_layout("sign-in-commits-wait")
+        link = ada.get_by_role("link", name="Open the incident on the plan")
+        await expect(link).to_have_attribute("href", "http://127.0.0.1:8095/open?to=incidents")
+        await world.ada.press("Open the incident")
+        await expect(ada.get_by_label("What you entered")).to_have_value(re.compile("^Two stores are silent"))
+        await world.ada.check_layout("new-incident-commits-wait")
+    finally:
+        world.leader.signal(signal.SIGCONT)
+    await expect(carla.locator("[data-outage-over]")).to_be_visible(timeout=_HANG_MS)
+    await world.carla.press("Sign in with a passkey")
+    await carla.wait_for_selector(".frame")
+    await world.ada.sees_heading("Two stores are silent")
+
+
 async def test_a_mass_change_reaches_the_bell_of_administrators_only(world: World, browser: Browser) -> None:
     page = world.ada.page
     await world.here.primary.sql('CREATE TABLE "<b>many" AS SELECT generate_series(1, 2000) AS id')
@@ -199,9 +232,15 @@ async def test_a_crm_without_the_stores_is_grey_and_sees_that_commits_wait(crm: 
         await emil.join()
         await expect(emil.page.locator('.site-chip[data-tone="grey"]')).to_have_text("Protection unknown · north")
         await emma.page.goto(f"/join#{token}")
+        await expect(emma.page.locator("#join")).to_be_visible()
         await crm.cluster.set(synchronous_standby_names="absent")
         await emma.press("Continue with a passkey")
-        await expect(emma.page.locator("[data-waiting-note]")).to_contain_text("This is not saved yet.")
+        await expect(emma.page.locator("#join-error")).to_contain_text("The registration did not finish")
+        await expect(emma.page.locator("[data-outage]")).to_contain_text("use the printed disaster plan")
+        await emma.check_accessibility()
+        await emma.check_layout("join-commits-wait")
         await expect(emil.page.locator("[data-waiting]")).to_contain_text("the backup does not confirm them")
         await crm.cluster.set(synchronous_standby_names="")
         await expect(emil.page.locator("[data-waiting]")).to_be_hidden()
+        await emma.press("Continue with a passkey")  # the invitation was not spent
+        await emma.page.wait_for_selector(".frame")

@@ -49,6 +49,7 @@ from threefold.crm.sql.server_monitor import split_conninfo
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.words import first_line
+from threefold.operations.offsite_plan.web import PLAN_ENTRANCE
 from threefold.postgres.hosts import primary_dsn, sole_primary_dsn
 
 _CONNECT_TIMEOUT_S = 5
@@ -192,7 +193,8 @@ def application(
     database = database_of(settings, clock)
     live = ChangeHub(database, clock)
     measured = CrmProtection(protection, clock)
-    about = SiteInfo(crm.site or UNNAMED, dict(sites or {}), measured.epoch, measured.lacking, measured.state)
+    plan_url = plan_url_of(settings)
+    about = SiteInfo(crm.site or UNNAMED, dict(sites or {}), measured.epoch, measured.lacking, measured.state, plan_url)
     writer_loops: tuple[BackgroundTask, ...] = (
         partial(escalation, database, clock),
         partial(answer_clocks.run, database, clock),
@@ -230,6 +232,12 @@ def application(
         )
     )
     return MeasuredApp(app, database, clock, measured.resume)
+
+
+def plan_url_of(settings: CrmSettings) -> str:
+    """Return the URL of the page that asks for the plan's link; "" if the CRM's users cannot reach one."""
+    url = settings.plan and settings.plan.url_for_users_of(settings.crm)
+    return url + PLAN_ENTRANCE if url else ""
 
 
 def _records_client(settings: CrmSettings) -> RecordsClient | None:

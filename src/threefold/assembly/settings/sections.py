@@ -273,6 +273,7 @@ class CrmSettings(_File):
     model_config = SettingsConfigDict(extra="ignore")
 
     crm: Crm
+    plan: Plan | None = None
     console: Console = Console()
 
     def warnings(self) -> list[str]:

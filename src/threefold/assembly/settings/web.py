@@ -7,7 +7,9 @@ from urllib.parse import urlsplit
 
 from pydantic import Field, model_validator
 
+from threefold.assembly.settings.crm import Crm
 from threefold.assembly.settings.values import Address, Listen, Section
+from threefold.kernel.loopback import is_loopback
 
 
 class WebServer(Section):
@@ -55,6 +57,16 @@ class Plan(WebServer):
         description="The address on which `threefold plan serve` listens. Any but a loopback address needs "
         "tls_certificate, or behind_proxy.",
     )
+
+    def url_for_users_of(self, crm: Crm) -> str:
+        """Return the URL of the pages, or "" if the CRM's users cannot reach that address."""
+        url = urlsplit(self.url())
+        if url.hostname in {None, "0.0.0.0", "::"}:  # noqa: S104 - compared, not bound
+            return ""
+        # A CRM in a container can have a loopback URL too. There, only `public_url` shows a published port.
+        same_network = is_loopback(crm.listen) or self.public_url is not None
+        users_are_local = is_loopback(urlsplit(crm.public_url).netloc) and same_network
+        return self.url() if users_are_local or not is_loopback(url.netloc) else ""
 
 
 class Console(WebServer):

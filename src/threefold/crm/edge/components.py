@@ -17,6 +17,7 @@ from starlette.responses import Response
 from threefold.crm.edge import background, dpop, headers, idempotency, read_only_state
 from threefold.crm.edge.audit import AuditBuffer
 from threefold.crm.edge.authentication import Authenticator
+from threefold.crm.edge.commit_probe import CommitProbe
 from threefold.crm.edge.connection_limit import ConnectionLimit
 from threefold.crm.edge.errors import BadProof
 from threefold.crm.edge.filing import DeferredRequestFiler
@@ -86,6 +87,7 @@ class Edge:
         self.filing = DeferredRequestFiler(self.database, self.clock, self.audit, self.deferral)
         self.filing.allowed = lambda: not self.mode.on
         self.standing = SiteStatus(self.database.watch, self.deferral, self.about, lambda: self.mode)
+        self.probe = CommitProbe(self.database, self.clock, self.standing.outage)
         self.passkeys = Passkeys(self.database, self.origin, self.title)
         self.begin = Buckets(self.rates.begin)
         self.failures = Buckets(self.rates.failures)
@@ -100,6 +102,7 @@ class Edge:
             async with background.running_tasks(tasks, self.clock):
                 yield
         finally:
+            await self.probe.close()
             with contextlib.suppress(Exception):  # the database may be unavailable; the process ends in any case
                 async with asyncio.timeout(2):
                     await self.audit.flush()

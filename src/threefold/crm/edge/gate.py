@@ -43,7 +43,7 @@ from threefold.kernel.errors import Unavailable
 PUBLIC: Final = frozenset(
     {
         *("/join", "/signin", "/offline", "/sw.js", "/manifest.webmanifest", "/favicon.ico", "/robots.txt"),
-        *("/healthz", "/readyz", "/api/v1/openapi.json", "/api/v1/docs"),
+        *("/healthz", "/readyz", "/api/v1/openapi.json", "/api/v1/docs", "/connect/availability"),
     }
 )
 PUBLIC_FOLDERS: Final = ("/static/", "/api/v1/docs/", "/unsubscribe/")
@@ -62,7 +62,13 @@ LINGER_SECONDS: Final = 5.0  # how long the rest of a too large request is read,
 _HOST_HINT: Final = (
     "nginx: proxy_set_header Host $host; Apache: ProxyPreserveHost On; or trust_proxy = true in [crm] of threefold.toml"
 )
+_MAX_SWITCH_S: Final = 5.0  # after this time without a database, a navigation no longer waits for one
 _LAST_EVENT: Final = b"event: signed-out\ndata: {}\n\n"
+
+
+def is_public(path: str) -> bool:
+    """Return whether a request for this path needs no session."""
+    return path in PUBLIC | BEGIN or path.startswith(PUBLIC_FOLDERS)
 
 
 class EdgeMiddleware:
@@ -90,7 +96,7 @@ class _RequestHandler:
         self._send = send
         self._headers = RequestHeaders(scope["headers"])
         self._path: str = scope["path"]
-        self._public = self._path in PUBLIC | BEGIN or self._path.startswith(PUBLIC_FOLDERS)
+        self._public = is_public(self._path)
         self._navigates = self._headers.navigates(scope["method"])
         self._body: RequestBody | None = None
         self._deferrable = False
@@ -189,6 +195,8 @@ class _RequestHandler:
             if not token:
                 raise Unauthenticated("not signed in", hint="sign in, or send Authorization: DPoP and a proof")
             proof = edge.check(self._scope, request_headers, token if bearer else None)
+            if self._navigates and edge.database.watch.unreachable_s > _MAX_SWITCH_S:
+                raise Unavailable("the database does not answer", hint="ask again in a moment")
             session = await edge.admission.admit(token, proof)
             if session.bearer != bearer:
                 raise Unauthenticated("the session's token was sent in the wrong header", hint="sign in again")

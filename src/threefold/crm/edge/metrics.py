@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from threefold.crm.edge.gate import ANY_NAME as HEALTH_PATHS
+from threefold.crm.edge.gate import is_public
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import Clock
 from threefold.kernel.metrics import Histogram, Metric, Sample
@@ -46,7 +47,7 @@ class MeasuredApp:
 
         self._in_progress += 1
         try:
-            if self._before_read is not None and scope["method"] == "GET":
+            if self._before_read is not None and scope["method"] == "GET" and not is_public(scope["path"]):
                 await self._before_read()
             await self._app(scope, receive, measured_send)
         finally:

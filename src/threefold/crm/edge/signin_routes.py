@@ -1,11 +1,12 @@
 """The endpoints without a session: enrol a device by an invitation, and sign in on an enrolled device.
 
-Except for reading an invitation, each request needs a proof of the device's key, which is spent first.
+Except for reading an invitation or the availability, each request needs a proof of the device's key, which is spent
+before any data is read. In an outage, a browser's request is refused before it changes anything (commit_probe.py).
 """
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Final
 from uuid import UUID
 
 from fastapi import APIRouter, Depends, Request
@@ -19,8 +20,13 @@ from threefold.crm.edge.errors import BadCredentials, TooMany
 from threefold.crm.model.actor import Actor, Role
 from threefold.crm.model.errors import Invalid
 from threefold.crm.request_context import Connection, Row
+from threefold.kernel.errors import Unavailable
 
 router = APIRouter()
+
+_SIGN_IN_PATIENCE_S: Final = 3.0  # a slow commit is no reason to refuse a sign-in
+_NOTICE_PATIENCE_S: Final = 0.5  # a notice prevents nothing
+_NOTICE_REUSE_S: Final = 1.0  # limits the commits that visitors can cause
 
 
 async def edge_of(request: Request) -> Edge:
@@ -29,6 +35,21 @@ async def edge_of(request: Request) -> Edge:
 
 
 AnEdge = Annotated[Edge, Depends(edge_of)]
+
+
+@router.get("/availability")
+async def availability(edge: AnEdge) -> Response:
+    """Tell a page why nothing can be saved. Signing in works unless ``outage`` is set, also in read-only mode."""
+    outage = await edge.probe.outage(patience_s=_NOTICE_PATIENCE_S, reuse_s=_NOTICE_REUSE_S)
+    return responses.json_response(
+        {"outage": outage and outage.name.lower(), "detail": outage and outage.value, "read_only": edge.mode.on}
+    )
+
+
+async def _refuse_in_outage(edge: Edge, *, bearer: bool = False) -> None:
+    """Raise Unavailable with the cause if commits fail or wait. An API client (``bearer``) waits for its commit."""
+    if not bearer and (outage := await edge.probe.outage(patience_s=_SIGN_IN_PATIENCE_S)):
+        raise Unavailable(f"cannot sign in: {outage}", hint="try again later")
 
 
 @router.post("/invitation")
@@ -42,6 +63,7 @@ async def look_at_invitation(sent: request_models.TokenRequest, edge: AnEdge) ->
 
 @router.post("/enrol/options")
 async def enrol_options(request: Request, sent: request_models.TokenRequest, edge: AnEdge) -> Response:
+    await _refuse_in_outage(edge)
     proof = await edge.proven(request)
     async with edge.database.read() as connection:
         row = await invitations.find_open(connection, sent.token)
@@ -53,6 +75,7 @@ async def enrol_options(request: Request, sent: request_models.TokenRequest, edg
 @router.post("/enrol")
 async def enrol(request: Request, sent: request_models.Enrolment, edge: AnEdge) -> Response:
     """Enrol a device and open a session. The checks and the slow hashing come before the transaction."""
+    await _refuse_in_outage(edge, bearer=sent.bearer)
     proof = await edge.proven(request)
     name = devices.plain_name(sent.device)
     async with edge.database.read() as connection:
@@ -87,6 +110,7 @@ async def enrol(request: Request, sent: request_models.Enrolment, edge: AnEdge) 
 @router.post("/signin/options")
 async def signin_options(request: Request, sent: request_models.EmptyRequest, edge: AnEdge) -> Response:
     del sent
+    await _refuse_in_outage(edge)
     proof = await edge.proven(request)
     async with edge.database.read() as connection:
         await devices.of_key(connection, proof.thumbprint)
@@ -99,6 +123,7 @@ async def signin(request: Request, sent: request_models.Signin, edge: AnEdge) ->
 
     The device is checked first, so a request from an unknown device learns nothing about users and passwords.
     """
+    await _refuse_in_outage(edge, bearer=sent.bearer)
     proof = await edge.proven(request)
     async with edge.database.read() as connection:
         device = await devices.of_key(connection, proof.thumbprint)

@@ -16,7 +16,7 @@ from threefold.crm.edge import read_only_state
 from threefold.crm.edge.intake import DeferredRequests
 from threefold.crm.edge.read_only_state import ReadOnlyState
 from threefold.crm.model.protection import ProtectionState
-from threefold.crm.model.serving_site import OPEN_INCIDENTS, UNNAMED, ServingSite, open_incidents
+from threefold.crm.model.serving_site import OPEN_INCIDENTS, UNNAMED, Outage, ServingSite, open_incidents
 from threefold.crm.request_context import Tx
 from threefold.crm.sql.database import Database
 from threefold.crm.sql.server_monitor import ServerMonitor
@@ -40,7 +40,7 @@ class SiteInfo:
 
     ``sites``: the names of the sites, by host:port. ``name``: the name of a site that is not in ``sites``. ``epoch``:
     from the leader's beacon. ``lacking``: a sentence about the missing redundancy, or "". ``protection``: returns the
-    state for the database with this system identifier.
+    state for the database with this system identifier. ``plan_url``: as in `ServingSite`.
     """
 
     name: str = UNNAMED
@@ -48,6 +48,7 @@ class SiteInfo:
     epoch: Callable[[], int | None] = lambda: None
     lacking: Callable[[], str] = lambda: ""
     protection: Callable[[int | None], ProtectionState] = lambda _: ProtectionState()
+    plan_url: str = ""
 
 
 class SiteStatus:
@@ -79,7 +80,17 @@ class SiteStatus:
             lacking=self._about.lacking(),
             incidents=open_incidents(self._watch.also),
             protection=protection,
+            plan_url=self._about.plan_url,
         )
+
+    def outage(self) -> Outage | None:
+        """Return the outage that the last checks show. The read-only mode is none: commits succeed in it."""
+        site = self.site()
+        if not site.reachable:
+            return Outage.UNREACHABLE
+        if not self._watch.writable:
+            return Outage.NO_PRIMARY
+        return Outage.UNCONFIRMED if site.protection.waiting else None
 
     def headers(self) -> list[tuple[bytes, bytes]]:
         """The headers that every response with data gets."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
+from enum import StrEnum
 from typing import Any, Final
 
 from threefold.crm.model.protection import Level, ProtectionState
@@ -16,6 +17,15 @@ OPEN_INCIDENTS: Final = b"""
     SELECT json_agg(i) FROM (
         SELECT id, title, scenario, exercise, next_update_at FROM crm.incidents
         WHERE state = 'open' AND duplicate_of IS NULL ORDER BY exercise, began_at DESC, id LIMIT 5) i"""
+
+
+class Outage(StrEnum):
+    """An outage is the reason why no commit succeeds. Visitors without a session read it, so it names no component."""
+
+    UNREACHABLE = "the server with the system's data does not answer"
+    NO_PRIMARY = "the system's data can only be read"
+    UNCONFIRMED = "the system's backup does not confirm changes"
+    UNKNOWN = "the system does not answer in time, and the cause is unknown"
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +56,7 @@ class ServingSite:
     ``lacking``: the missing parts of the protection, as text. Only employees see it.
     ``incidents``: the open incidents. Only employees see them.
     ``protection``: as last measured. Customers only learn that commits wait.
+    ``plan_url``: the page that asks for the link to the disaster plan; "" if the CRM's users cannot reach one.
     """
 
     name: str = UNNAMED
@@ -59,6 +70,7 @@ class ServingSite:
     lacking: str = ""
     incidents: tuple[OpenIncident, ...] = ()
     protection: ProtectionState = field(default_factory=ProtectionState)
+    plan_url: str = ""
 
     @property
     def writes(self) -> str:

@@ -2,7 +2,7 @@
 
 They show no data, so they need no session. The service worker's script begins with the list of files that it caches
 (the shell). Their URLs contain a digest of the content: when a file changes, the script changes too, and browsers
-fetch both.
+fetch both. The script also names the plan's page, so that browsers fetch the offline page again when that changes.
 """
 
 from __future__ import annotations
@@ -11,11 +11,12 @@ import json
 from functools import cache
 from typing import Final
 
-from fastapi import APIRouter, Response
+from fastapi import APIRouter, Request, Response
 from fastapi.responses import FileResponse, RedirectResponse
 
 from threefold.crm.model.serving_site import ServingSite
 from threefold.crm.pages.rendering import ENVIRONMENT, STATIC, static
+from threefold.crm.services import edge_services_of
 
 router = APIRouter()
 
@@ -40,14 +41,16 @@ _SHELL: Final = (
     "signin.js",
     "passkeys.js",
     "offline.js",
+    "outage.js",
     "vendor/htmx.min.js",
     "icons/mark.svg",
 )
 
 
 @router.get("/sw.js")
-async def service_worker() -> Response:
-    return Response(_worker(), media_type="text/javascript", headers={"Cache-Control": _REVALIDATE})
+async def service_worker(request: Request) -> Response:
+    script = f"{_worker()}// The plan's page: {json.dumps(edge_services_of(request).site().plan_url)}\n"
+    return Response(script, media_type="text/javascript", headers={"Cache-Control": _REVALIDATE})
 
 
 @cache
@@ -70,21 +73,22 @@ async def favicon() -> Response:
 
 
 @router.get("/join")
-async def join() -> Response:
-    return _page("join.html")
+async def join(request: Request) -> Response:
+    return _page(request, "join.html")
 
 
 @router.get("/signin")
-async def signin() -> Response:
-    return _page("signin.html")
+async def signin(request: Request) -> Response:
+    return _page(request, "signin.html")
 
 
 @router.get("/offline")
-async def offline() -> Response:
-    return _page("offline.html")
+async def offline(request: Request) -> Response:
+    return _page(request, "offline.html")
 
 
-@cache
-def _page(template: str) -> Response:
-    body = ENVIRONMENT.get_template(template).render(site=ServingSite())
+def _page(request: Request, template: str) -> Response:
+    body = ENVIRONMENT.get_template(template).render(
+        site=ServingSite(plan_url=edge_services_of(request).site().plan_url)
+    )
     return Response(body, media_type="text/html; charset=utf-8", headers={"Cache-Control": _REVALIDATE})

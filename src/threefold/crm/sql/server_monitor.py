@@ -125,6 +125,7 @@ class ServerMonitor:
         self._connections: dict[str, Connection] = {}
         self._last: dict[str, tuple[ServerStatus, Row | None]] = {}  # the last response of each server
         self._silent_since: dict[str, float] = {}
+        self._unreachable_since: float | None = None
         self._highest_timeline = 0
         self._positions: deque[tuple[float, int]] = deque(maxlen=_MAX_POSITIONS)  # (time, LSN) of the primary
         self._current_check: asyncio.Task[ChosenServers] | None = None
@@ -134,6 +135,11 @@ class ServerMonitor:
     def writable(self) -> bool:
         """Whether a write can be attempted. True before the first check: the attempt itself shows the result."""
         return self.found is None or self.found.writer is not None
+
+    @property
+    def unreachable_s(self) -> float:
+        """The number of seconds for which the checks have found no server; 0 if the last one found a server."""
+        return 0.0 if self._unreachable_since is None else self._clock.monotonic() - self._unreachable_since
 
     def age(self) -> float | None:
         """The staleness of reads in seconds: 0 if the primary serves them, None if unknown or if no server answers."""
@@ -182,6 +188,10 @@ class ServerMonitor:
         reachable = await self._responses()
         found = choose_servers([server for server, _ in reachable], self._highest_timeline)
         before, self.found = self.found, found
+        if found.reader is not None:
+            self._unreachable_since = None
+        elif self._unreachable_since is None:
+            self._unreachable_since = self._clock.monotonic()
         if found.writer is not None:
             self._highest_timeline = max(self._highest_timeline, found.writer.timeline)
             self._positions.append((self._clock.monotonic(), found.writer.lsn))

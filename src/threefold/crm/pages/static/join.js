@@ -1,11 +1,13 @@
 // Accepts an invitation: creates a key for this device, and a passkey or a password for a new user.
 (() => {
   "use strict";
-  const { device, passkeys, errorMessage } = self.threefold;
+  const { device, passkeys, errorMessage, outage } = self.threefold;
   const byId = (id) => document.getElementById(id);
   const form = byId("join");
   let token = location.hash.slice(1);
   let key = null;
+  let retryTimer = null;
+  const RETRY_MS = 10000; // the server limits these requests
 
   const deviceName = () => {
     const agent = navigator.userAgentData;
@@ -15,7 +17,7 @@
   };
 
   const showSection = (id) => {
-    for (const name of ["join-wait", "join-no", "join"]) byId(name).hidden = name !== id;
+    for (const name of ["join-wait", "join-later", "join-no", "join"]) byId(name).hidden = name !== id;
   };
   const showFormError = (text, field = "") => {
     byId("join-error").hidden = !text;
@@ -25,7 +27,8 @@
   };
 
   const loadInvitation = async () => {
-    showSection("join-wait");
+    clearTimeout(retryTimer);
+    if (byId("join-later").hidden) showSection("join-wait");
     history.replaceState(null, "", "/join"); // the token is a secret: remove it from the history and the address bar
     if (!token) return showInvitationError("The invitation code is missing: the link must end with # and a long code.");
     if (!self.isSecureContext || !navigator.serviceWorker || !self.indexedDB) return showInvitationError("This browser cannot save the data that this page needs. Use a normal window of an up-to-date browser.");
@@ -45,7 +48,10 @@
       }
       showSection("join");
     } catch (error) {
-      showInvitationError(errorMessage(error));
+      if (!(error.status >= 500 || error.status === 429 || error instanceof TypeError)) return showInvitationError(errorMessage(error));
+      showSection("join-later"); // the link may be good
+      retryTimer = setTimeout(loadInvitation, RETRY_MS);
+      outage.check();
     }
   };
 
@@ -72,10 +78,10 @@
     form.setAttribute("aria-busy", "true");
     for (const button of form.querySelectorAll("button")) button.disabled = true;
     try {
-      await acceptInvitation(method);
+      await outage.during(() => acceptInvitation(method));
     } catch (error) {
       const fields = error.problem?.fields || {};
-      showFormError(passkeys.errorMessage(error), Object.keys(fields)[0]);
+      showFormError(error.outage ? "The registration did not finish. The notice above says why." : passkeys.errorMessage(error), Object.keys(fields)[0]);
       for (const fieldError of form.querySelectorAll("[data-error]"))
         fieldError.textContent = fields[fieldError.dataset.error] || "";
       if ([404, 410].includes(error.status)) showInvitationError(errorMessage(error));
@@ -105,6 +111,8 @@
     token = location.hash.slice(1);
     loadInvitation();
   });
+
+  document.addEventListener("threefold:outage-over", () => (byId("join-later").hidden ? showFormError("") : loadInvitation()));
 
   loadInvitation();
 })();

@@ -1,5 +1,5 @@
 // The offline page checks the connection at increasing intervals. When it is back, the page reloads, unless the user is
-// writing.
+// writing. If the server answers but cannot serve the page, the page says so instead of "offline".
 (() => {
   "use strict";
   const returnUrl = location.pathname !== "/offline" ? location.href : "/";
@@ -26,6 +26,13 @@
     self.threefold.outbox.notifyChanged();
     if (!hasUnsentInput()) location.replace(returnUrl);
   };
+
+  self.threefold.outage.fetchCause().then((cause) => {
+    if (!cause) return;
+    document.querySelector("#away-state h1").textContent = "The system is not available";
+    document.getElementById("away-cause").textContent = cause;
+    document.title = document.title.replace("Offline", "Not available");
+  });
 
   addEventListener("online", () => {
     retryDelayMs = 2000;

@@ -1,7 +1,7 @@
 // Signs in on a registered device. On an unregistered device it shows how to register.
 (() => {
   "use strict";
-  const { device, passkeys, errorMessage, store } = self.threefold;
+  const { device, passkeys, errorMessage, outage, store } = self.threefold;
   const byId = (id) => document.getElementById(id);
   const returnUrl = new URLSearchParams(location.search).get("to") || "";
 
@@ -24,9 +24,10 @@
     const buttons = byId("signin").querySelectorAll("button");
     for (const button of buttons) button.disabled = true;
     try {
-      await completeSignIn(await authenticate());
+      await completeSignIn(await outage.during(authenticate));
     } catch (error) {
       if (String(error.problem?.type).endsWith(":unknown-device")) showUnknownDevice("The registration of this device was revoked. You need a new invitation to register it again.");
+      else if (error.outage) showError("You are not signed in. The notice above says why.");
       else showError(error.problem ? errorMessage(error) : passkeys.errorMessage(error));
     } finally {
       for (const button of buttons) button.disabled = false;
@@ -48,6 +49,8 @@
     event.preventDefault();
     location.assign(`/join#${self.threefold.extractToken(event.target.elements.link.value)}`);
   });
+
+  document.addEventListener("threefold:outage-over", () => showError(""));
 
   const start = async () => {
     if (!(await device.key())) return showUnknownDevice();

@@ -21,7 +21,7 @@
       note.textContent = text;
       if (threefold.toast && !form?.checkVisibility?.()) return threefold.toast(text);
       if (note.isConnected) return;
-      (form ?? document.querySelector(".card-body:not([hidden])"))?.prepend(note); // the sign-in pages have no toasts
+      form?.prepend(note);
       note.scrollIntoView({ block: "center" });
     }, CHECK_MS);
     return () => {
