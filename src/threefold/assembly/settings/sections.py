@@ -53,7 +53,7 @@ from threefold.assembly.settings.values import (
     secret_warning,
     warn_of_secret,
 )
-from threefold.assembly.settings.web import Console, Plan
+from threefold.assembly.settings.web import Console, Plan, PlanIfValid
 from threefold.kernel import secret_file, text_file
 from threefold.kernel.errors import BadInput
 from threefold.kernel.majority import QUORUM
@@ -273,7 +273,7 @@ class CrmSettings(_File):
     model_config = SettingsConfigDict(extra="ignore")
 
     crm: Crm
-    plan: Plan | None = None
+    plan: PlanIfValid = None
     console: Console = Console()
 
     def warnings(self) -> list[str]:

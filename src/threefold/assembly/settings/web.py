@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Annotated
 from urllib.parse import urlsplit
 
-from pydantic import Field, model_validator
+from pydantic import Field, ValidationError, ValidatorFunctionWrapHandler, WrapValidator, model_validator
 
 from threefold.assembly.settings.crm import Crm
 from threefold.assembly.settings.values import Address, Listen, Section
@@ -67,6 +68,17 @@ class Plan(WebServer):
         same_network = is_loopback(crm.listen) or self.public_url is not None
         users_are_local = is_loopback(urlsplit(crm.public_url).netloc) and same_network
         return self.url() if users_are_local or not is_loopback(url.netloc) else ""
+
+
+def _none_if_invalid(value: object, validate: ValidatorFunctionWrapHandler) -> object:
+    try:
+        return validate(value)
+    except ValidationError:
+        return None
+
+
+# The CRM only links to the plan's page, so a fault in [plan] must not stop it. `plan serve` reports that fault.
+PlanIfValid = Annotated[Plan | None, WrapValidator(_none_if_invalid)]
 
 
 class Console(WebServer):
