@@ -17,6 +17,7 @@ _CONTAINER = 'listen = "0.0.0.0:8080"\n'
     ("more", "url"),
     [
         ("", ""),
+        ("[plan]\nbehind_proxy = true", ""),  # invalid, which must not stop the CRM
         ("[plan]", "http://127.0.0.1:8095"),
         (f"{_REMOTE_USERS}[plan]", ""),
         (f"{_CONTAINER}[plan]", ""),

@@ -35,8 +35,8 @@ _BARRED: Final = _stems(
     r"|revoked|complain\w*|op?posi[tz]\w+|e[xs]clu[ds]\w+|\bbai?[jx]a\b|descadastr\w+|un(?:contactable|mailable)"
 )
 _CONSENT: Final = _stems(
-    r"opt(?:ed)? in(?!g)|consen(?:so|t(?!i\b|ire)\w*)|subscribed?(?!r)|newsletters?|einwillig\w+|zustimmung|toestemming|zgoda"
-    r"|samty[ck]ke|abonn(?:ee?|iert|ent)\b|suscrit[oa]|contactable|mailable|gdpr|dsgvo|rgpd"
+    r"opt(?:ed)? in(?!g)|consen(?:so|t(?!i\b|ire)\w*)|subscribed?(?!r)|newsletters?|einwillig\w+|zustimmung"
+    r"|toestemming|zgoda|samty[ck]ke|abonn(?:ee?|iert|ent)\b|suscrit[oa]|contactable|mailable|gdpr|dsgvo|rgpd"
 )
 _AGREED: Final = _stems(r"opt(?:ed)? in|(?<!un)subscribed")
 _WISH: Final = _stems(r"\b(?:may|can|ok to|accepts?|acepta|aceita|wants?)\b|(?:er|ge)wunscht")
