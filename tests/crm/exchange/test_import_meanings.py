@@ -113,6 +113,7 @@ def test_the_hidden_sheet_of_dynamics_explains_any_language() -> None:
         ("Phone 1 - Type,Phone 1 - Value,Phone 2 - Value", "Work Fax,030 999999,030 111111 ::: 0171 222222"),
         ("Phone 1 - Value,Phone 2 - Label,Phone 2 - Value", "0171 222222,* Work,030 111111"),
         ("Phone,Assistant Phone,Mobile", "030 111111 / 0171 222222,030 999999,#REF!"),
+        ("Phone Numbers", "Phone: 030 111111 Fax: 030 999999 Mobile: 0171 222222"),
         ("Phone,Mobile", 'unknown,"Fax 030 999999, 030 111111, 0171 222222"'),
     ],
 )
@@ -121,7 +122,7 @@ def test_all_telephone_numbers_are_read(header: str, cells: str) -> None:
     assert (row["phone"], row["other_phones"]) == ("030 111111", ["0171 222222"])
 
 
-@pytest.mark.parametrize("cell", ["Do Not Allow", "do not call"])
+@pytest.mark.parametrize("cell", ["Do Not Allow", "do not call", "DNC"])
 def test_an_opt_out_is_no_telephone_number(cell: str) -> None:
     rows, _ = read("contacts", f"Name,Phone\nAnna,030 111111\nBob,030 222222\nCy,{cell}")
     assert [(row.get("phone"), row.get("no_calls")) for row in rows[1:]] == [("030 222222", None), (None, True)]

@@ -250,5 +250,5 @@ async def test_an_unknown_status_and_a_lost_date_are_questions(env: Api) -> None
     await imported(env, file, meanings=meanings, incomplete="import")
     await imported(env, file.replace("Raised", "Created").replace("Jam", "Leak") + " 2:05 PM")
     assert await issues(env, "c.full_name, c.email, q.status, q.priority, q.created_at::date = '2025-11-05'") == [
-        ("Pia Kalt", "pia@x.example", "waiting", 1, is_dated) for is_dated in (True, False)
+        ("Pia Kalt", "pia@x.example", "waiting", 1, is_dated) for is_dated in (False, True)
     ]

@@ -36,6 +36,9 @@ def only(kind: str, file: str | bytes) -> dict[str, Any]:
         ("Name;Vorname\nJan Jansen;Jan", "Jan Jansen"),
         ("Vorname;Nachname;Name\nJan;Jansen;Einkäufer", "Jan Jansen"),
         ("Name,Surname\nAnna,Berg", "Anna Berg"),
+        ("Voornaam,Achternaam,Partner\nBo,Lind,Pia Lind", "Bo Lind"),
+        ("ContactName,FirstName,LastName\nNordwind Ltd,Ana,Berg", "Ana Berg"),
+        ("First Name,Last Name,Email\n,,a@x.example", "a@x.example"),
         ("Name,Surname\nAnna Berg,Berg", "Anna Berg"),
         ("Full name,First name\nBob Smith,Robert", "Bob Smith"),
         ("Voornaam;Tussenvoegsel;Achternaam\nJan;van der;Berg", "Jan van der Berg"),
@@ -81,6 +84,11 @@ def test_a_name_beside_a_contact_person_is_a_question() -> None:
         ("Asst Phone", "040 5550198"),
         ("Telefone do assistente", "011 5550198"),
         ("Guardian phone", "040 5550198"),
+        ("Person1Email", "bob@x.example"),
+        ("Phone (PA)", "040 5550198"),
+        ("Telefon (Assistenz)", "040 5550198"),
+        ("Steuernummer", "012/345/67890"),
+        ("Phone", "SW1A 1AA"),
     ],
 )
 def test_values_that_are_not_the_contacts_own(column: str, cell: str) -> None:
@@ -101,6 +109,7 @@ def test_a_column_that_may_be_of_another_person_fills_no_gap_and_is_asked_about(
         ("Company", "12;#Birch Marine"),
         ("Organização - Nome", "Birch Marine"),
         ("Nome organizzazione", "Birch Marine"),
+        ("Default Address Company", "Birch Marine"),
     ],
 )
 def test_the_company_has_only_its_name(column: str, cell: str) -> None:

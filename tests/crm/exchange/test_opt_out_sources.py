@@ -11,6 +11,7 @@ from tests.support.crm.database import EMPLOYEE, crm
 from threefold.crm.datalog import verification
 from threefold.crm.exchange import imports
 from threefold.crm.exchange.import_choices import Choices
+from threefold.crm.exchange.import_plan import ImportPlan
 from threefold.crm.mail_out import opt_out, outreach_mail
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.errors import Invalid
@@ -146,6 +147,20 @@ async def test_an_answer_is_remembered_for_its_column_until_its_import_is_undone
     await undone(env, first)
     with pytest.raises(Invalid, match="Newsletter"):
         await imported(env, "Name,Newsletter\nAnn,no")
+
+
+async def test_the_progress_of_a_check_can_be_stored_while_it_runs(env, monkeypatch):
+    row = await do(env, imports.upload, CONTACTS, "people.csv", b"Name,Opt out\nAnn,yes")
+    decide, seen = ImportPlan.decide, []
+
+    async def report_first(plan):
+        await imports.note_progress(env.database, EMPLOYEE, row["id"], "checking", 1)
+        seen.extend(await env.pg.sql("SELECT status, done FROM crm.imports WHERE id = %s", [row["id"]]))
+        await decide(plan)
+
+    monkeypatch.setattr(ImportPlan, "decide", report_first)
+    await do(env, imports.dry_run, row["id"])
+    assert seen == [("running", 1)]
 
 
 async def test_the_preview_shows_five_records_as_they_are_saved_and_ends_with_the_file(env):

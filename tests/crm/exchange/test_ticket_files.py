@@ -64,6 +64,7 @@ def test_what_a_file_holds(kind: str, header: str, other: str) -> None:
         "2025-03-24T02:30:00.000+0000",
         "2025/03/24 08:00:00 +0530",
         "24.03.25 3:30",
+        "Mon Mar 24 03:30:00 2025",
         "24/Mar/25 3:30 AM",
         "Mon, 24 Mar, 2025 at 3:30 AM",
         "March 23, 2025 10:30 PM EDT",
@@ -121,6 +122,9 @@ def test_columns_of_tickets_in_translations(header: str, cells: str) -> None:
         ("Thema,Partner", "subject,full_name"),
         ("Betreff,Anfrage", "subject,"),
         ("Caso,Asunto", "number,subject"),
+        ("short_description,caller_id,Created by", "subject,full_name,"),
+        ("Summary,Created By,Organization Name", "subject,full_name,account"),
+        ("Title,Requester - Requester,Opening Date", "subject,full_name,created_at"),
     ],
 )
 def test_a_word_of_several_meanings_does_not_replace_a_value(header: str, fields: str) -> None:

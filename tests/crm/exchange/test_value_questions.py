@@ -50,6 +50,9 @@ def saved(survey, cell):
         ("Ne pas contacter", "O", "N", "do_not_contact"),
         ("Tags", "vip; do not contact", "vip", "do_not_contact"),
         ("Email Status", "Unsubscribed", "Verified", "do_not_contact"),
+        ("Kontaktverbot", "1", "0", "do_not_contact"),
+        ("Do not contact/call", "yes", "no", "do_not_contact"),
+        ("Tags", "dado de baja", "vip", "do_not_contact"),
         ("doNotCall", "1", "", "no_calls"),
         ("Do Not Call checkbox", "yes", "no", "no_calls"),
         ("Non consentire chiamate telefoniche", "Non consentire", "Consenti", "no_calls"),
@@ -79,6 +82,9 @@ def test_a_clear_column_needs_an_answer_only_on_the_page(column, stop, go, opt_o
         *("Not blacklisted:yes", "Can unsubscribe:yes", "Werbesperre aufgehoben:ja", "Pension opt out:yes"),
         *("Photo consent:no", "DNC checked:yes", "Fecha de baja:12/03/2025", "UNSUB_CAMPAIGN_TITLE:Spring news"),
         *("Lawful Basis:Withdrawn", "Segment:DNC", "Do not call:on Mondays", "Spärrad:ja", "Nyhetsbrev:nej"),
+        *("Bel me niet:1", "Must not be contacted:1", "Darf kontaktiert werden:0", "Do not text:2026-01-02"),
+        *("Ohne Werbung:2026-01-02", "Marketing:declined", "Subscription status:out", "Allow email:refused"),
+        *("Tags:Opted out of SMS", "Status:Marked as spam", "Mobile marketing opt out:yes", "Werbung unerwünscht:ja"),
     ],
 )
 def test_a_doubtful_column_needs_an_answer_also_in_the_api(cell):
@@ -117,6 +123,27 @@ def test_a_released_field_of_the_api_still_sets_do_not_contact(field, cell):
         survey_of("Flag", [cell]), columns=[column_mapping.Column("full_name"), column_mapping.Column(field)]
     )
     assert (asks(survey), saved(survey, cell).split()[0]) == (False, "do_not_contact")
+
+
+def test_a_no_among_many_reasons_is_no_opt_out():
+    survey = survey_of("Remark", [f"reason {at}" for at in range(40)] + ["no", "NULL"])
+    survey = replace(survey, columns=[survey.columns[0], column_mapping.Column("opt_out_note")])
+    assert [saved(survey, cell) for cell in ("reason 7", "no", "NULL", "")] == ["do_not_contact", "", "", ""]
+
+
+def test_an_earlier_nothing_cancels_neither_a_clear_opt_out_nor_a_mapping():
+    for name, chosen in (("Email Opt Out", ""), ("Gesperrt", column_mapping.CHOSEN)):
+        survey = survey_of(name, ["ja"], confirms_all=True)
+        columns = [survey.columns[0], column_mapping.Column("do_not_contact", chosen)]
+        survey = replace(survey, columns=columns, remembered={value_questions.memory_key(survey, 1, "ja"): "nothing"})
+        assert (asks(survey), saved(survey, "ja")) == (True, "do_not_contact")
+
+
+@pytest.mark.parametrize(("name", "cell", "many"), [("Photo consent", "no", 1), ("Email", "a@x.example", 0)])
+def test_leaving_a_column_out_is_remembered_only_if_it_was_asked_about(name, cell, many):
+    survey = survey_of(name, [cell], confirms_all=True)
+    left_out = replace(survey, columns=[survey.columns[0], column_mapping.Column("", column_mapping.CHOSEN)])
+    assert list(value_questions.to_remember(left_out).values()) == ["nothing"] * many
 
 
 def test_one_refusal_among_many_values_is_found_at_the_end_of_the_file():

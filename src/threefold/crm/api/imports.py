@@ -150,7 +150,7 @@ class ImportColumn(ResponseModel):
 
 
 class ColumnValue(ResponseModel):
-    value: Annotated[str, Constraint(description="`(a date)` stands for all dates, and `*` for all other values.")]
+    value: Annotated[str, Constraint(description="`(a date)` means any date, and `*` any other value.")]
     count: int
     meaning: Annotated[str, Constraint(description="Empty if there is not even a suggestion.")]
     basis: Annotated[value_questions.Basis, Constraint(description="Where the meaning comes from.")]

@@ -53,7 +53,7 @@ _OF_OTHERS: Final = re.compile(
     f"{column_names.OF_OTHERS}|(?:ed|t)(?:by|von)|reportsto|referr|(?:id|nr|code|iban)$|account"
     "|konto|customern|kundenn|zip|plz|post[ac]|displayname|angezeigter|linkedin|facebook|twitter|asistente|telex"
 )
-_OF_PHONE: Final = re.compile("^$|phon|^tel|tele|tel$|mobil|cell|gsm|handy|whatsapp|festnetz|landline")
+_OF_PHONE: Final = re.compile("^$|phon|^tel|^tlf|tele|tel$|mobil|cell|gsm|handy|whatsapp|festnetz|landline")
 _CODE: Final = re.compile(r"\d+|\d{4,5}-\d{3,4}")
 CHOSEN: Final = "Chosen by a user."
 _PERSON: Final = column_names.Meaning("full_name")
@@ -117,7 +117,11 @@ def propose(kind: RecordType, header: Sequence[str], sample: Sequence[Sequence[s
         for target, candidate in found.items():
             if target in known:
                 candidates.setdefault(target, []).append(candidate)
-    for target, several in candidates.items():
+    if any(any(each.values) for each in candidates.get("last_name", ())):  # then "Partner" is another person
+        candidates["full_name"] = [
+            each for each in candidates.get("full_name", ()) if terms(header[each.at]) != {"customer"}
+        ]
+    for target, several in filter(lambda each: each[1], candidates.items()):
         for at, column in _decided(target, several, header).items():
             if not columns[at].field or (column.field and target in _EVIDENT and _is_evident(target, several, at)):
                 columns[at] = column
@@ -224,8 +228,9 @@ def _is_flag(value: str) -> bool:
 
 
 def _is_about_something_else(name: str, target: str) -> bool:
-    """Whether a name has an unknown word beside that of the field, as "Guardian phone" has."""
-    return UNKNOWN in terms(name) and len(words_of(name)) > 1 and target in ("email", "phone")
+    """Whether the name of a column of addresses or numbers has an unknown word, as "Guardian phone" has."""
+    is_unknown_word = len(words_of(name)) > 1 or (target == "phone" and not _OF_PHONE.search(folded(name)))
+    return target in ("email", "phone") and UNKNOWN in terms(name) and is_unknown_word
 
 
 def _fits(target: str, name: str, filled: Sequence[str]) -> bool:

@@ -24,7 +24,10 @@ _COMPANY: Final = (
     "company, company name, account name, organization 1 name, company account, =business name, raison sociale,"
     "razon social, ragione sociale"
 )
-_ACCOUNT: Final = f"{_COMPANY} | related company, employer, =partner name"
+_ACCOUNT: Final = (
+    f"{_COMPANY} | related company, employer, current employer, =partner name"
+    "| =default address company, =address company, =billing company"
+)
 _ACCOUNT_ID: Final = (
     "account id | account name id | primary related company id | related company id, company id"
     "| parent customer id, parent account id, parent id"
@@ -44,17 +47,17 @@ _NAMES: Final[Mapping[str, Mapping[str, str]]] = {
         "id": "id",
         "full_name": "full name, name, contact name, person name, =name vorname, =vorname name, vor und nachname,"
         "first and last name, =nom prénom, nom et prénom, =prénom nom, nombre y apellidos, imię i nazwisko, фио,"
-        "contact person, ansprechpartner | display name, customer name ? contact, customer, person",
+        "contact person, ansprechpartner | display name, nom à afficher, customer name ? contact, customer, person",
         "first_name": "first name, =nombre, =nome, =first, nombre de pila",
         "middle_name": "middle name, =additional name, weitere vornamen, zweiter vorname, deuxième prénom,"
-        "segundo nombre, tussenvoegsel, namenszusatz",
+        "segundo nombre, =secondo nome, middelste naam, tussenvoegsel, namenszusatz",
         "last_name": "last name, family name, =nom, nom de famille, =last",
         "email": "email, email address, email 1, email from, posta elettronica, indirizzo posta elettronica",
         "phone": "phone, phone number, phone 1, telefone comercial |||| mobile ||| ? =home, =privat, =residencial,"
-        "=contact number, =contact no",
+        "=contact number, =contact no, =ufficio, =abitazione, =particular, =sms, =ddi number",
         "other_phones": "=other phones, =other phone numbers",
         "role": "job title, position, organization title, organization 1 title, jobbezeichnung, stellenbezeichnung,"
-        "functieomschrijving, posizione lavorativa, designation | role, job, beruf, occupation, profession,"
+        "functieomschrijving, posizione lavorativa, qualifica, designation | role, job, beruf, occupation, profession,"
         "professione ? title",
         "language": "language",
         "account": f"{_ACCOUNT} ? account, parent customer",
@@ -158,8 +161,8 @@ _PREFIXES: Final = {
 }
 # Words that make a column one of another person or of another device, as in "Email (owner)".
 OF_OTHERS: Final = (
-    "owner|as+is+tent|as+is+tant|asst|manager|supervisor|secretar|sekretar|spouse|ehepartner|emergency|notfall|salesrep|agent"
-    "|betreuer|fax|pager"
+    "owner|as+is+t[ae]n[tzc]|asst|manager|supervisor|secretar|sekretar|spouse|ehepartner|emergency|notfall|salesrep|agent"
+    r"|betreuer|fax|pager|person\d"
 )
 _CHANGES_MEANING: Final = re.compile(
     rf"(?i){OF_OTHERS}|thousand|million|tausend|\b(?:tsd|mio|000s?|[kmt](?:eur|usd))\b|\b[kmt] ?[€$£]|[€$£]k"
@@ -209,6 +212,8 @@ def meaning(kind: str, name: str, source: str = "") -> Meaning | None:
     for other, target in _IN_SOURCE.get(source, {}).items():
         if key_of(other) == key_of(name) and folded(name) not in _meanings(kind).keys() - {folded(other)}:
             return Meaning(target, vague=True) if target else None
+    if re.match(r"(?i)person ?\d", name):  # further people in the row of a company
+        return None
     short = re.sub(rf"(?i)^(?:{_PREFIXES[kind]})(?: - |: ?|\.)", "", name[:200])
     bare = re.sub(r"(?:\s*[(\[][^()\[\]]*[)\]]|(?:\s+in)?[\s_]+(?:[A-Z]{3}|[€$£]))$", "", short)  # "Price (EUR)"
     known = _meanings(kind)
@@ -221,8 +226,8 @@ def meaning(kind: str, name: str, source: str = "") -> Meaning | None:
     if found or bare == short or bare.endswith(")") or _CHANGES_MEANING.search(short[len(bare) :]):
         return found
     close = known.get(folded(bare)) or _composed(kind, terms(bare))
-    # Three capitals are a currency only after an amount: "Privat: PLZ" is a postcode.
-    if close is None or (close.target not in ("price", "value") and not short.endswith((")", "]"))):
+    # Three capitals are a currency only after an amount. "Privat: PLZ" and "Phone (PA)" are no numbers of the contact.
+    if close is None or close.target == "phone" or (close.target not in ("price", "value") and short[-1] not in ")]"):
         return None
     return Meaning(close.target, close.rank + 1, vague=close.vague)
 

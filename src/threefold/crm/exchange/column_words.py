@@ -47,8 +47,9 @@ _VOCABULARY: Final = """
     main primary haupt principal principale hoofd preferred default
     work business office direct geschäftlich geschäft büro dienstlich arbeit bureau professionnel travail oficina
     work trabajo ufficio lavoro werk zakelijk escritório trabalho
-    home personal private privat domicile privé casa particular abitazione thuis residencial
-    other alternate alternative secondary additional weitere andere autre otro alternativo altro outro overige car
+    home personal personnel private privat domicile privé casa particular abitazione thuis residencial
+    other alternate alternative secondary secondaire
+    other additional weitere andere autre otro alternativo altro outro overige car
     address adresse adres dirección indirizzo endereço
     billing invoice rechnung facturation facturación fatturazione facturering factuur faturamento
     billing cobrança postadres

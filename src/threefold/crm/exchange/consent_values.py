@@ -14,10 +14,9 @@ from typing import Final, NamedTuple
 from threefold.crm.exchange import column_mapping, consent_words
 from threefold.crm.exchange.column_words import UNKNOWN, folded, terms
 from threefold.crm.exchange.consent_words import Phrase
-from threefold.crm.exchange.value_counts import DATE, EMPTY, OTHER
+from threefold.crm.exchange.value_counts import DATE, EMPTY, NOTHING, OTHER
 from threefold.crm.model.opt_outs import LABELS, NO_ADVERTISING, NO_CALLS, NO_CONTACT
 
-NOTHING: Final = "nothing"
 _NEITHER: Final = f"{NO_ADVERTISING},{NO_CALLS}"
 # A meaning lists the fields that it sets.
 MEANINGS: Final = {
@@ -39,7 +38,7 @@ _OF_FIELD: Final = {
 # A column of yes and no with an unknown name can hold opt-outs. These names are known not to.
 _HARMLESS: Final = re.compile(
     "vip|a[ck]tiv|actif|verif|valid|confirm|convert|archiv|favou?rit|star|premium|member|mitglied|paid|tax|vat|supplier"
-    "|vendor|lieferant|decision|key|portal|admin|shared|important|qualif|primary|bounc|modify|note"
+    "|vendor|lieferant|decision|key|portal|admin|shared|important|qualif|primary|bounc|modify|note|office"
 )
 
 
@@ -83,7 +82,9 @@ def _is_about_consent(phrase: Phrase, filled: Sequence[str], *, has_answers: boo
     """Whether a column whose name has a word for consent, refusal or a channel is about consent."""
     if phrase.has_stem or (phrase.refuses and phrase.is_plain):
         return phrase.refuses or has_answers or OTHER not in filled
-    names_channel = phrase.is_plain or phrase.is_order or phrase.opt_out == NO_ADVERTISING
+    if any(map(consent_words.is_denial, filled)) or (phrase.refuses and DATE in filled):
+        return True
+    names_channel = phrase.is_plain or phrase.refuses or phrase.opt_out == NO_ADVERTISING
     return (has_answers and names_channel) or (phrase.is_plain and any(map(consent_words.is_consent, filled)))
 
 
@@ -94,7 +95,7 @@ def _refusals(value: str) -> list[Phrase]:
 def suggestions(name: str, field: str, values: Sequence[str]) -> list[Suggestion]:
     """Suggest a meaning for each value of a column. ``field``: the field that the column is mapped to."""
     keys = {value.lower() for value in values}
-    is_french = {"o", "n"} <= keys and "x" not in keys  # O is "oui" beside N; beside X it can be an empty box
+    is_french = {"o", "n"} <= keys and "x" not in keys  # with N, O is "oui"; with X, it can be an empty box
     values = ["oui" if is_french and value.lower() == "o" else value for value in values]
     if field in _OF_FIELD:
         return [_in_field(field, value) for value in values]
@@ -130,13 +131,14 @@ def _agreement(value: str) -> bool | None:
 def _under_name(phrase: Phrase | None, value: str) -> Suggestion:
     if refusals := _refusals(value):
         return _of_refusals(refusals, phrase)
+    if consent_words.is_denial(value):
+        return _NO_SUGGESTION
     if phrase is None or value == EMPTY:
         return _CLEARLY_NOTHING
     agrees = _agreement(value)
     if agrees is None and (answer := True if value == DATE else consent_words.yes_no(value)) is not None:
-        is_day_of_consent = value == DATE and not phrase.refuses
         if not phrase.is_plain:  # a further word can reverse the name, except the no to "Do not text"
-            return _CLEARLY_NOTHING if (phrase.is_order and not answer) or is_day_of_consent else _NO_SUGGESTION
+            return _CLEARLY_NOTHING if phrase.is_order and not answer else _NO_SUGGESTION
         agrees = answer != phrase.refuses
     if agrees is None:  # such as "Verified" under "Email status"
         return (
@@ -149,16 +151,19 @@ def _under_name(phrase: Phrase | None, value: str) -> Suggestion:
 
 def _of_refusals(refusals: Sequence[Phrase], of_name: Phrase | None) -> Suggestion:
     """The channel comes from the value ("do not call"), or else from the name ("Newsletter: unsubscribed")."""
+    if of_name and not of_name.is_plain:  # such as "SMS status"
+        return _NO_SUGGESTION
     opt_outs = {each.opt_out or (of_name.opt_out if of_name else "") or NO_CONTACT for each in refusals}
     meaning = NO_CONTACT if NO_CONTACT in opt_outs else ",".join(sorted(opt_outs))
-    is_vague = any(each.is_vague for each in refusals)
-    return Suggestion(meaning, not is_vague and (of_name is None or of_name.is_plain))
+    is_vague = any(each.is_vague or not each.is_plain for each in refusals)
+    return Suggestion(meaning, not is_vague)
 
 
 def _of_agreement(phrase: Phrase, value: str) -> Suggestion:
     if phrase.refuses or value == DATE or consent_words.allowed(value):  # the absence of a refusal is no consent
         return _CLEARLY_NOTHING
-    return Suggestion("consent_phone" if phrase.opt_out == NO_CALLS else "consent_mail", phrase.is_plain)
+    consent = "consent_phone" if phrase.opt_out == NO_CALLS else "consent_mail"
+    return Suggestion(consent, is_clear=True) if phrase.is_plain else _NO_SUGGESTION
 
 
 def _of_disagreement(phrase: Phrase, value: str) -> Suggestion:

@@ -25,34 +25,59 @@ def _stems(pattern: str) -> re.Pattern[str]:
 
 
 _OPT_OUT: Final = _stems(
-    r"opt(?:ed|s)? out|unsub(?:scribed?)?|abgemeldet|abbestellt|desabonnee?|desinscrite?|afgemeld|uitgeschreven"
-    r"|disiscritto|sperre\b"
+    r"opt(?:ed|s)? out|unsub(?:scribed?)?|abgemeldet|abbestellt|desabonnee?|desinscri\w+|afgemeld|uitgeschreven"
+    r"|disiscri\w+|dado de baja|optou por sair|sperre\b|verbot\b"
 )
 # These can also be about credit, deliveries or an account, or they leave open which contact is meant.
 _BARRED: Final = _stems(
-    r"(?:bl[ao]ck|deny|stop) list(?:ed)?|blocked|\w*sperr\w*|suppress\w*|\b(?:dn[cde]r?|c?tps|stop|spam)\b|robinson"
+    r"(?:bl[ao]ck|deny|stop) list(?:ed)?|blocked|\w*sperr\w*|suppress\w*|\b(?:dn[cde]r?|c?tps|stop)\b|robinson"
+    r"|(?:(?:reported|marked) (?:as )?)?\bspam(?: complaint| report|\b)"
     r"|bloctel|liste noire|lista neg?ra|bloque\w+|schwarzen? liste|widers?[pr]\w+|abmeld\w+|ausgetragen|withdrawn"
     r"|revoked|complain\w*|op?posi[tz]\w+|e[xs]clu[ds]\w+|\bbai?[jx]a\b|descadastr\w+|un(?:contactable|mailable)"
 )
 _CONSENT: Final = _stems(
     r"opt(?:ed)? in(?!g)|consen(?:so|t(?!i\b|ire)\w*)|subscribed?(?!r)|newsletters?|einwillig\w+|zustimmung"
-    r"|toestemming|zgoda|samty[ck]ke|abonn(?:ee?|iert|ent)\b|suscrit[oa]|contactable|mailable|gdpr|dsgvo|rgpd"
+    r"|subscription (?=status)|toestemming|zgoda|samty[ck]ke|abonn(?:ee?|iert|ent)\b|suscrit[oa]"
+    r"|contactable|mailable|gdpr|dsgvo|rgpd"
 )
 _AGREED: Final = _stems(r"opt(?:ed)? in|(?<!un)subscribed")
-_WISH: Final = _stems(r"\b(?:may|can|ok to|accepts?|acepta|aceita|wants?)\b|(?:er|ge)wunscht")
+_WISH: Final = _stems(r"\b(?:may|can|ok to|ok|darf|accepts?|acepta|aceita|wants?)\b|(?<!un)(?:er|ge)wunscht")
+# These are refusals beside a channel or a consent. Elsewhere they are ordinary words.
+_DENIAL: Final = _stems(
+    r"\b(?:declined|refus\w+|denied|object\w+|abgelehnt|verweigert|unerwunscht|ohne|sans|without|out)\b|^bel me niet"
+)
 _NO_FLAG: Final = re.compile(r"(?:url|link|token|ip|\bid|count|rate|version)$|cookie|modif|changed|updated")
 _CHANNELS: Final = frozenset({"email", "phone", "mobile", "call", "contact", "marketing"})
-_PLAIN_TERMS: Final = _CHANNELS | {"not", "allow", "send", "bulk", "is", "address", "list", "status", "date", "person"}
+_PLAIN_TERMS: Final = _CHANNELS | {
+    "not",
+    "allow",
+    "send",
+    "bulk",
+    "is",
+    "address",
+    "list",
+    "status",
+    "date",
+    "person",
+    "number",
+}
 _PLAIN_WORDS: Final = _stems(r"\b(?:hs|all|from|on|reason|mode|grund|flag|check box|request(?:ed)?|y n)\b")
-_CHANNEL_STEM: Final = re.compile("mail|call|phon|conta[ct]t|kontakt|market|send|sms|text|advert|promo|werb|publici")
+_CHANNEL_STEM: Final = re.compile(
+    "envoy|an(?:ge)?ruf|mail|call|phon|conta[ct]t|kontakt|market|send|sms|text|advert|promo|werb|publici|^bel |subscri"
+)
 _UNUSED_CHANNEL: Final = re.compile("fax|postal")
 _ENTRY_SEPARATOR: Final = re.compile("[,;|]|:::")
 _MAX_ENTRY: Final = 40
-# Finds, in lower-case text, every value for which `refusal_in` has a result, and free text that speaks of one.
-MAY_REFUSE: Final = re.compile(
-    r"opt(?:ed|s)?.?out|unsub|abgemeld|abbestell|d.sabonn|d.sinscri|afgemeld|uitgeschr|disiscri|sperr|bl[ao]ck.?list"
-    r"|blocked|suppress|\bdn[cd]\b|spam|robinson.?l|widers?[pr]|withdrawn|revoked|complain|de baja"
-    r"|(?:do.?not|don.?t|\bno|nicht|keine?|ne pas) ?(?:mehr )?(?:conta|kontak|call|anruf|appel|e?-?mail|market|werb)"
+_REFUSAL_STEMS: Final = (
+    *(f"opt{tense}{gap}out" for tense in ("", "ed") for gap in ("", " ", "-", "_")),
+    *("unsub", "abgemeld", "abbestell", "sabonn", "sinscri", "afgemeld", "uitgeschr", "disiscri", "sperr", "blackl"),
+    *("black l", "blockl", "block l", "blocked", "suppress", "dnc", "dnd", "spam", "robinsonl", "widersp", "widerruf"),
+    *("withdrawn", "revoked", "complain", "baja", "por sair", "verbot"),
+)
+# It matches from the n of "do not", "don't", "no", "nicht", "kein" and "ne pas": one first letter makes a search fast.
+_NEGATED_CHANNEL: Final = re.compile(
+    r"n(?:(?<![a-z]n)o|ot|(?<=don).?t|icht|e pas|(?<=kein)e?).?(?:mehr )?"
+    r"(?:conta|kontak|call|anruf|appel|e?-?mail|market|werb)"
 )
 
 
@@ -78,13 +103,18 @@ class Phrase:
 @lru_cache(maxsize=4096)
 def phrase_of(text: str) -> Phrase | None:
     """Read a column's name or one value. Returns None if it says nothing about contacting a person."""
-    text = re.sub(r"(?i)\b(?:yes|oui|sim?|ja|tak) ?/ ?n\w+|__c$| \{\w+\}$", "", text)  # "Newsletter (oui/non)"
+    text = re.sub(
+        r"(?i)\b(?:yes|oui|sim?|ja|tak) ?/ ?n\w+|\b[01]/[01]\b|__c$| \{\w+\}$", "", text
+    )  # "Newsletter (oui/non)"
     words = " ".join(words_of(re.sub(r"^\w+(?: - |: |\.)(?=\w)", _without_record_type, text)))
     if _NO_FLAG.search(words) or _UNUSED_CHANNEL.search(words):
         return None
     rest, opts_out = _OPT_OUT.subn(" ", words)
     rest, barred = _BARRED.subn(" ", rest)
     rest, agrees = _CONSENT.subn(" ", rest)
+    if agrees or _CHANNEL_STEM.search(words):
+        rest, denied = _DENIAL.subn(" ", rest)
+        barred += denied
     rest, wishes = _WISH.subn(" ", re.sub(r"\b(?:do ?not|can ?not|cant)", " not ", rest))
     known = terms(_PLAIN_WORDS.sub(" ", rest).strip())
     has_channel = bool(known & _CHANNELS)
@@ -98,7 +128,10 @@ def phrase_of(text: str) -> Phrase | None:
     opt_out = _opt_out_for(known, words)
     # "No email" and "No consent" can say that something is missing, and "Do not mail" can mean letters.
     may_be_absence = is_negated and not (is_order or known & {"allow", "send"} or opt_out == NO_ADVERTISING)
-    is_vague = barred or may_be_absence or re.fullmatch(r"do ?not ?(?:allow ?)?(?:bulk ?)?mails?", words)
+    has_two_channels = opt_out == NO_CALLS and "marketing" in known
+    is_vague = (
+        barred or may_be_absence or has_two_channels or re.fullmatch(r"do ?not ?(?:allow ?)?(?:bulk ?)?mails?", words)
+    )
     return Phrase(bool(refusals or is_negated), opt_out, has_stem, is_plain, bool(is_vague), is_order)
 
 
@@ -109,7 +142,7 @@ def _without_record_type(prefix: re.Match[str]) -> str:
 
 def _opt_out_for(known: frozenset[str], words: str) -> str:
     if known & {"call", "phone", "mobile"}:
-        return NO_CONTACT if "email" in known else NO_CALLS
+        return NO_CONTACT if known & {"email", "contact"} else NO_CALLS
     if known & {"marketing", "bulk"} or "newsletter" in words:
         return NO_ADVERTISING
     return NO_CONTACT if known & {"email", "contact"} else ""
@@ -129,10 +162,23 @@ def entries_of(text: str) -> list[str]:
     return [each.strip() for each in _ENTRY_SEPARATOR.split(text[:300]) if len(each) <= _MAX_ENTRY and each.strip()]
 
 
+def may_refuse(text: str) -> bool:
+    """Whether a text has a word for a refusal. This is fast, and true for every value that `refusal_in` accepts."""
+    text = text.lower()
+    return any(stem in text for stem in _REFUSAL_STEMS) or _NEGATED_CHANNEL.search(text) is not None
+
+
 def refusal_in(entry: str) -> Phrase | None:
-    """Return the phrase of a value that is a refusal by itself, such as "unsubscribed" or "do not call"."""
-    phrase = phrase_of(entry) if MAY_REFUSE.search(entry.lower()) else None
-    return phrase if phrase and phrase.refuses and phrase.is_plain else None
+    """Return the phrase of a value that is a refusal by itself, such as "do not call" or "opted out of SMS"."""
+    phrase = phrase_of(entry) if may_refuse(entry) else None
+    if phrase is None or not phrase.refuses:
+        return None
+    return phrase if phrase.is_plain or _OPT_OUT.match(" ".join(words_of(entry))) else None
+
+
+def is_denial(entry: str) -> bool:
+    """Whether a value is a refusal if its column is about contacting a person, such as "declined"."""
+    return _DENIAL.fullmatch(" ".join(words_of(entry))) is not None
 
 
 def is_consent(entry: str) -> bool:

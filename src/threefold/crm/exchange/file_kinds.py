@@ -44,7 +44,7 @@ _TRADE: Final = "accounts:(?:industry|website)"
 # The first match counts. Each pattern must match a column name; one that starts with ! must match none.
 # "deals:stage" matches every name that means this field.
 _SIGNS: Final = (
-    ("tickets", f"{_TICKET}|requester(?:name|email|id)?", _SUBJECT),
+    ("tickets", f"{_TICKET}|requester(?:name|email|id)?|tracker", _SUBJECT),
     ("tickets", f"{_TICKET}|{_SUBJECT}|ticketname", _SOLVED),
     ("tickets", _TICKET, _STATUS, _PRIORITY),
     ("tickets", f"{_TICKET}|parentid", "comment(?:body)?|message|(?:text)?body", "(?:is)?publi\\w+|author|incoming"),

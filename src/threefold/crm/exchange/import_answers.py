@@ -12,8 +12,6 @@ from dataclasses import replace
 from typing import IO, Final
 from uuid import UUID
 
-from psycopg.types.json import Jsonb
-
 from threefold.crm.exchange import csv_reading, import_files, value_counts, value_questions
 from threefold.crm.exchange.column_mapping import Column
 from threefold.crm.exchange.csv_reading import Sheet
@@ -59,13 +57,6 @@ async def with_remembered(connection: Connection, survey: Survey) -> Survey:
     keys = await asyncio.to_thread(value_questions.memory_keys, survey)
     cursor = await connection.execute("SELECT key, meaning FROM crm.import_meanings WHERE key = ANY(%s)", [keys])
     return replace(survey, remembered={bytes(row["key"]): row["meaning"] for row in await cursor.fetchall()})
-
-
-async def store(tx: Tx, import_id: UUID, survey: Survey) -> None:
-    await tx.connection.execute(
-        "UPDATE crm.imports SET value_counts = %s, answers = %s WHERE id = %s",
-        [Jsonb(survey.counts), Jsonb(survey.answers), import_id],
-    )
 
 
 async def remember(tx: Tx, import_id: UUID, survey: Survey) -> None:

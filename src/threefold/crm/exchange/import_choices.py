@@ -53,7 +53,10 @@ class Configured:
 
 
 async def apply(tx: Tx, row: Row, choices: Choices, *, reads_file: bool) -> Configured:
-    """Apply choices to a locked import. ``reads_file``: also count the file's values, which can take long."""
+    """Apply choices to a locked import. ``reads_file``: also count the file's values, which can take long.
+
+    This does not write the import's row: a lock on it would keep the progress of a long check from being stored.
+    """
     if row["status"] in ("done", "cancelled"):
         raise Conflict(f"this import is {row['status']}", hint="upload the file again")
     changes = await _chosen_settings(tx, row, choices)
@@ -69,9 +72,11 @@ async def apply(tx: Tx, row: Row, choices: Choices, *, reads_file: bool) -> Conf
             survey = await import_answers.counted(tx.connection, row["id"], sheet_of(row), survey)
         survey = await import_answers.with_remembered(tx.connection, survey)
         survey = replace(survey, columns=await asyncio.to_thread(value_questions.with_consent_marked, survey))
-    await import_answers.store(tx, row["id"], survey)
     columns = await asyncio.to_thread(value_questions.value_columns, survey)
-    changes |= stored_columns(row["header"], survey.columns)
+    changes |= stored_columns(row["header"], survey.columns) | {
+        "value_counts": survey.counts,
+        "answers": survey.answers,
+    }
     changes["value_columns"] = [asdict(each) for each in columns if each.is_asked or survey.columns[each.at].field]
     return Configured({**row, **changes}, changes, survey)
 

@@ -41,6 +41,7 @@ class ConsentReader:
     ) -> None:
         self._header, self._notes = header, notes
         self._left_out = [at for at, target in enumerate(columns) if not target and at not in meanings]
+        self._may_refuse = lru_cache(maxsize=256)(consent_words.may_refuse)
         self._readers = {
             at: lru_cache(maxsize=64)(partial(value_counts.meanings_in, meanings=meanings[at]))
             for at, target in enumerate(columns)
@@ -56,7 +57,7 @@ class ConsentReader:
             for meaning in found:
                 add_meaning(values, meaning)
         for at in self._left_out:
-            if cells[at] and consent_words.MAY_REFUSE.search(cells[at].lower()) and not has_opt_out(values):
+            if cells[at] and self._may_refuse(cells[at]) and not has_opt_out(values):
                 label = import_rules.column_label(self._header, at)
                 self._notes[f"the column “{label}” may mention an opt-out and is not imported"] += 1
         return faults

@@ -21,6 +21,10 @@ OPTIONS: Final = (*import_rules.OPTIONS, *_OPTIONAL, "zone")
 _MEANINGS_HINT: Final = "say what its values mean with the parameter `meanings`"
 
 
+class OpenValues(Invalid):
+    """The values of a column need an answer. The hint quotes them, so it must not be stored."""
+
+
 def recognised(header: Sequence[str], sample: Sequence[Sequence[str]]) -> RecordType:
     guess = column_mapping.kind_of(header, sample)
     other = file_kinds.other_kind(guess.name, header, [each.field for each in propose(guess, header, sample)])
@@ -117,7 +121,7 @@ def refuse_open_values(row: Mapping[str, Any]) -> None:
     example = json.dumps(
         {first["column"]: {each["value"]: each["meaning"] or "?" for each in unclear}}, ensure_ascii=False
     )
-    raise Invalid(
+    raise OpenValues(
         f"the values of the column “{first['column']}” need an answer",
         {each["column"][:60]: f"{_question(each)}: {_MEANINGS_HINT}" for each in columns},
         hint=f"add meanings={example}; a value can mean: {'; '.join(value_questions.MEANINGS[topic])}",

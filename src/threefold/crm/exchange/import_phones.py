@@ -23,9 +23,12 @@ _CALCULATED_PHONE: Final = re.compile(r"-\d{2,}|(?:19|20)\d\d-[01]\d-[0-3]\d")  
 _PLAIN: Final = re.compile(r"(?!\d{4}-\d\d-\d\d$|.{9,}/)[+(\d][\d ()/-]{3,38}\d")
 _DIGITS: Final = r"(?:[^\d,/]{0,9}\d){7}"
 # A comma also precedes an extension, and a slash also follows an area code.
-_SEPARATOR: Final = re.compile(rf":::|;(?!ext)|[,|\n](?={_DIGITS})|(?<=[\d ().-]{{8}}\d) ?/(?= ?[+(0]{_DIGITS})")
-_WORD: Final = re.compile(r"(?i)\b(?!ext|tel|durchwahl|poste|app)[^\W\d]{3}")  # other than one for an extension
-_MIN_DIGITS_BESIDE_WORDS: Final = 6
+_SEPARATOR: Final = re.compile(
+    rf"(?:^| )(?:Phone|Mobile): | (?=Fax: )|:::|;(?!ext)|[,|\n](?={_DIGITS})"
+    rf"|(?<=[\d ().-]{{8}}\d) ?/(?= ?[+(0]{_DIGITS})"
+)
+_WORD: Final = re.compile(r"(?i)\b(?!ext|x|tel|durchwahl|poste|app)[^\W\d]")  # other than one for an extension
+_NUMBER_AMONG_WORDS: Final = re.compile(r"(?:\d[ ()./-]{0,3}){6}|\d{3}-[A-Z][A-Z\d-]{6}")  # also 1-800-FLOWERS
 _MAX_CELL: Final = 2_000
 
 
@@ -46,7 +49,7 @@ class PhoneReader:
                 continue
             if text[0].isalpha() and (opt_out := _opt_out_in(text)):
                 import_consent.add_meaning(values, opt_out)
-                self._notes["an opt-out stands in the place of a telephone number, and is saved"] += 1
+                self._notes["the cell of a telephone number has an opt-out, which is saved"] += 1
                 continue
             label = "" if label_at is None else cells[label_at]
             try:
@@ -90,11 +93,12 @@ class PhoneReader:
 
 def is_phone(text: str) -> bool:
     """Whether a text can be a telephone number. "Unknown", an e-mail address and "20095 Hamburg" cannot."""
-    digits = sum(map(str.isdigit, text))
-    return "@" not in text and (digits >= _MIN_DIGITS_BESIDE_WORDS or (digits > 0 and not _WORD.search(text)))
+    if "@" in text or not any(map(str.isdigit, text)):
+        return False
+    return _WORD.search(text) is None or _NUMBER_AMONG_WORDS.search(text) is not None
 
 
 def _opt_out_in(text: str) -> str:
     if refusal := consent_words.refusal_in(text):
-        return "" if refusal.is_vague else refusal.opt_out or NO_CALLS
+        return NO_CALLS if refusal.is_vague else refusal.opt_out or NO_CALLS
     return NO_CALLS if consent_words.allowed(text) is False else ""

@@ -317,8 +317,10 @@ class RowReader:
         """The full, first and last name. "Name" is the last name beside "Vorname", and the first beside "Surname"."""
         name, first, last = values.get("full_name"), values.get("first_name"), values.get("last_name")
         has_first, has_last = "first_name" in self._labels, "last_name" in self._labels
-        if name and first and last and self._has_bare_name and not _words(name) & _words(f"{first} {last}"):
-            return None, first, last  # the name of something else, such as the company
+        if name and first and last and not _words(name) & _words(f"{first} {last}"):
+            if _is_company(name):
+                values["account"] = values.get("account") or name
+            return None, first, last  # the name of something else
         if not name or not self._has_bare_name or has_first == has_last:
             return name, first, last
         words, other = _words(name), _words(first or last or "")
@@ -353,7 +355,8 @@ class RowReader:
         return company if is_company and _words(person) & _words((contact or "").partition("@")[0]) else ""
 
     def _is_named_by_address(self, values: Values) -> bool:
-        return not self._has_names and (self._reading.duplicates != "update" or has_opt_out(values))
+        has_address = not self._has_names or bool(values.get("email"))
+        return has_address and (self._reading.duplicates != "update" or has_opt_out(values))
 
     def _product(self, values: Values) -> tuple[str, str] | None:
         if self._is_foreign and "sku" not in values and values.get("name"):

@@ -32,7 +32,7 @@ from threefold.crm.exchange import (
 from threefold.crm.exchange.column_mapping import Column
 from threefold.crm.exchange.file_reading import OpenedFile
 from threefold.crm.exchange.import_choices import Choices, Configured, fields_of, sheet_of
-from threefold.crm.exchange.import_kinds import TICKETS
+from threefold.crm.exchange.import_kinds import TICKETS, OpenValues
 from threefold.crm.exchange.import_load import ImportLoader
 from threefold.crm.exchange.import_plan import LISTED, ImportPlan, Progress
 from threefold.crm.exchange.import_rules import RowError
@@ -70,6 +70,10 @@ _NO_RESULT: Final = {
     "notes": [],
     "finished_records": [],
 }
+_JSON_COLUMNS: Final = (
+    *("columns", "mapping", "options", "faults", "passed_over", "undo"),
+    *("value_counts", "answers", "value_columns", "finished_records"),
+)
 _PROGRESS_INTERVAL_S: Final = 1.0
 
 
@@ -402,11 +406,10 @@ async def _lock(tx: Tx, import_id: UUID) -> Row:
 
 
 async def _update(tx: Tx, import_id: UUID, changes: Mapping[str, Any]) -> Row:
-    as_json = ("columns", "mapping", "options", "faults", "passed_over", "undo", "value_columns", "finished_records")
     statement = sql.SQL("UPDATE crm.imports SET {} WHERE id = %(id)s").format(
         sql.SQL(", ").join(sql.SQL("{} = {}").format(sql.Identifier(name), sql.Placeholder(name)) for name in changes)
     )
-    values = {name: Jsonb(value) if name in as_json else value for name, value in changes.items()}
+    values = {name: Jsonb(value) if name in _JSON_COLUMNS else value for name, value in changes.items()}
     await tx.connection.execute(statement, {**values, "id": import_id})
     tx.changed.add(Change("imports", import_id))
     return await get(tx.connection, tx.actor, import_id)
@@ -416,7 +419,7 @@ async def _mark_failed(database: Database, actor: Actor, import_id: UUID, error:
     what = error.message if isinstance(error, ThreefoldError) else "unexpected error; see the CRM's log"
     if isinstance(error, Invalid) and error.fields:
         what += ": " + "; ".join(f"{name}: {why}" for name, why in error.fields.items())
-    hint = error.hint if isinstance(error, ThreefoldError) else ""
+    hint = error.hint if isinstance(error, ThreefoldError) and not isinstance(error, OpenValues) else ""
     async with database.write(actor) as tx:
         await tx.connection.execute(
             "UPDATE crm.imports SET status = 'failed', done = 0, phase = '', faults = %s"

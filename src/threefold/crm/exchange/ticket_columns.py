@@ -21,13 +21,13 @@ _NAMES: Final = {
     "number": "Ticket ID, ticket number, case number, number, display id, issue key, =ticket, ticket no, ticket nr,"
     "ticket ref, ticket ids sequence, =case, =caso, =chamado",
     "record": "ID of the record, case id, id, record id, do not modify case, external id, =parent id",
-    "subject": "Subject, case title, ticket name, title, summary",
+    "subject": "Subject, case title, ticket name, title, summary, short description",
     "body": "Description, description text, details",
     "status": "Status, current status, stage, stage id, state",
     "reason": "Status reason",
     "priority": "Priority, severity, urgency",
     "created_at": "Created, date time opened, opened, requested, request, create, entered, submitted, angefragt, date,"
-    "timestamp",
+    "timestamp, opening date, date d'ouverture, angelegt",
     "answered_at": "First answered, first responded, initial response, first response, first agent email response",
     "answer_minutes": "First reply time in minutes",
     "resolved_at": "Resolved, solved, resolution date, date time closed, closed, close, losungszeit,"
@@ -36,7 +36,7 @@ _NAMES: Final = {
     "email": "Email of the customer, requester email, contact email, customer email, email, email address,"
     "partner email, supplied email, web email",
     "full_name": "Customer, requester, requester name, customer name, full name, associated contact, partner name,"
-    "=partner id, supplied name, web name, reporter, anfragender, demandeur, solicitante, name",
+    "=partner id, supplied name, web name, reporter, anfragender, demandeur, solicitante, caller, caller id, name",
     "contact": "Contact, contact name, contact name full name",
     "first_name": "First name",
     "last_name": "Last name",
@@ -109,7 +109,7 @@ def meaning(name: str) -> tuple[str, int]:
     if technical := re.fullmatch(r"(.+) \{(\w+)\}", name):  # see workbook_reading.py
         return max(map(meaning, technical.groups()), key=lambda each: bool(each[0]))
     name = re.sub(r"\((?:UTC|GMT|Contact|Customer)\)| UTC$|[ _]\d\d?$", "", name)
-    word = folded(name)
+    word = folded(re.sub(r"^(.+) - \1$", r"\1", name))  # GLPI: "Requester - Requester"
     if (found := _known(word) or _known(re.sub("^(?:ticket|case|issue)", "", word))) is not None:
         return found
     if part := re.fullmatch("(?:case|public)?(?:comment|message|note|reply|conversation)(?:ids|s(?![eu]))?(.+)", word):
@@ -201,11 +201,19 @@ def _in_context(header: Sequence[str], fields: list[str], sample: Sequence[Seque
 
 
 def _senders_as_customers(fields: Sequence[str]) -> dict[str, str]:
-    """Return the fields for names such as "From", in a file with one row for each ticket and no other customer."""
-    if "subject" not in fields or (_MESSAGE_FLAGS | {"email", "full_name", "contact"}) & set(fields):
+    """Return the fields for names such as "From", in a file with one row for each ticket and no other address."""
+    has_messages = "message" in fields and _MESSAGE_FLAGS & set(fields)
+    if "subject" not in fields or "email" in fields or has_messages:
         return {}
-    names = dict.fromkeys(("from", "fromname", "sender", "author", "authorname", "autor"), "full_name")
-    return names | dict.fromkeys(("fromemail", "fromaddress", "authoremail"), "email")
+    found = {
+        "from": "contact",
+        "fromemail": "email",
+        "fromaddress": "email",
+    }  # "From" can have the name and the address
+    if not {"full_name", "contact"} & set(fields):
+        found |= dict.fromkeys(("fromname", "sender", "author", "authorname", "autor", "createdby"), "full_name")
+        found["authoremail"] = "email"
+    return found
 
 
 def missing(fields: Sequence[str]) -> list[str]:

@@ -93,7 +93,7 @@ class TicketReader:
             **dict.fromkeys(("subject", "body", "message", "note"), _long_text),
             **dict.fromkeys(("number", "record"), _identifier),
             **dict.fromkeys(("account", "contact", "full_name"), lambda text: _line(import_cells.without_prefix(text))),
-            "email": partial(validation.parse_text, _EMAIL),
+            "email": lambda text: validation.parse_text(_EMAIL, re.sub(r" \([^()@]*\)$", "", text)),
             "phone": self._phone,
             "owner": self._owner,
         }
@@ -104,9 +104,9 @@ class TicketReader:
         meaning = (
             meanings.get(value_counts.key_of(value_counts.value_of(text)))
             or ticket_words.suggestion(topic, text, self._reading.source)
-            or meanings.get(value_counts.OTHER, "nothing")
+            or meanings.get(value_counts.OTHER, value_counts.NOTHING)
         )
-        return None if meaning == "nothing" else _PRIORITY_NUMBERS.get(meaning, meaning)
+        return None if meaning == value_counts.NOTHING else _PRIORITY_NUMBERS.get(meaning, meaning)
 
     def _owner(self, text: str) -> Any:
         return (
@@ -211,6 +211,7 @@ def _wall_time(text: str, order: str) -> tuple[datetime, str]:
     """The local time, and the name of its zone if the text has one. A day alone means noon."""
     if re.fullmatch(r"[34][0-9]{4}(?:\.[0-9]+)?", text):  # days, as a spreadsheet counts them
         return datetime.fromisoformat("1899-12-30") + timedelta(seconds=round(float(text) * 86_400)), ""
+    text = re.sub(r"^(\w{3} \w{3} \d\d?) ([\d:]{8}) (\d{4})$", r"\1 \3 \2", text)  # Fri Mar 14 14:15:00 2025
     if (found := _TIME.fullmatch(text)) is None:
         raise InvalidValue("is empty")
     day = written_dates.read_date(found["day"], order="" if "." in found["day"] else order)

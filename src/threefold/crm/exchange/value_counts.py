@@ -18,8 +18,9 @@ MAX_VALUES: Final = 30
 EMPTY: Final = ""
 DATE: Final = "(a date)"
 OTHER: Final = "*"
+NOTHING: Final = "nothing"  # the meaning that sets no field
 _MAX_LENGTH: Final = 300
-_BATCH_CELLS: Final = 100_000
+_BATCH_CELLS: Final = 20_000
 _DATE: Final = re.compile(r"(?!0000)\d{1,4}([./-])\d{1,2}\1\d{2,4}(?:$|[ T,])")
 Counts = list[tuple[str, int]]  # the values of one column, the most frequent first
 
@@ -41,6 +42,8 @@ def meanings_in(cell: str, meanings: Mapping[str, str]) -> list[str]:
     """Return the meanings of a cell, or of the tags in it. ``meanings``: by key. Empty if the cell has none."""
     key = key_of(value_of(cell))
     keys = [key] if key in meanings else [each for each in consent_words.entries_of(key) if each in meanings]
+    if not keys and (key == EMPTY or (OTHER in meanings and consent_words.yes_no(key) is False)):
+        return [NOTHING]  # a column with many values may have counted this cell as `OTHER`
     return [meanings[each] for each in keys or [OTHER] if each in meanings]
 
 
@@ -64,8 +67,7 @@ class _ColumnCounter:
 
     def add(self, cells: Sequence[str]) -> None:
         if self._has_many and not self._is_named_for_consent:  # only a refusal needs a look at its cell
-            may_refuse = consent_words.MAY_REFUSE.search
-            found = [cell for cell in cells if may_refuse(cell.lower())] if may_refuse("\n".join(cells).lower()) else []
+            found = list(filter(consent_words.may_refuse, cells)) if consent_words.may_refuse("\n".join(cells)) else []
             empty = cells.count(EMPTY)
             self._counts.update({EMPTY: empty, OTHER: len(cells) - len(found) - empty})
             cells = found

@@ -9,16 +9,18 @@ Pure.
 from __future__ import annotations
 
 import hashlib
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from typing import Final, Literal
 
 from threefold.crm.exchange import consent_values, consent_words, import_rules, ticket_words
 from threefold.crm.exchange.column_mapping import CHOSEN, Column
 from threefold.crm.exchange.column_words import folded
-from threefold.crm.exchange.consent_values import NOTHING, Doubt, Suggestion
-from threefold.crm.exchange.import_rules import CONSENT, OPT_OUTS
-from threefold.crm.exchange.value_counts import DATE, EMPTY, OTHER, Counts, key_of
+from threefold.crm.exchange.consent_values import Doubt, Suggestion
+from threefold.crm.exchange.import_rules import API_ONLY, CONSENT, OPT_OUTS
+from threefold.crm.exchange.value_counts import DATE, EMPTY, NOTHING, OTHER, Counts, key_of
 from threefold.crm.model import opt_outs
 from threefold.crm.model.errors import Invalid
 
@@ -52,7 +54,7 @@ class ValueColumn:
     values: list[Value]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Survey:
     """What is known about the values of a file. ``confirms_all``: the user confirms clear suggestions too."""
 
@@ -64,6 +66,16 @@ class Survey:
     confirms_all: bool = False
     answers: Answers = field(default_factory=dict)
     remembered: Mapping[bytes, str] = field(default_factory=dict)
+
+    @cached_property
+    def name_digests(self) -> list[tuple[bytes, bytes]]:
+        """For each column, a digest of its name alone, and one of its place among all the names."""
+        layout, uses = _digest(*self.header).hex(), Counter(self.header)
+        placed = [_digest(layout, str(at)) for at in range(len(self.header))]
+        return [
+            (_digest(folded(name)) if folded(name) and uses[name] == 1 else place, place)
+            for name, place in zip(self.header, placed, strict=True)
+        ]
 
 
 def with_consent_marked(survey: Survey) -> list[Column]:
@@ -142,20 +154,25 @@ def _ticket_column(survey: Survey, at: int, topic: str) -> ValueColumn:
 
 
 def _resolved(survey: Survey, at: int, counted: tuple[str, int], suggestion: Suggestion) -> Value:
-    """Choose the meaning of a value. In the API, a clear suggestion counts before another user's earlier answer."""
+    """Choose the meaning of a value.
+
+    An earlier answer never cancels a clear suggestion, and in the API it does not change one.
+    """
     value, answers = Value(*counted, "", ""), survey.answers.get(str(at), {})
     if answer := answers.get(key_of(value.value)) or (value.value != EMPTY and answers.get(OTHER)):
         return replace(value, meaning=answer, basis="answer")
-    is_final = suggestion.is_clear and suggestion.meaning != NOTHING and not survey.confirms_all
-    if not is_final and (remembered := _remembered(survey, at, value.value)):
+    remembered = _remembered(survey, at, value.value)
+    is_clearly_something = suggestion.is_clear and suggestion.meaning != NOTHING
+    if remembered and not (is_clearly_something and (remembered == NOTHING or not survey.confirms_all)):
         return replace(value, meaning=remembered, basis="remembered")
     basis: Basis = "clear" if suggestion.is_clear else "suggestion" if suggestion.meaning else ""
     return replace(value, meaning=suggestion.meaning, basis=basis)
 
 
 def _remembered(survey: Survey, at: int, value: str) -> str:
-    if not survey.remembered or (not survey.columns[at].field and survey.columns[at].reason == CHOSEN):
-        return ""
+    column = survey.columns[at]
+    if not survey.remembered or (column.reason == CHOSEN and column.field in ("", *opt_outs.LABELS, *API_ONLY)):
+        return ""  # the user's mapping says what the values mean
     return survey.remembered.get(memory_key(survey, at, value), "")
 
 
@@ -164,11 +181,13 @@ def memory_key(survey: Survey, at: int, value: str) -> bytes:
 
     A code such as 2 under "Status" means something else in each program, so its key includes all the column names.
     """
-    name, target = survey.header[at], survey.columns[at].field
     is_code = len(value) < 3 or value.isdigit() or value == DATE or consent_words.is_answer(value)
-    is_telling = consent_words.phrase_of(name) is not None or (name and not is_code)
-    layout = [] if is_telling and survey.header.count(name) == 1 else [str(at), *survey.header]
-    parts = [ticket_words.TOPICS.get(target, CONSENT), folded(name), key_of(value), *layout]
+    by_name, by_place = survey.name_digests[at]
+    column = by_place if is_code and consent_words.phrase_of(survey.header[at]) is None else by_name
+    return _digest(ticket_words.TOPICS.get(survey.columns[at].field, CONSENT), column.hex(), key_of(value))
+
+
+def _digest(*parts: str) -> bytes:
     return hashlib.sha256("\0".join(parts).encode(errors="replace")).digest()
 
 
@@ -178,12 +197,17 @@ def memory_keys(survey: Survey) -> list[bytes]:
 
 
 def to_remember(survey: Survey) -> dict[bytes, str]:
-    """Return the user's answers by their keys. A column that the user has chosen to leave out means nothing."""
+    """Return the user's answers by their keys. Leaving out a column that was asked about answers "nothing"."""
     found = {}
     for column in value_columns(replace(survey, remembered={})):
-        is_left_out = not survey.columns[column.at].field and survey.columns[column.at].reason == CHOSEN
+        values = [each.value for each in column.values]
+        was_asked = (
+            survey.confirms_all
+            and survey.columns[column.at] == Column("", CHOSEN)
+            and consent_values.doubt_about(survey.header[column.at], values, survey.source) is not Doubt.NONE
+        )
         for each in column.values:
-            if (column.is_asked and each.basis == "answer") or (is_left_out and survey.confirms_all):
+            if was_asked or (column.is_asked and each.basis == "answer"):
                 found[memory_key(survey, column.at, each.value)] = each.meaning
     return found
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from threefold.crm.datalog import history
 from threefold.crm.exchange import import_answers, import_kinds, import_rules, imports, value_counts, value_questions
-from threefold.crm.exchange.consent_values import NOTHING
+from threefold.crm.exchange.value_counts import NOTHING
 from threefold.crm.exchange.value_questions import ValueColumn
 from threefold.crm.model import opt_outs
 from threefold.crm.model.record_types import RECORD_TYPES, FieldType, RecordType

@@ -37,7 +37,7 @@ _MAX_LISTED: Final = 200
 _HISTORY: Final = 20
 _MAX_HISTORY: Final = 1_000
 _WAIT_S: Final = 1.5  # a small file is finished by then, and the response shows the result
-_MAX_FIELDS: Final = 10 * csv_reading.MAX_COLUMNS  # of the form: one for each column, and one for each value
+_MAX_FIELDS: Final = 70 * csv_reading.MAX_COLUMNS  # of the form: one for each column, and for each of its values
 _UNANSWERED: Final = "?"
 _DUPLICATE_OPTIONS: Final = {
     "skip": ("Skip the row", "The existing record stays as it is."),
