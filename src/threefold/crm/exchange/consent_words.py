@@ -61,7 +61,7 @@ _PLAIN_TERMS: Final = _CHANNELS | {
     "person",
     "number",
 }
-_PLAIN_WORDS: Final = _stems(r"\b(?:hs|all|from|on|reason|mode|grund|flag|check box|request(?:ed)?|y n)\b")
+_PLAIN_WORDS: Final = _stems(r"\b(?:hs|subscriber|all|from|on|reason|mode|grund|flag|check box|request(?:ed)?|y n)\b")
 _CHANNEL_STEM: Final = re.compile(
     "envoy|an(?:ge)?ruf|mail|call|phon|conta[ct]t|kontakt|market|send|sms|text|advert|promo|werb|publici|^bel |subscri"
 )
