@@ -52,6 +52,15 @@ def test_invalid_public_addresses_are_refused(url: str) -> None:
     assert origin_of(url) is None
 
 
+def test_a_response_for_a_frame_runs_no_script_and_loads_nothing() -> None:
+    headers = with_security_headers([(b"x-frame-options", b"SAMEORIGIN")], OURS, public=False)
+    [policy] = [value for name, value in headers if name == b"content-security-policy"]
+    assert policy.startswith(b"sandbox ")
+    assert b"default-src 'none'" in policy
+    assert b"script" not in policy
+    assert [value for name, value in headers if name == b"x-frame-options"] == [b"SAMEORIGIN"]
+
+
 def test_every_response_has_the_security_policy_and_routes_can_only_restrict_it() -> None:
     headers = with_security_headers([(b"Content-Security-Policy", b"sandbox"), (b"x-thing", b"1")], OURS, public=False)
     added, ours = [value for name, value in headers if name.lower() == b"content-security-policy"]

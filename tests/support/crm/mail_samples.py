@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import io
 from collections.abc import Collection, Sequence
 from datetime import datetime
+from email import message_from_bytes
 from email.message import EmailMessage
 from email.policy import SMTP
 from uuid import uuid4
+
+from PIL import Image
 
 from threefold.crm.mail_in import filing, parser
 from threefold.crm.mail_in.filing import Filed
@@ -26,13 +30,25 @@ def message(
     sender: str = "",
     subject: str = "Printer",
     files: Sequence[tuple[str, str, bytes]] = (),
+    html: str = "",
     **headers: str | None,
 ) -> bytes:
-    """``headers``: with underscores for dashes; None removes one. ``files``: name, media type and content."""
+    """``headers``: with underscores for dashes; None removes one. ``files``: name, media type and content.
+
+    ``html``: an alternative to the text, or without a text the only one. It can refer to a file as cid:NAME.
+    """
     made = EmailMessage(SMTP)
-    made.set_content(text)
+    if html and not text:
+        made.set_content(html, "html")
+    else:
+        made.set_content(text)
+    if html and text:
+        made.add_alternative(html, "html")
     for name, media_type, data in files:
-        made.add_attachment(data, *media_type.split("/"), filename=name)
+        if media_type == "message/rfc822":
+            made.add_attachment(message_from_bytes(data, policy=SMTP), filename=name)
+        else:
+            made.add_attachment(data, *media_type.split("/"), filename=name, cid=f"<{name}>" if html else None)
     given = {
         "From": sender or f"Carla Customer <{address()}>",
         "To": OWN,
@@ -45,6 +61,11 @@ def message(
         if value is not None:
             made[name.replace("_", "-")] = value
     return made.as_bytes()
+
+
+def picture(width: int = 4, height: int = 4) -> bytes:
+    Image.new("RGB", (width, height), "teal").save(data := io.BytesIO(), "PNG")
+    return data.getvalue()
 
 
 def delivery_report(message_id: str, recipient: str, action: str = "failed") -> bytes:

@@ -31,7 +31,7 @@ _INTERNAL: Final = {
     *("log", "erasures", "migrations", "deliveries", "webhook_feed", "batches", "views"),
     *("imports", "import_chunks", "import_records", "import_account_keys"),
     *("outgoing_mail", "mail_server", "mail_tokens", "mail_references", "incoming_mail", "mailboxes", "mail_copies"),
-    *("case_activity", "case_reads", "notifications", "notification_choices"),
+    *("accepted_lists", "case_activity", "case_reads", "notifications", "notification_choices"),
     *("incidents", "incident_entries", "incident_steps", "incident_scopes", "damage_costs"),
     *("outreach_messages", "outreach_recipients", "outreach_attempts", "plan_reminders"),
 }

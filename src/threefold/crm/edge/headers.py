@@ -1,7 +1,10 @@
 """The security headers of every response, and access to the headers of a request. Pure.
 
-The Content-Security-Policy allows only the CRM's own origin: no inline scripts or styles, no frames, no forms to other
-sites. A script that was injected into the text of a record can neither run nor send data to another site.
+The Content-Security-Policy allows only the CRM's own origin: no inline scripts or styles, no forms to other sites. A
+script that was injected into the text of a record can neither run nor send data to another site.
+
+No page can be shown in a frame. The HTML of an e-mail asks for that with `X-Frame-Options: SAMEORIGIN`, and then gets
+another policy: it has its own styles, but runs no script and loads nothing.
 """
 
 from __future__ import annotations
@@ -21,9 +24,16 @@ MAX_HEADER_BYTES: Final = 16 * 1024
 
 _POLICY: Final = (
     b"default-src 'self'; script-src 'self'; style-src 'self'; img-src 'self' data: blob:; connect-src 'self'; "
-    b"worker-src 'self'; manifest-src 'self'; object-src 'none'; frame-src 'none'; frame-ancestors 'none'; "
+    b"worker-src 'self'; manifest-src 'self'; object-src 'none'; frame-src 'self'; frame-ancestors 'none'; "
     b"form-action 'self'; base-uri 'none'"
 )
+# With allow-same-origin, the service worker signs the request and the page can measure the frame's content.
+_FRAMED_POLICY: Final = (
+    b"sandbox allow-same-origin allow-popups allow-popups-to-escape-sandbox; default-src 'none'; "
+    b"style-src 'unsafe-inline'; img-src data:; frame-ancestors 'self'; form-action 'none'; base-uri 'none'"
+)
+_FRAMED: Final = (b"x-frame-options", b"SAMEORIGIN")
+_FRAMED_HEADERS: Final = dict([_FRAMED, (b"content-security-policy", _FRAMED_POLICY)])
 _PERMISSIONS: Final = (
     b"camera=(), microphone=(), geolocation=(), payment=(), usb=(), "
     b"publickey-credentials-get=(self), publickey-credentials-create=(self)"
@@ -100,6 +110,8 @@ def with_security_headers(headers: Iterable[tuple[bytes, bytes]], origin: Origin
     given = list(headers)
     names = {name.lower() for name, _ in given}
     added = [*_SECURITY_HEADERS, *([_HSTS] if origin.secure else [])]
+    if _FRAMED in given:
+        added = [*(dict(added) | _FRAMED_HEADERS).items(), (b"x-dns-prefetch-control", b"off")]
     if not public or b"cache-control" not in names:
         given = [pair for pair in given if pair[0].lower() != b"cache-control"]
         added.append(_NO_STORE)

@@ -4,7 +4,7 @@ The records and the times of their changes remain, but without the person's data
 from the contents of the data log (the hashes stay, so the log can still be verified), from the undo data of merges and
 bulk changes, from files and e-mails, and from saved views that mention the person. The erasure ledger is written before
 the database commits (erasure_ledger.py). After a recovery, `replay` runs the erasures of the ledger again.
-other_records.py handles the records of others that name the person.
+other_records.py handles the records of others that name the person, and mail_sources.py their stored e-mails.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from uuid import UUID
 
 from psycopg.types.json import Jsonb
 
-from threefold.crm.erasing import other_records
+from threefold.crm.erasing import mail_sources, other_records
 from threefold.crm.erasing.erasure_ledger import ErasureLedger
 from threefold.crm.mail_out import rules
 from threefold.crm.model import permissions
@@ -120,6 +120,7 @@ async def _erase(tx: Tx, contact_id: UUID, hooks: Sequence[Hook]) -> tuple[Erasu
     everything = [*about["records"], *users, *others]
     await _erase_history(tx, everything)
     await _erase_history(tx, naming := await other_records.replace(tx, search))
+    await mail_sources.erase(tx, words, naming)
     erased = ErasureResult(tuple(persons), tuple(users), tuple(everything), tuple(words), messages, tuple(naming))
     for hook in hooks:
         await hook(tx, erased)
@@ -137,6 +138,8 @@ async def _erase_mail(tx: Tx, about: Mapping[str, Any]) -> tuple[bytes, ...]:
     await tx.connection.execute(_OUTREACH, {**about, "erased": rules.ERASED})
     await tx.connection.execute(_OUTGOING_MAIL, about)
     await tx.connection.execute(_MAIL_THREADS, about)
+    await tx.connection.execute(_LISTS, about)
+    await mail_sources.erase_recipient(tx, about["words"])
     await tx.connection.execute(_CC, about)
     cursor = await tx.connection.execute(_INCOMING_MAIL, about)
     return tuple(bytes(row["fingerprint"]) for row in await cursor.fetchall())
@@ -251,14 +254,18 @@ _CC: Final = """
         reply_to = ARRAY(SELECT a FROM unnest(reply_to) a WHERE a <> ALL(%(words)s))
     WHERE (cc || reply_to || mailer) && %(words)s::text[]
 """
+_LISTS: Final = "DELETE FROM crm.accepted_lists WHERE name = ANY(%(words)s)"
 # The row stays, because its fingerprint prevents that the message is filed again. An employee's message that was set
 # aside is often a forwarded message of a customer.
 _INCOMING_MAIL: Final = """
     UPDATE crm.incoming_mail SET outcome = 'erased', category = '', reason = '', sender = '', sender_name = '',
-        subject = '', preview = '', quoted = '', warning = '', raw = NULL, mailer = '', reply_to = NULL, cc = '{}'
+        subject = '', preview = '', quoted = '', warning = '', raw = NULL, mailer = '', reply_to = NULL, cc = '{}',
+        addresses = '{}', html_digest = NULL, forwarded_by = '', list_name = ''
     WHERE contact_id = ANY(%(persons)s) OR record_id = ANY(%(records)s) OR sender = ANY(%(words)s)
-       OR category = 'employee' AND EXISTS (
-           SELECT FROM unnest(%(words)s::text[]) word WHERE word LIKE '%%@%%' AND position(word IN lower(preview)) > 0)
+       OR category = 'employee' AND outcome IN ('set aside', 'dismissed') AND EXISTS (
+           SELECT FROM unnest(%(words)s::text[]) word WHERE word LIKE '%%@%%' AND (
+               word = ANY(addresses) OR position(word IN lower(preview)) > 0
+               OR addresses = '{}' AND position(convert_to('<' || word || '>', 'UTF8') IN raw) > 0))
     RETURNING fingerprint
 """
 _BLOBS: Final = """

@@ -11,7 +11,8 @@ from dataclasses import replace
 from typing import Final
 
 from threefold.crm.mail_in import mime, screening, senders
-from threefold.crm.mail_in.parser import Mail, Person
+from threefold.crm.mail_in.parser import Mail
+from threefold.crm.mail_in.people import Person
 from threefold.crm.mail_in.screening import Category
 from threefold.crm.mail_out import copies
 from threefold.crm.mail_out.threads import CaseKey
@@ -74,9 +75,10 @@ async def keep_others(tx: Tx, mail: Mail, case: Row, own: Collection[str]) -> No
 
 
 def _ours(mail: Mail, own: Collection[str]) -> set[str]:
-    """The CRM's addresses, and those through which mail servers delivered the message."""
+    """The CRM's addresses, and those through which mail servers and a list delivered the message."""
     headers = mime.read_headers(mail.raw) if len(mail.to + mail.cc) > 1 and mail.finding is None else None
     values = [each for name in _DELIVERY_HEADERS for each in headers.get_all(name, [])[:5]] if headers else []
+    values += [mail.via.address] if mail.via and mail.via.address else []
     return {*own, *(str(each).rpartition("<")[2].strip("> \r\n\t") for each in values)}
 
 

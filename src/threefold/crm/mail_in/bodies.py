@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import hashlib
 import mimetypes
 import re
+from contextlib import suppress
 from dataclasses import dataclass, field
+from html import escape
 from typing import Final
 
 from threefold.crm.mail_in import charsets, html_text, mime, signed, tnef, transfer
 from threefold.crm.mail_in.mime import Budget, Part
 
 _MAX_CONVERTED_SIZE: Final = 2 * 2**20  # a larger text is kept as a file, and only its start is converted
+_MAX_CONVERTED_TAGS: Final = 60_000
+_DATA_PICTURE: Final = re.compile(rb"(?<=[\"'])data:image/[\w.+-]{1,20};base64,([\w+/=\s]++)(?=[\"'])", re.IGNORECASE)
 _MAX_PACKED_DEPTH: Final = 5  # of winmail.dat and signed content within each other
 _TNEF_NAME: Final = "winmail.dat"
 _SMIME_NAME: Final = "smime.p7m"
@@ -42,16 +47,25 @@ class File:
 
 @dataclass(slots=True)
 class Content:
-    """``notes``: what an employee should know about the files. ``copies``: texts that usually repeat ``texts``."""
+    """``notes``: what an employee should know about the files. ``copies``: texts that usually repeat ``texts``.
+
+    ``html``: the texts as HTML, not cleaned. ``has_html``: the sender wrote one of them as HTML.
+    ``pictures``: the data of the parts to which the HTML can refer, by Content-ID in lower case.
+    """
 
     texts: list[str] = field(default_factory=list)
     files: list[File] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     copies: list[str] = field(default_factory=list)
+    html: list[str] = field(default_factory=list)
+    has_html: bool = False
+    pictures: dict[str, bytes] = field(default_factory=dict)
 
     @property
     def text(self) -> str:
         known = _words(" ".join(self.texts)) if self.copies else set()
+        if any(html_text.STRUCK in each and known <= _words(f"{each} {_unmarked(each)}") for each in self.copies):
+            return "\n\n".join(self.copies)
         return "\n\n".join(self.texts + [each for each in self.copies if not known or _words(each) - known])
 
     def add(self, other: Content) -> None:
@@ -59,6 +73,9 @@ class Content:
         self.files += other.files
         self.notes += other.notes
         self.copies += other.copies
+        self.html += other.html
+        self.has_html |= other.has_html
+        self.pictures |= other.pictures
 
 
 def content_of(part: Part, budget: Budget, level: int = 0) -> Content:
@@ -68,7 +85,12 @@ def content_of(part: Part, budget: Budget, level: int = 0) -> Content:
             name = f"{_name_of(part)[:150] or 'message'}.encoded.txt"
             note = f"A part could not be read: its encoding is unknown or damaged. It is in the file {name}."
             return Content(files=[File(name, "text/plain", part.source)], notes=[note]) if part.source else Content()
-        return _text_of(part, budget, level) if _is_text(part) else _file_of(part, budget, level)
+        if _is_text(part):
+            return _text_of(part, budget, level)
+        content = _file_of(part, budget, level)
+        if content_id := part.header("content-id").strip("<> ").lower():
+            content.pictures[content_id] = part.content
+        return content
     found = [content_of(child, budget, level) for child in part.children]
     if part.media_type == "multipart/alternative":
         _keep_one_text(found)
@@ -96,11 +118,23 @@ def _words(text: str) -> set[str]:
     return set(re.findall(r"\w+", re.sub(r"<[^<> ]*>", "", text)))
 
 
+def _unmarked(text: str) -> str:
+    return text.replace(html_text.STRUCK, "").replace("]", "")
+
+
 def _keep_one_text(alternatives: list[Content]) -> None:
-    """Keep the first text, which is the plain one, unless it is only a short pointer to the HTML."""
+    """Keep the last HTML and the first text, which is the plain one.
+
+    The text of the HTML is kept instead if it has struck words, or if the plain one is only a short pointer to it.
+    """
     with_text = [each for each in alternatives if each.texts]
     if len(with_text) > 1 and len(with_text[0].text) < 200 and "html" in with_text[0].text.lower():
         with_text.sort(key=lambda each: -len(each.text))
+    with_text.sort(key=lambda each: not (each.has_html and html_text.STRUCK in each.text))
+    shown = [each for each in alternatives if each.has_html][-1:] or with_text[:1]
+    for each in alternatives:
+        if not shown or each is not shown[0]:
+            each.html.clear()
     for each in with_text[1:]:
         each.texts.clear()
         each.notes = [note for note in each.notes if _ORIGINAL not in note]
@@ -131,26 +165,46 @@ def _text_of(part: Part, budget: Budget, level: int) -> Content:
         content.add(_opened(file, budget, level))
         return b""
 
+    def take_picture(found: re.Match[bytes]) -> bytes:
+        """A picture within the HTML does not count for the size of the text."""
+        content_id = hashlib.sha256(found[1]).hexdigest()[:16]
+        with suppress(ValueError):
+            content.pictures[content_id] = transfer.decode(found[1], "base64")
+        return f"cid:{content_id}".encode()
+
+    html = ""
     label = part.parameter("charset") or (charsets.of_html(part.content) if is_html else "")
     if is_html:
-        text = _decoded(File("message.html", "text/html", part.content), label, content)
-        text = charsets.clean(html_text.to_text(text))
+        data = _DATA_PICTURE.sub(take_picture, part.content)
+        limit = _converted_size(data, budget)
+        html = _decoded(File("message.html", "text/html", part.content), label, content, data, limit)
+        text = charsets.clean(html_text.to_text(html))
+        content.has_html = len(data) <= limit and bool(text.strip() or "<img" in html.lower())
     else:
         data = transfer.UUENCODED_FILE.sub(take_file, part.content)
-        text = _decoded(File("original-text.txt", "text/plain", data), label, content)
+        text = _decoded(File("original-text.txt", "text/plain", data), label, content, data, _MAX_CONVERTED_SIZE)
         if part.parameter("format").lower() == "flowed":
             text = unflow(text, delete_space=part.parameter("delsp").lower() == "yes")
     if (text := _without_pgp(text, content)).strip():
         content.texts.append(text.lstrip("\n").rstrip())
+    content.html += [html] if content.has_html else [f"<pre>{escape(each)}</pre>" for each in content.texts]
     return content
 
 
-def _decoded(source: File, label: str, content: Content) -> str:
-    """The text of ``source``. If it may differ from what was sent, ``content`` gets the source and a note."""
-    text, is_guess = charsets.read(source.data[:_MAX_CONVERTED_SIZE], label)
-    if len(source.data) > _MAX_CONVERTED_SIZE:
+def _converted_size(html: bytes, budget: Budget) -> int:
+    """How many bytes of the HTML are converted. Each tag costs time."""
+    start = html[:_MAX_CONVERTED_SIZE]
+    *tags, rest = start.split(b"<", _MAX_CONVERTED_TAGS)
+    budget.spend("HTML tags", len(tags))
+    return len(start) - len(rest) - 1 if len(tags) == _MAX_CONVERTED_TAGS else _MAX_CONVERTED_SIZE
+
+
+def _decoded(source: File, label: str, content: Content, data: bytes, limit: int) -> str:
+    """The text of ``data``, up to ``limit``. If it may differ from ``source``, ``content`` gets that and a note."""
+    text, is_guess = charsets.read(data[:limit], label)
+    if len(data) > limit:
         note = "The text is very long. All of it"
-    elif text.count("\ufffd") > source.data.count("\ufffd".encode()):
+    elif text.count("\ufffd") > data.count("\ufffd".encode()):
         note = f"Some characters could not be read and are shown as \ufffd. {_ORIGINAL}"
     elif is_guess:
         note = f"The character set is missing, unknown or wrong, so letters may be wrong. {_ORIGINAL}"

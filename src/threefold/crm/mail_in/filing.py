@@ -10,7 +10,7 @@ internal. Messages of programs make no record at all, so that they cause no noti
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import asdict, dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
@@ -20,8 +20,19 @@ from uuid import UUID
 import psycopg
 
 from threefold.crm.clocks import case_clocks, case_states
-from threefold.crm.mail_in import addressing, outreach_replies, parser, returned, screening, senders
-from threefold.crm.mail_in.parser import Mail
+from threefold.crm.mail_in import (
+    accepted_lists,
+    addressing,
+    employee_mail,
+    outreach_replies,
+    parser,
+    returned,
+    screening,
+    senders,
+    stored,
+)
+from threefold.crm.mail_in.bodies import File
+from threefold.crm.mail_in.parser import Mail, Remark
 from threefold.crm.mail_in.screening import Category, Finding
 from threefold.crm.mail_out import copies, queue, threads
 from threefold.crm.mail_out.threads import CaseKey
@@ -44,7 +55,6 @@ _PREVIEW_LENGTH: Final = 2000
 _BULKY_SIZE: Final = 2**20
 _LOCK_KEY: Final = 0x7EF036  # arbitrary; unique among the advisory locks of this database
 _NO_SUBJECT: Final = "(no subject)"
-_NO_TEXT: Final = "(no text)"
 
 
 class Outcome(StrEnum):
@@ -93,9 +103,11 @@ async def file(
         # A savepoint. Notifications come last, because they read the sender from the stored row.
         async with tx.connection.transaction(), delivery.together(tx):
             mail = parser.from_author(mail, own_addresses)
-            mail, key = await addressing.attribute(tx, mail, await case_of(tx, mail), own_addresses)
-            filed = await _decide(tx, mail, key, arrived_at, own_addresses)
-            await store(tx, mail, filed, arrived_at, own_addresses)
+            key = await case_of(tx, mail)
+            mail = await accepted_lists.admit(tx, mail, own_addresses, has_case=key is not None)
+            mail, key = await addressing.attribute(tx, mail, key, own_addresses)
+            entered, filed = await _decide(tx, mail, key, arrived_at, own_addresses)
+            await store(tx, entered, filed, arrived_at, own_addresses)
     except Exception as error:
         if _is_temporary(error):
             raise
@@ -111,8 +123,9 @@ async def lock(tx: Tx) -> None:
 
 
 async def store(tx: Tx, mail: Mail, filed: Filed, arrived_at: datetime, own_addresses: Collection[str] = ()) -> None:
-    """Write or replace the row of a message. Only a message that is set aside keeps its source."""
+    """Write or replace the row of a message. It has the source, unless the message is filed without its files."""
     is_aside = filed.outcome is Outcome.SET_ASIDE
+    is_cut = mail.finding is not None and mail.finding.category is Category.TOO_LARGE
     tx.bulky = tx.bulky or len(mail.raw) > _BULKY_SIZE
     values = asdict(filed) | {name: getattr(mail, name) for name in ("fingerprint", "sender", "sender_name", "subject")}
     values["reply_to"], values["cc"] = addressing.others(mail, own_addresses)
@@ -122,7 +135,11 @@ async def store(tx: Tx, mail: Mail, filed: Filed, arrived_at: datetime, own_addr
         "arrived_at": arrived_at,
         "preview": mail.text[:_PREVIEW_LENGTH] if is_aside else "",
         "quoted": "" if is_aside else mail.quoted,
-        "raw": mail.raw or None if is_aside else None,
+        "raw": mail.raw or None if is_aside or not is_cut else None,
+        "addresses": list(mail.addresses),
+        "html_digest": stored.digest_of(mail.text) if mail.has_html and not is_aside else None,
+        "forwarded_by": mail.remark.employee.address if mail.remark else "",
+        "list_name": mail.list_name if is_aside else "",
     }
     row = (await (await tx.connection.execute(_STORE, values)).fetchall())[0]
     tx.changed.add(Change(LIVE_KIND, row["id"]))
@@ -162,16 +179,23 @@ def _is_temporary(error: Exception) -> bool:
     return isinstance(error, (Unavailable, psycopg.OperationalError, psycopg.InterfaceError, *of_schema))
 
 
+async def is_employees_own(tx: Tx, mail: Mail, key: CaseKey | None) -> bool:
+    """Whether an employee sent the message and it belongs to no case. `enter` would make the employee a customer."""
+    return bool(await senders.employee_name(tx.connection, mail.sender)) and not await _lock_case(tx, key)
+
+
 async def _decide(
     tx: Tx, mail: Mail, key: CaseKey | None, arrived_at: datetime, own_addresses: Collection[str]
-) -> Filed:
+) -> tuple[Mail, Filed]:
+    """Returns the message as it is filed, which for an employee's forward is the original, and the result."""
     finding = await _loop(tx, mail, own_addresses) or await outreach_replies.take_opt_out(tx, mail)
     finding = finding or mail.finding or await _flood(tx, mail, arrived_at)
-    if finding is None and await senders.employee_name(tx.connection, mail.sender):
-        finding = None if await _lock_case(tx, key) else _FROM_EMPLOYEE
+    if finding is None and await is_employees_own(tx, mail, key):
+        found = await employee_mail.as_original(tx, mail, own_addresses)
+        mail, finding = (found, None) if isinstance(found, Mail) else (mail, found)
     if finding is not None:
-        return await _set_aside(tx, mail, finding, key)
-    return await enter(tx, mail, key, own_addresses, receipt=await _gets_receipt(tx, mail, arrived_at))
+        return mail, await _set_aside(tx, mail, finding, key)
+    return mail, await enter(tx, mail, key, own_addresses, receipt=await _gets_receipt(tx, mail, arrived_at))
 
 
 async def _loop(tx: Tx, mail: Mail, own_addresses: Collection[str]) -> Finding | None:
@@ -225,11 +249,27 @@ async def _open_query(tx: Tx, mail: Mail, contacts: list[UUID], *, receipt: bool
     contact = contacts[0] if contacts else await senders.create_unconfirmed(tx, mail.sender, mail.sender_name)
     values = {"contact_id": contact, "subject": mail.subject or _NO_SUBJECT, "body": mail.text}
     case = await records.make(tx, RECORD_TYPES["queries"], values)
-    await _attach(tx, mail, ("queries", case["id"]), None)
+    await _attach(tx, mail.files, ("queries", case["id"]), None)
+    if mail.remark and (mail.remark.text or mail.remark.files):
+        await _add_remark(tx, mail.remark, case)
     await threads.remember(tx, mail.message_id, "queries", case["id"])
     if receipt:
         await queue.send_receipt(tx, "queries", case)
     return Filed(Outcome.ISSUE, "queries", case["id"], None, contact, warning=" ".join(mail.notes), receipt=receipt)
+
+
+async def _add_remark(tx: Tx, remark: Remark, query: Row) -> None:
+    heading = f"{await senders.employee_name(tx.connection, remark.employee.address)} forwarded this e-mail"
+    values = {
+        "contact_id": query["contact_id"],
+        "query_id": query["id"],
+        "channel": "mail",
+        "direction": "out",
+        "internal": True,
+        "body": f"{heading}:\n\n{remark.text}" if remark.text else f"{heading} with these files.",
+    }
+    note = await records.make(tx, RECORD_TYPES["interactions"], values)
+    await _attach(tx, remark.files, ("queries", query["id"]), note["id"])
 
 
 async def _add_message(tx: Tx, mail: Mail, contacts: list[UUID], kind: str, case: Row) -> Filed:
@@ -246,10 +286,10 @@ async def _add_message(tx: Tx, mail: Mail, contacts: list[UUID], kind: str, case
         "channel": "mail",
         "direction": "out" if employee else "in",
         "internal": bool(warning),
-        "body": mail.text or _NO_TEXT,
+        "body": mail.text or stored.NO_TEXT,
     }
     message = await records.make(tx, RECORD_TYPES["interactions"], values)
-    await _attach(tx, mail, (kind, case["id"]), message["id"])
+    await _attach(tx, mail.files, (kind, case["id"]), message["id"])
     if not warning:  # remembered ids are sent to the customer, in References
         await threads.remember(tx, mail.message_id, kind, case["id"])
     outcome, notes = Outcome.NOTE if warning else Outcome.ANSWER, " ".join((warning, *mail.notes)).strip()
@@ -263,12 +303,11 @@ async def _reopen(tx: Tx, kind: str, case: Row) -> None:
         await records.change(tx, RECORD_TYPES[kind], case["id"], {"status": case_states.REOPENED[kind]}, None)
 
 
-async def _attach(tx: Tx, mail: Mail, key: CaseKey, interaction: UUID | None) -> None:
-    files = [attachments.NewFile(each.name, each.media_type, each.data) for each in mail.files]
-    await attachments.put_all(tx, RECORD_TYPES[key[0]], key[1], files, interaction=interaction)
+async def _attach(tx: Tx, files: Sequence[File], key: CaseKey, interaction: UUID | None) -> None:
+    new = [attachments.NewFile(each.name, each.media_type, each.data) for each in files]
+    await attachments.put_all(tx, RECORD_TYPES[key[0]], key[1], new, interaction=interaction)
 
 
-_FROM_EMPLOYEE: Final = Finding(Category.EMPLOYEE, "An employee sent this message, and it belongs to no issue.")
 _EMPLOYEE_WARNING: Final = (
     "This e-mail came from an employee's address. It is an internal note, and the CRM did not send it to the customer."
 )
@@ -280,16 +319,18 @@ _CONFIRM: Final = """
 _STORE: Final = """
     INSERT INTO crm.incoming_mail (id, fingerprint, arrived_at, outcome, category, reason, sender, sender_name, subject,
         preview, quoted, warning, receipt, contact_id, record_kind, record_id, interaction_id, raw, mailer, reply_to,
-        cc)
+        cc, addresses, html_digest, forwarded_by, list_name)
     VALUES (%(id)s, %(fingerprint)s, %(arrived_at)s, %(outcome)s, %(category)s, %(reason)s, %(sender)s, %(sender_name)s,
         %(subject)s, %(preview)s, %(quoted)s, %(warning)s, %(receipt)s, %(contact_id)s, %(record_kind)s, %(record_id)s,
-        %(interaction_id)s, %(raw)b, %(mailer)s, %(reply_to)s, %(cc)s)
+        %(interaction_id)s, %(raw)b, %(mailer)s, %(reply_to)s, %(cc)s, %(addresses)s, %(html_digest)s,
+        %(forwarded_by)s, %(list_name)s)
     ON CONFLICT (fingerprint) DO UPDATE SET
         (outcome, category, reason, sender, sender_name, preview, quoted, warning, contact_id, record_kind, record_id,
-         interaction_id, raw, mailer)
+         interaction_id, raw, mailer, subject, addresses, html_digest, forwarded_by, list_name)
       = (excluded.outcome, excluded.category, excluded.reason, excluded.sender, excluded.sender_name, excluded.preview,
          excluded.quoted, excluded.warning, excluded.contact_id, excluded.record_kind, excluded.record_id,
-         excluded.interaction_id, excluded.raw, excluded.mailer)
+         excluded.interaction_id, excluded.raw, excluded.mailer, excluded.subject, excluded.addresses,
+         excluded.html_digest, excluded.forwarded_by, excluded.list_name)
     RETURNING id
 """
 _RECENT: Final = "SELECT FROM crm.incoming_mail WHERE sender = %s AND arrived_at BETWEEN %s AND %s LIMIT %s"

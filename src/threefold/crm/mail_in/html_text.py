@@ -1,24 +1,20 @@
-"""Converts an HTML body to plain text. Links keep their address, and quotations get "> " before each line. Pure.
+"""Converts an HTML body to plain text. Pure.
 
-The result is stored and shown as text, so no tag of a message reaches a page. Tags are found with one linear pattern:
-`html.parser` of Python 3.11 needs quadratic time for unclosed tags, and one message could stop all others.
+Links keep their address, quotations get "> " before each line, and struck text becomes "[struck out: text]".
 """
 
 from __future__ import annotations
 
 import re
-from html import unescape
+from collections.abc import Iterable
+from itertools import groupby
 from typing import Final
 
-_MARKUP: Final = re.compile(
-    r"<!--.*?(?:-->|\Z)"
-    r"|<(?P<hidden>script|style|title|template)\b(?![^<>]*/>).*?(?:</(?P=hidden)\s*+>|\Z)"
-    r"|<(?P<end>/?)(?P<tag>[a-z][^\s/<>@]*+)(?!@)(?P<attributes>(?>\"[^\"<]*+\"|'[^'<]*+'|[^<>])*+)>"
-    r"|<[!?][^<>]*+>",
-    re.IGNORECASE | re.DOTALL,
-)
-_ATTRIBUTE: Final = re.compile(r"""\s(href|alt)\s*+=\s*+(?:"([^"]*+)"|'([^']*+)'|(\S++))""", re.IGNORECASE)
-_LONG_NUMBER: Final = re.compile(r"&#\d{10,}")  # `unescape` raises for thousands of digits
+from threefold.crm.mail_in import html_tokens
+from threefold.crm.mail_in.html_styles import Strikes
+from threefold.crm.mail_in.html_tokens import Kind, Token
+
+STRUCK: Final = "[struck out: "
 _LINK: Final = re.compile(r"(?:https?://|ftp://|mailto:|tel:)(.+)", re.IGNORECASE)
 _SPACES: Final = re.compile(r"[ \t\r\n]+")
 _PARAGRAPHS: Final = frozenset({"p", "h1", "h2", "h3", "h4", "h5", "h6", "table", "ul", "ol", "pre"})
@@ -27,72 +23,85 @@ _MAX_QUOTE_DEPTH: Final = 10
 
 
 def to_text(html: str) -> str:
-    writer = _Writer()
-    position = 0
-    for found in _MARKUP.finditer(html):
-        writer.text(html[position : found.start()])
-        position = found.end()
-        if found["tag"]:
-            writer.tag(found["tag"].lower(), found["attributes"], closing=bool(found["end"]))
-    writer.text(html[position:])
+    return "\n".join(lines_of(html_tokens.read(html), html_tokens.style_sheet(html))[0]).strip("\n")
+
+
+def lines_of(tokens: Iterable[Token], style_sheet: str) -> tuple[list[str], list[int]]:
+    """The lines of the text, and for each line the number of the token that ends it."""
+    writer = _Writer(Strikes(style_sheet))
+    ends: list[int] = []
+    number = 0
+    for number, token in enumerate(tokens):
+        if token.kind is Kind.TEXT:
+            writer.text(token.text)
+        else:
+            writer.tag(token)
+        ends += [number] * (len(writer.lines) - len(ends))
     writer.end_line()
-    return "\n".join(writer.lines).strip("\n")
+    return writer.lines, ends + [number + 1] * (len(writer.lines) - len(ends))
 
 
-def _unescape(text: str) -> str:
-    return unescape(_LONG_NUMBER.sub("\ufffd", text))
-
-
-def _attribute(attributes: str, name: str) -> str:
-    values = (
-        each[2] or each[3] or each[4] or "" for each in _ATTRIBUTE.finditer(attributes) if each[1].lower() == name
-    )
-    return _unescape(next(values, "")).strip()
+def as_struck(text: str) -> str:
+    """The text with the mark around each of its lines. A line that is quoted or read alone keeps its mark."""
+    return re.sub(r"\S(?:[^\n]*\S)?", lambda found: f"{STRUCK}{found[0]}]", text)
 
 
 class _Writer:
-    def __init__(self) -> None:
+    def __init__(self, strikes: Strikes) -> None:
         self.lines: list[str] = []
-        self._line: list[str] = []
+        self._strikes = strikes
+        self._line: list[tuple[bool, str]] = []  # each piece, and whether it is struck out
         self._quote_depth = 0
         self._preformatted = False
         self._link = ""
         self._link_text: list[str] = []
         self._lists: list[int | None] = []  # the last number of each open list; None for bullets
 
-    def text(self, source: str) -> None:
-        text = _unescape(source)
+    def text(self, text: str) -> None:
         if self._link:
             self._link_text.append(text)
         first, *others = text.split("\n") if self._preformatted else [_SPACES.sub(" ", text)]
-        self._line.append(first)
+        self._add(first)
         for line in others:
             self.end_line(always=True)
-            self._line.append(line)
+            self._add(line)
 
-    def tag(self, name: str, attributes: str, *, closing: bool) -> None:
+    def tag(self, token: Token) -> None:
+        name, closing = token.name, token.kind is Kind.END
         if name == "br":
             self.end_line(always=True)
         elif name == "a":
             self._end_link()
-            self._link = "" if closing else _attribute(attributes, "href")
-        elif name == "img" and (description := _attribute(attributes, "alt")):
-            self._line.append(f"[{' '.join(description.split())}]")
-        elif name in ("td", "th") and not closing and any(part.strip() for part in self._line[-3:]):
-            self._line.append(" | ")
+            self._link = "" if closing else token.attributes.get("href", "")
+        elif name == "img" and (description := token.attributes.get("alt")):
+            self._add(f"[{' '.join(description.split())}]")
+        elif name in ("td", "th") and not closing and any(piece.strip() for _, piece in self._line[-3:]):
+            self._line.append((False, " | "))
         elif name == "blockquote":
             self.end_line()
-            self._quote_depth = max(self._quote_depth + (-1 if closing else 1), 0)
+            self._quote_depth += -1 if closing else 1
         elif name in _LINES or name in _PARAGRAPHS:
             self._block(name, closing=closing)
+        if closing:
+            self._strikes.end()
+        elif token.kind is Kind.START:
+            self._strikes.start(token)
 
     def end_line(self, *, always: bool = False) -> None:
         """End the line if it has text. ``always``: also an empty one, unless the line before it is empty too."""
-        line = "".join(self._line)
-        line = (line if self._preformatted else _SPACES.sub(" ", line).lstrip(" ")).replace("\xa0", " ").rstrip()
-        self._line.clear()
+        line = ""
+        if self._line:
+            runs = ((key, "".join(text for _, text in run)) for key, run in groupby(self._line, lambda each: each[0]))
+            line = "".join(as_struck(text) if is_struck else text for is_struck, text in runs)
+            line = (line if self._preformatted else _SPACES.sub(" ", line).lstrip(" ")).replace("\xa0", " ").rstrip()
+            self._line.clear()
         if line or (always and self.lines and self.lines[-1].strip("> ")):
             self.lines.append(("> " * min(self._quote_depth, _MAX_QUOTE_DEPTH) + line).rstrip())
+
+    def _add(self, text: str) -> None:
+        """A space joins the piece before it, so that struck words with spaces between them get one mark."""
+        is_space = bool(self._line) and not text.strip()
+        self._line.append((self._line[-1][0] if is_space else self._strikes.is_struck, text))
 
     def _block(self, name: str, *, closing: bool) -> None:
         self.end_line()
@@ -106,7 +115,7 @@ class _Writer:
             elif self._lists:
                 self._lists.pop()
         elif name == "li" and not closing:
-            self._line.append(self._list_mark())
+            self._line.append((False, self._list_mark()))
 
     def _list_mark(self) -> str:
         last = self._lists[-1] if self._lists else None
@@ -119,5 +128,5 @@ class _Writer:
         """Add the address of a link, unless its text is that address."""
         target, shown = _LINK.fullmatch(self._link), "".join(self._link_text).strip().rstrip("/")
         if target and shown not in (target[0].rstrip("/"), target[1].rstrip("/")):
-            self._line.append(f" <{target[0]}>")
+            self._add(f" <{target[0]}>")
         self._link_text.clear()

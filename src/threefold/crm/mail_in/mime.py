@@ -19,7 +19,13 @@ MAX_DEPTH: Final = 20
 MAX_PARTS: Final = 500
 MAX_LINES: Final = 2_000_000  # each line costs memory; 25 MiB in base64 are 460,000 lines
 # For a message together with all that is unpacked from it. Fields and text count only in packed files.
-_LIMITS: Final = {"parts": MAX_PARTS, "lines": MAX_LINES, "fields": 100_000, "bytes of text": 4_000_000}
+_LIMITS: Final = {
+    "parts": MAX_PARTS,
+    "lines": MAX_LINES,
+    "fields": 100_000,
+    "bytes of text": 4_000_000,
+    "HTML tags": 150_000,
+}
 _MAX_HEADER_LENGTH: Final = 8000
 _MAX_HEADERS_SIZE: Final = 256 * 2**10
 _MAX_PARAMETERS: Final = 100  # the standard library needs quadratic time for semicolons after an open quotation mark

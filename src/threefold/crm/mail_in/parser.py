@@ -6,42 +6,39 @@
 from __future__ import annotations
 
 import hashlib
-import re
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
-from email import utils
-from typing import Final, NamedTuple
+from typing import Final
 
-from threefold.crm.mail_in import bodies, bounces, charsets, mime, quotes, screening
-from threefold.crm.mail_in.bodies import File
+from threefold.crm.mail_in import bodies, bounces, charsets, lists, mime, people, quotes, screening
+from threefold.crm.mail_in.bodies import Content, File
 from threefold.crm.mail_in.bounces import Bounce
+from threefold.crm.mail_in.lists import MailingList
 from threefold.crm.mail_in.mime import Part
+from threefold.crm.mail_in.people import Person
 from threefold.crm.mail_in.screening import Category, Finding
 
 MAX_FILES_SIZE: Final = 25 * 2**20
 MAX_MESSAGE_SIZE: Final = 40 * 2**20  # base64 makes 25 MiB of files a message of 35 MiB
 HEAD_SIZE: Final = 256 * 2**10  # this much of a larger message is read and kept
 MAX_TEXT_LENGTH: Final = 20_000
-MAX_LINE_LENGTH: Final = 200  # of a subject, a name and an address
+MAX_LINE_LENGTH: Final = 200  # of a subject
 _MAX_QUOTED_LENGTH: Final = 100_000
 _MAX_REFERENCES: Final = 50
-_MAX_PEOPLE: Final = 100  # of one header
+_MAX_ADDRESSES: Final = 5000
 _WHOLE_TEXT: Final = "message.txt"
 _SHORTENED: Final = f"\n\n[The whole text is in the file {_WHOLE_TEXT}.]"
 _IDENTIFYING_HEADERS: Final = ("message-id", "date", "from", "to", "cc", "subject", "in-reply-to")
 _RECIPIENT_HEADERS: Final = ("to", "cc", "delivered-to", "x-original-to", "envelope-to")
-_ADDRESS: Final = re.compile(r"[^\s@<>\",;:()\[\]\\]{1,64}@(?:[\w-]{1,63}\.){1,10}[\w-]{1,63}")
-# A Python with strict parsing returns no address at all for a malformed header, and `_person` repairs those.
-_LENIENT: Final = {"strict": False} if getattr(utils, "supports_strict_parsing", False) else {}
-# One entry of a list of addresses. Outlook separates them with semicolons.
-_ENTRY: Final = re.compile(r'(?>"(?>\\.|[^"\\]){0,300}+"|\([^()]*+\)|[^,;])++')
 
 
-class Person(NamedTuple):
-    """``address`` is in lower case."""
+@dataclass(frozen=True, slots=True)
+class Remark:
+    """What an employee added to a forwarded message. Only employees may see it."""
 
-    name: str
-    address: str
+    employee: Person
+    text: str
+    files: tuple[File, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +49,8 @@ class Mail:
     ``finding``: why it is not an ordinary message of a person. ``raw``: its source, or the start of a too large one.
     ``mailer``: the address in From, if ``sender`` is taken from Reply-To.
     ``author``: who wrote the message, if a rule of the sender's mailbox forwarded it.
+    ``via``: the list that passed it on. ``list_name``: by which an employee can accept that list.
+    ``has_html``: the source has the text as HTML. ``addresses``: all that its headers and texts name.
     """
 
     fingerprint: bytes
@@ -76,6 +75,11 @@ class Mail:
     bounce: Bounce | None = None
     accepts_receipt: bool = False
     author: Person | None = None
+    via: MailingList | None = None
+    list_name: str = ""
+    has_html: bool = False
+    addresses: tuple[str, ...] = ()
+    remark: Remark | None = None
 
 
 def parse(raw: bytes, size: int = 0) -> Mail:
@@ -85,7 +89,7 @@ def parse(raw: bytes, size: int = 0) -> Mail:
     raw = raw[:HEAD_SIZE] if is_cut else raw
     mail = Mail(hashlib.sha256(raw).digest(), raw)
     try:
-        mail = _with_headers(raw)
+        mail = headers_of(raw)
         mail = _with_content(mail)
     except mime.TooComplex as error:
         mail = _unreadable(mail, f"The message cannot be read: {error}.")
@@ -108,11 +112,36 @@ def from_author(mail: Mail, own_addresses: Collection[str]) -> Mail:
     return replace(mail, sender=address, sender_name=name, subject=subject, notes=(note, *mail.notes))
 
 
-def _with_headers(raw: bytes) -> Mail:
+def content_of(raw: bytes) -> Content:
+    """The whole text, the HTML and the files of a message; none if it cannot be read."""
+    budget = mime.Budget()
+    try:
+        return bodies.content_of(mime.read(raw, budget), budget)
+    except Exception:  # noqa: BLE001 - as in `parse`
+        return Content()
+
+
+def with_text(
+    mail: Mail, text: str, quoted: str, files: Sequence[File], whole: str = "", max_length: int = MAX_TEXT_LENGTH
+) -> Mail:
+    """The message with these texts and files. If a text is too long, a further file has the ``whole`` text."""
+    if len(text) > max_length or len(quoted) > _MAX_QUOTED_LENGTH:
+        files = [File(_WHOLE_TEXT, "text/plain", (whole or text).encode()[:MAX_FILES_SIZE]), *files]
+    text, quoted = _shortened(text, max_length), _shortened(quoted, _MAX_QUOTED_LENGTH)
+    return replace(mail, text=text, quoted=quoted, files=tuple(files))
+
+
+def headers_of(raw: bytes) -> Mail:
+    """The message with only what its headers say. If a list has replaced From, the sender is the author."""
     headers = mime.read_headers(raw)
     label = headers.parameter("charset")
-    name, sender = _person(headers.header("from") or headers.header("sender"), label)
-    reply_to_name, reply_to = _person(headers.header("reply-to"), label)
+    name, sender = people.first_in(headers.header("from") or headers.header("sender"), label)
+    reply_to_name, reply_to = people.first_in(headers.header("reply-to"), label)
+    reply_to_all = people.all_in(headers, "reply-to", label)
+    if (via := lists.list_of(headers, Person(name, sender), label)) and (via.author or via.address != sender):
+        name, sender = via.author or (name, sender)
+        reply_to_all = tuple(each for each in reply_to_all if each.address != via.address)
+        reply_to_name, reply_to = reply_to_all[0] if reply_to_all else ("", "")
     accepts_receipt = screening.accepts_receipt(headers, sender)
     mailer = ""
     if reply_to and screening.is_no_reply(sender):  # the contact form of a web site
@@ -130,12 +159,13 @@ def _with_headers(raw: bytes) -> Mail:
         mailer=mailer,
         reply_to=reply_to,
         reply_to_name=reply_to_name,
-        reply_to_all=_people(headers, "reply-to", label),
-        to=_people(headers, "to", label),
-        cc=_people(headers, "cc", label),
-        recipients=tuple(dict.fromkeys(_ADDRESS.findall(charsets.clean(recipients))))[:100],
+        reply_to_all=reply_to_all,
+        to=people.all_in(headers, "to", label),
+        cc=people.all_in(headers, "cc", label),
+        recipients=tuple(dict.fromkeys(people.ADDRESS.findall(charsets.clean(recipients))))[:100],
         subject=charsets.header_text(headers.header("subject"), label),
         accepts_receipt=accepts_receipt,
+        via=via,
     )
 
 
@@ -153,40 +183,11 @@ def _fingerprint(headers: Part, body: bytes) -> bytes:
     return digest.digest()
 
 
-def _people(headers: Part, name: str, label: str) -> tuple[Person, ...]:
-    """Each valid address of a header once. Entries are read singly, so that an invalid one does not hide the others."""
-    people: dict[str, Person] = {}
-    surname = ""  # of "Roth, Hanna <address>" without quotation marks
-    for entry in _ENTRY.findall(",".join(map(str, headers.get_all(name, [])[:5])))[: 2 * _MAX_PEOPLE]:
-        person = Person(*_person(surname + entry if "<" in entry else entry, label))
-        surname = "" if "@" in entry or ":" in entry else f"{entry},"
-        if person.address:
-            people.setdefault(person.address, person)
-    return tuple(people.values())[:_MAX_PEOPLE]
-
-
-def _person(header: str, label: str) -> tuple[str, str]:
-    """The name and the address in a header. Words are decoded last, so that a name cannot pose as the address."""
-    try:
-        pairs = utils.getaddresses([header[:1000]], **_LENIENT)
-    except RecursionError:  # nested comments
-        pairs = []
-    in_brackets = re.search(r"<([^<>]*)>[^<>]*$", header) if header.count("<") == 1 else None
-    if in_brackets and len(pairs) != 1:  # a comma or an address in a name without quotation marks
-        pairs = [(header[: in_brackets.start()], in_brackets[1])]
-    for name, address in pairs:
-        decoded = charsets.clean(charsets.decode(address.encode("latin-1", "surrogateescape"))).strip().lower()
-        if _ADDRESS.fullmatch(decoded) and len(decoded) <= MAX_LINE_LENGTH:
-            return charsets.header_text(name, label).strip("\"' ")[:MAX_LINE_LENGTH].strip(), decoded
-    return charsets.header_text(header, label).strip("<> ")[:MAX_LINE_LENGTH].strip(), ""
-
-
 def _author(text: str, files: list[File]) -> Person | None:
     """The sender of a forwarded message, which is the text or an attachment."""
     attached = (mime.read_headers(each.data) for each in files if each.media_type == "message/rfc822")
-    line = re.sub(r"\[mailto:([^\]]*)\]", r"<\1>", re.sub(r" ?<mailto:[^<>]*>", "", quotes.forwarded_author(text)))
-    header = line.encode().decode("ascii", "surrogateescape") or next((each.header("from") for each in attached), "")
-    person = Person(*_person(header, ""))
+    line, header = quotes.forwarded_author(text), next((each.header("from") for each in attached), "")
+    person = people.in_text(line) if line else people.first_in(header, "")
     return person if person.address else None
 
 
@@ -205,20 +206,26 @@ def _with_content(mail: Mail) -> Mail:
     )
     whole = body if len(mail.subject) <= MAX_LINE_LENGTH else f"{mail.subject}\n\n{body}".rstrip()
     text, quoted = quotes.split(whole, mail.subject, has_references=bool(mail.references), to=mail.to + mail.cc)
-    files, is_too_large = content.files, sum(len(each.data) for each in content.files) > MAX_FILES_SIZE
-    if len(text) > MAX_TEXT_LENGTH or len(quoted) > _MAX_QUOTED_LENGTH:
-        files = [File(_WHOLE_TEXT, "text/plain", whole.encode()[:MAX_FILES_SIZE]), *files]
+    is_too_large = sum(len(each.data) for each in content.files) > MAX_FILES_SIZE
     mail = replace(
-        mail,
+        with_text(mail, text, quoted, content.files, whole),
         subject=_one_line(mail.subject),
-        text=_shortened(text, MAX_TEXT_LENGTH),
-        quoted=_shortened(quoted, _MAX_QUOTED_LENGTH),
-        files=tuple(files),
+        has_html=content.has_html,
+        addresses=_addresses(mail, content),
         notes=tuple(dict.fromkeys(content.notes))[:10],
         finding=finding,
         bounce=bounce,
     )
     return _too_large(mail, len(mail.raw)) if is_too_large else mail
+
+
+def _addresses(mail: Mail, content: Content) -> tuple[str, ...]:
+    """The addresses in the headers and the texts of a message, and in the headers of the messages attached to it."""
+    sources = [mail.raw, *(each.data for each in content.files if each.media_type.startswith("message/"))]
+    headers = (mime.split(each)[0].decode("latin-1") for each in sources)
+    named = [each.address for each in (*mail.to, *mail.cc, *mail.reply_to_all)]  # these need not be ASCII
+    found = mime.addresses_in(" ".join((*headers, content.text, *content.html)))
+    return tuple(dict.fromkeys(named + found))[:_MAX_ADDRESSES]
 
 
 def _shortened(text: str, limit: int) -> str:
@@ -241,4 +248,6 @@ def _too_large(mail: Mail, size: int) -> Mail:
         f"The message has {size / 2**20:.0f} MiB, and its files exceed the limit of {MAX_FILES_SIZE // 2**20} MiB. "
         "The files were not kept. Open the message in the mailbox, or ask the sender for a link."
     )
-    return replace(mail, raw=mail.raw[:HEAD_SIZE], files=(), finding=Finding(Category.TOO_LARGE, reason))
+    return replace(
+        mail, raw=mail.raw[:HEAD_SIZE], files=(), has_html=False, finding=Finding(Category.TOO_LARGE, reason)
+    )

@@ -22,25 +22,27 @@ _REPLY_SUBJECT: Final = re.compile(
     r"(\[[^\]]*\]\s*)?(re?|res|aw|antw|réf|rép|sv|odp|ynt|回复|答复|回覆)\s*(\[\d+\])?[:\uff1a]", re.IGNORECASE
 )
 _PREFIXES: Final = re.compile(r"^(?:\s*(?:\w{1,6}\s?[:\uff1a]|\[[^\]]*\]))+|\[[^\[\]]*\]")
-_FORWARD_LINE: Final = re.compile(
+FORWARD_LINE: Final = re.compile(
     r"[-> ]*+(begin forwarded message|forwarded message|(anfang der )?weitergeleiteten? nachricht"
-    r"|(début du )?message (transféré|réexpédié)|(inicio del )?mensaje reenviado)[-: ]*$",
+    r"|(début du )?message (transféré|réexpédié)|(inicio del )?mensaje reenviado"
+    r"|(inizio )?messaggio inoltrato|(begin )?doorgestuurd bericht|(início da )?mensagem (re)?encaminhada"
+    r"|vidarebefordrat meddelande|videresendt (meddelelse|melding))[-: ]*$",
     re.IGNORECASE,
 )
-_ORIGINAL_LINE: Final = re.compile(
+ORIGINAL_LINE: Final = re.compile(
     r"\*?-{2,}+ ?(original[ -]?(message|nachricht)|ursprüngliche nachricht|message d['\u2019]origine|message original"
     r"|mensaje original) ?-{2,}\*?$",
     re.IGNORECASE,
 )
-_RULER: Final = re.compile(r"[-_=]{5,}$|-{2,}+[^-]{1,40}-{2,}$")
-_FIELD: Final = re.compile(r"\*?([^\W\d][^\d:\uff1a<>@,*]{0,20}+)\*?[:\uff1a](?!//)[*\s]*(.*)")
+RULER: Final = re.compile(r"[-_=]{5,}$|-{2,}+[^-]{1,40}-{2,}$")
+FIELD: Final = re.compile(r"\*?([^\W\d][^\d:\uff1a<>@,*]{0,20}+)\*?[:\uff1a](?!//)[*\s]*(.*)")
 # With these labels, header lines need no further sign.
 _LABELS: Final = (
     {"from", "von", "de"},
     {"sent", "date", "gesendet", "datum", "envoyé", "enviado", "enviado el", "fecha"},
     {"subject", "betreff", "objet", "asunto"},
 )
-_DATE: Final = re.compile(r"(?<!\d)(?:(?:19|20|25)\d\d|\d\d?[./-]\d\d?[./-]\d\d)(?!\d)")
+DATE: Final = re.compile(r"(?<!\d)(?:(?:19|20|25)\d\d|\d\d?[./-]\d\d?[./-]\d\d)(?!\d)")
 _TIME: Final = re.compile(r"(?<![\d.])\d\d?[:.h]\d\d(?!\d|\.\d{4})")
 _WROTE: Final = re.compile(
     r"\b(?:wrote|writes|schrieb|a\sécrit|escribió|escreveu|ha scritto|schreef|geschreven|skrev|kirjoitti|napi?sa[lł]a?"
@@ -84,30 +86,39 @@ def split(text: str, subject: str, *, has_references: bool, to: Collection[tuple
 
     ``has_references``: the message has In-Reply-To or References. ``to``: the names and addresses of its recipients.
     """
+    lines = text.split("\n")
+    start, end = quoted_range(lines, subject, has_references=has_references, to=to)
+    if start == end:
+        return text, ""
+    parts = ("\n".join(part).strip("\n").rstrip() for part in (lines[:start], lines[end:]))
+    return "\n\n".join(part for part in parts if part), "\n".join(lines[start:end]).strip()
+
+
+def quoted_range(
+    lines: list[str], subject: str, *, has_references: bool, to: Collection[tuple[str, str]]
+) -> tuple[int, int]:
+    """The first quoted line and the line after the last one; (0, 0) if all lines are new text."""
     has_prefix = bool(_REPLY_SUBJECT.match(subject))
     if FORWARD_SUBJECT.match(subject) or not (has_references or has_prefix):
-        return text, ""
+        return 0, 0
     addresses = frozenset(_untagged(address) for _, address in to)
     reply = _Reply(_topic(subject), has_prefix, addresses, frozenset(name for name, _ in to if name))
-    lines = text.split("\n")
     marks = [line.replace("\u200e", "").replace("\u200f", "").strip()[:_MAX_MARKER_LENGTH] for line in lines]
     start, end = _unmarked_quote(marks, reply) or _marked_quote(marks, reply) or (0, 0)
     if (
         start == end
-        or any(_FORWARD_LINE.match(line) for line in marks[: start + 2])
+        or any(FORWARD_LINE.match(line) for line in marks[: start + 2])
         or _is_foreign(marks[start:end], reply)
     ):
-        return text, ""
-    parts = ("\n".join(part).strip("\n").rstrip() for part in (lines[:start], lines[end:]))
-    new = "\n\n".join(part for part in parts if part)
-    return (new, "\n".join(lines[start:end]).strip()) if new else (text, "")
+        return 0, 0
+    return (start, end) if any(marks[:start] + marks[end:]) else (0, 0)
 
 
 def forwarded_author(text: str) -> str:
     """The value of the first header line, if the text begins with such lines."""
     lines = [line.strip()[:_MAX_MARKER_LENGTH] for line in text[:5000].split("\n")]
-    values = list(_fields([line for line in lines if line and not _RULER.match(line)]).values())
-    return values[0] if len(values) >= 3 and any(map(_DATE.search, values)) else ""
+    values = list(_fields([line for line in lines if line and not RULER.match(line)]).values())
+    return values[0] if len(values) >= 3 and any(map(DATE.search, values)) else ""
 
 
 def _untagged(address: str) -> str:
@@ -126,7 +137,7 @@ def _fields(lines: list[str]) -> dict[str, str]:
     fields: dict[str, str] = {}
     label = ""
     for line in lines:
-        if (found := _FIELD.match(line)) and found[1].strip().lower() not in fields:
+        if (found := FIELD.match(line)) and found[1].strip().lower() not in fields:
             label = found[1].strip().lower()
             fields[label] = found[2]
         elif label and line and ("@" in line or not 0 < len(fields[label]) < _MIN_WRAPPED_LENGTH):
@@ -138,7 +149,7 @@ def _fields(lines: list[str]) -> dict[str, str]:
 
 def _is_foreign(lines: list[str], reply: _Reply) -> bool:
     """Whether the header lines are those of a message that the recipients have not seen."""
-    head = [bare for line in lines[: 2 * _MAX_HEADER_LINES] if (bare := line.lstrip("> ")) and not _RULER.match(bare)]
+    head = [bare for line in lines[: 2 * _MAX_HEADER_LINES] if (bare := line.lstrip("> ")) and not RULER.match(bare)]
     values = (_fields(head) or _fields(head[1:])).values()
     if len(values) < 3 or not reply.addresses or (reply.has_prefix and reply.topic in map(_topic, values)):
         return False
@@ -155,10 +166,10 @@ def _unmarked_quote(lines: list[str], reply: _Reply) -> tuple[int, int] | None:
             continue
         following, is_ruled = (
             lines[number : number + _MAX_HEADER_LINES],
-            above >= 0 and bool(_RULER.match(lines[above])),
+            above >= 0 and bool(RULER.match(lines[above])),
         )
         if (
-            _ORIGINAL_LINE.match(line)
+            ORIGINAL_LINE.match(line)
             or _are_headers(following, reply, is_ruled=is_ruled)
             or _is_author(following, reply)
         ):
@@ -174,7 +185,7 @@ def _are_headers(lines: list[str], reply: _Reply, *, is_ruled: bool) -> bool:
     """Customers also list their data as "Label: value", so the values must show a message."""
     if not (values := list(_fields(lines).values())):
         return False
-    labels = [found[1].strip().lower() for found in map(_FIELD.match, lines) if found]
+    labels = [found[1].strip().lower() for found in map(FIELD.match, lines) if found]
     if (
         labels[0] in _LABELS[0]
         and all(each.intersection(labels) for each in _LABELS)
@@ -196,7 +207,7 @@ def _are_headers(lines: list[str], reply: _Reply, *, is_ruled: bool) -> bool:
 
 
 def _is_dated(text: str) -> bool:
-    return bool(_DATE.search(text) and _TIME.search(text))
+    return bool(DATE.search(text) and _TIME.search(text))
 
 
 def _is_wrapped(line: str, following: str, reply: _Reply) -> bool:
@@ -239,7 +250,7 @@ def _marked_quote(lines: list[str], reply: _Reply) -> tuple[int, int] | None:
 
 
 def _is_attribution(line: str, reply: _Reply) -> bool:
-    has_date, has_mailbox = bool(_DATE.search(line)), bool(_MAILBOX.search(line))
+    has_date, has_mailbox = bool(DATE.search(line)), bool(_MAILBOX.search(line))
     if not line.endswith(_COLONS):
         return has_date and reply.goes_to(line) and line.endswith((">", "--"))
     has_name = any(name in line for name in reply.names) or reply.goes_to(line)
@@ -260,6 +271,6 @@ def _attribution_above(lines: list[str], first: int, reply: _Reply) -> int:
         if not line or (start < end - 1 and not _is_wrapped(line, lines[start + 1], reply)):
             break
         is_start = start == end - 1 or _MAILBOX.search(line) or _TIME.search(line) or line.endswith(("<", ","))
-        if is_start and _DATE.search(joined) and _is_attribution(joined, reply):
+        if is_start and DATE.search(joined) and _is_attribution(joined, reply):
             return start
     return end - 1 if end and _is_attribution(lines[end - 1], reply) else first

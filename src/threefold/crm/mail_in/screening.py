@@ -21,6 +21,8 @@ _AUTOMATIC_SUBJECT: Final = re.compile(
     re.IGNORECASE,
 )
 _AUTOMATIC_HEADERS: Final = ("x-autoreply", "x-autorespond", "x-autoresponder")
+# The second has the check of the message as it reached a Google group.
+_AUTHENTICATION_HEADERS: Final = ("authentication-results", "x-original-authentication-results")
 _RULE_OWNERS: Final = "x-ms-exchange-inbox-rules-loop"  # each mailbox whose rule passed on or wrote the message
 
 
@@ -94,12 +96,12 @@ def finding_of(message: Part, sender: str, subject: str, bounce: Bounce | None, 
         return _bounce_finding(bounce)
     if _word(message, "x-spam-flag") == "yes" or _word(message, "x-spam") in ("yes", "true"):
         return Finding(Category.SPAM, "The mail server marked the message as spam.")
-    if "dmarc=fail" in message.header("authentication-results").lower():
+    if any("dmarc=fail" in message.header(name).lower() for name in _AUTHENTICATION_HEADERS):
         return Finding(Category.SPAM, "The sender's address may be forged: it failed the mail server's DMARC check.")
     is_forward = bool(author) and not (bounces.DAEMON.match(author) or bounces.POSTMASTER.match(author))
     if sign := _sign_of_program(message, subject, is_passed_on=is_forward or _is_redirected(message, sender)):
         return Finding(Category.AUTOMATIC, f"A program sent this message ({sign}).")
-    if sign := _sign_of_list(message):
+    if sign := sign_of_list(message):
         return Finding(Category.BULK, f"The message was sent to many recipients ({sign}).")
     if not sender:
         return Finding(Category.NO_SENDER, "The message has no valid sender address.")
@@ -145,7 +147,8 @@ def _sign_of_program(message: Part, subject: str, *, is_passed_on: bool) -> str:
     return next((name for name, applies in signs.items() if applies), "")
 
 
-def _sign_of_list(message: Part) -> str:
+def sign_of_list(message: Part) -> str:
+    """The header that marks the message as list mail; empty if there is none."""
     if (precedence := _word(message, "precedence")) in ("bulk", "list", "junk"):
         return f"Precedence: {precedence}"
     return next((name for name in ("List-Id", "List-Unsubscribe") if name in message), "")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable
 from typing import Final
 from uuid import UUID
@@ -12,26 +13,43 @@ from threefold.kernel.errors import NotFound
 
 PAGE_SIZE: Final = 50
 MAX_COUNT: Final = 1000
+NO_TEXT: Final = "(no text)"  # the text of an answer that has none
+_PIECE_SIZE: Final = 2**20
 _SORT: Final = "-filed_at"
 
 _DETAILS: Final = """
     SELECT coalesce(interaction_id, record_id) AS id, sender, sender_name, quoted, warning, mailer, cc,
-           contact_id, coalesce(reply_to, '{}') AS reply_to
+           contact_id, coalesce(reply_to, '{}') AS reply_to, id AS mail_id, raw IS NOT NULL AS has_source,
+           html_digest, forwarded_by
     FROM crm.incoming_mail
     WHERE (interaction_id = ANY(%(ids)s) AND outcome IN ('answer', 'note'))
        OR (record_id = ANY(%(ids)s) AND outcome = 'issue')
 """
 _PAGE: Final = """
     SELECT id, arrived_at, filed_at, outcome, category, reason, sender, sender_name, subject, preview, record_kind,
-           record_id, raw IS NOT NULL AS has_source
+           record_id, raw IS NOT NULL AND outcome IN ('set aside', 'dismissed') AS can_be_filed, list_name,
+           EXISTS (SELECT FROM crm.users u WHERE lower(u.email) = sender AND role <> 'customer' AND active
+                   AND deleted_at IS NULL) AS is_from_employee
     FROM crm.incoming_mail
     WHERE {which} AND (%(at)s::timestamptz IS NULL OR (filed_at, id) {operator} (%(at)s::timestamptz, %(id)s))
     ORDER BY filed_at {direction}, id {direction} LIMIT %(limit)s
 """
+# In pieces, because libpq keeps a buffer of the largest row for as long as the connection lives.
+_SOURCE: Final = """
+    SELECT substring(raw FROM start FOR %(piece)s) AS piece
+    FROM crm.incoming_mail, generate_series(1, octet_length(raw), %(piece)s::integer) start
+    WHERE id = %(id)s ORDER BY start
+"""
+_FORWARDED: Final = "SELECT sender FROM crm.incoming_mail WHERE id = %s AND forwarded_by <> ''"
 _MAILBOX: Final = """
     SELECT *, extract(epoch FROM now() - greatest(checked_at, failed_at))::float8 AS silent_s FROM crm.mailboxes
     ORDER BY coalesce(greatest(checked_at, failed_at), now()) DESC LIMIT 1
 """
+
+
+def digest_of(text: str) -> bytes:
+    """A hash of the words of a text. It shows whether a record still has the text of its message."""
+    return hashlib.sha256(" ".join((text or NO_TEXT).split()).encode()).digest()
 
 
 async def details_of(connection: Connection, ids: Iterable[UUID]) -> dict[UUID, Row]:
@@ -68,9 +86,14 @@ async def mailbox_state(connection: Connection) -> Row | None:
 
 
 async def source_of(connection: Connection, id_: UUID) -> bytes:
-    """The source of a message that was set aside. Raises NotFound."""
-    cursor = await connection.execute("SELECT raw FROM crm.incoming_mail WHERE id = %s", [id_], binary=True)
-    row = await cursor.fetchone()
-    if row is None or row["raw"] is None:
+    """The message as it arrived. Raises NotFound."""
+    rows = await (await connection.execute(_SOURCE, {"id": id_, "piece": _PIECE_SIZE}, binary=True)).fetchall()
+    if not rows:
         raise NotFound("the CRM has no copy of this message", hint="open it in the mailbox")
-    return bytes(row["raw"])
+    return b"".join(row["piece"] for row in rows)
+
+
+async def forwarded_author(connection: Connection, id_: UUID) -> str:
+    """The address of the author, if the source of the message is an employee's forward; otherwise empty."""
+    row = await (await connection.execute(_FORWARDED, [id_])).fetchone()
+    return row["sender"] if row else ""

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
 import compressed_rtf
 
 from threefold.crm.mail_in import charsets, html_text, rtf_text
-from threefold.crm.mail_in.mime import Budget
+from threefold.crm.mail_in.mime import Budget, TooComplex
 
 SIGNATURE: Final = b"\x78\x9f\x3e\x22"
 # Properties of MAPI.
@@ -112,9 +113,20 @@ def _properties(reader: _Reader, budget: Budget) -> Iterator[tuple[int, bytes]]:
 def _read_text(result: Unpacked, message: dict[int, bytes], label: str, budget: Budget) -> None:
     if text := message.get(_TEXT, b"").strip(b"\0\r\n "):
         budget.spend("bytes of text", len(text))
-        result.text = charsets.decode(text, label)
-    elif html := message.get(_HTML):
+        result.text, formatted = charsets.decode(text, label), Unpacked()
+        with suppress(TooComplex):  # the plain text is enough
+            _read_formatted(formatted, message, label, budget)
+        result.text = formatted.text if html_text.STRUCK in formatted.text else result.text
+    else:
+        _read_formatted(result, message, label, budget)
+    result.text = charsets.clean(result.text).strip()
+    result.is_whole &= "\ufffd" not in result.text
+
+
+def _read_formatted(result: Unpacked, message: dict[int, bytes], label: str, budget: Budget) -> None:
+    if html := message.get(_HTML):
         budget.spend("bytes of text", len(html))
+        budget.spend("HTML tags", html.count(b"<"))
         label = _label(message[_HTML_CODE_PAGE]) if _HTML_CODE_PAGE in message else charsets.of_html(html) or label
         result.text = html_text.to_text(charsets.decode(html, label))
     elif packed := message.get(_RTF):
@@ -126,8 +138,6 @@ def _read_text(result: Unpacked, message: dict[int, bytes], label: str, budget: 
         else:
             result.text = rtf_text.to_text(rtf)
             result.is_whole &= b"\\pict" not in rtf
-    result.text = charsets.clean(result.text).strip()
-    result.is_whole &= "\ufffd" not in result.text
 
 
 def _label(code_page: bytes) -> str:

@@ -10,7 +10,10 @@ from threefold.crm.request_context import Connection, Row
 
 
 async def with_details(connection: Connection, actor: Actor, messages: list[Row]) -> list[Row]:
-    """Add to each message its ``files``, the e-mails that were ``sent`` for it, and the ``mail`` it came from."""
+    """Add to each message its ``files``, the e-mails that were ``sent`` for it, and the ``mail`` it came from.
+
+    ``as_html``: the mail has HTML, and the text of the message was not edited since.
+    """
     if not messages:
         return []
     ids = [message["id"] for message in messages]
@@ -18,7 +21,9 @@ async def with_details(connection: Connection, actor: Actor, messages: list[Row]
     sent = await case_mail.sent_for(connection, ids)
     received = await stored.details_of(connection, ids)
     return [
-        message | {"files": files.get(id_, []), "sent": sent.get(id_, []), "mail": received.get(id_)}
+        message
+        | {"files": files.get(id_, []), "sent": sent.get(id_, []), "mail": received.get(id_)}
+        | {"as_html": id_ in received and received[id_]["html_digest"] == stored.digest_of(message["body"])}
         for id_, message in zip(ids, messages, strict=True)
     ]
 

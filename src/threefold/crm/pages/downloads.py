@@ -25,8 +25,12 @@ _SANDBOX: Final = {
     "X-Content-Type-Options": "nosniff",
     "Cache-Control": "no-store",
 }
-# One picture at a time is in memory, however many a page requests.
 _PREVIEW_LOCKS: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Lock]] = WeakKeyDictionary()
+
+
+def picture_lock() -> asyncio.Lock:
+    """The lock that keeps one picture at a time in memory, however many a page requests."""
+    return _PREVIEW_LOCKS.setdefault(asyncio.get_running_loop(), asyncio.Lock())
 
 
 @router.get("/files/{attachment}")
@@ -41,7 +45,7 @@ async def download(ctx: CurrentContext, attachment: str) -> Response:
 async def preview(ctx: CurrentContext, attachment: str, size: str = "") -> Response:
     async with ctx.read() as connection:
         row = await attachments.find(connection, ctx.actor, id_in_path(attachment))
-    async with _PREVIEW_LOCKS.setdefault(asyncio.get_running_loop(), asyncio.Lock()):
+    async with picture_lock():
         async with ctx.read() as connection:
             data = await attachments.content(connection, row)
         picture = await asyncio.to_thread(previews.preview, data, previews.LARGE if size == "large" else previews.SMALL)

@@ -1,22 +1,29 @@
-"""The page Incoming mail: the state of the mailbox, what became of each message, and the senders to be confirmed."""
+"""The page Incoming mail: the state of the mailbox, what became of each message, new senders and accepted lists.
+
+It also serves the source and the HTML of a received message, to employees only.
+"""
 
 from __future__ import annotations
 
+import asyncio
 from typing import Final
 
 from fastapi import APIRouter, Request, Response
 
-from threefold.crm.mail_in import senders, set_aside, stored
+from threefold.crm.mail_in import accepted_lists, html_view, senders, set_aside, stored
 from threefold.crm.mail_in.filing import Outcome
 from threefold.crm.mail_in.mailbox import REPORT_INTERVAL_S
+from threefold.crm.pages.downloads import picture_lock
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
 from threefold.crm.pages.staff import form_of, id_of, require_staff, text_fields, with_message
 from threefold.crm.request_context import CurrentContext, Reply, Row, Tx, no_content
+from threefold.kernel.words import plural
 
 router = APIRouter(include_in_schema=False)
 
-_TABS: Final = ("all", "set-aside", "senders")
+_TABS: Final = ("all", "set-aside", "senders", "lists")
 _MAX_SENDERS: Final = 100
+_NO_HTML: Final = "<!doctype html><title>E-mail</title><p>The HTML of this e-mail cannot be shown."
 _SOURCE_HEADERS: Final = {
     "Content-Disposition": 'attachment; filename="message.eml"',
     "Content-Security-Policy": "sandbox; default-src 'none'",
@@ -51,6 +58,7 @@ async def incoming(
             "set_aside": await stored.count_set_aside(connection),
             "max_count": stored.MAX_COUNT,
             "senders": await senders.unconfirmed(connection, _MAX_SENDERS),
+            "lists": await accepted_lists.all_of(connection),
         }
     return render(request, "employee/incoming_mail.html", context)
 
@@ -65,13 +73,53 @@ async def source(ctx: CurrentContext, message: str) -> Response:
     return Response(raw, headers=_SOURCE_HEADERS, media_type="application/octet-stream")
 
 
-@router.post("/mail/incoming/{message}/file")
-async def file_anyway(ctx: CurrentContext, message: str) -> Response:
+@router.get("/mail/incoming/{message}/html")
+async def html(ctx: CurrentContext, message: str) -> Response:
+    """The document for the frame of a message. The edge adds the policy of framed responses (edge/headers.py)."""
+    require_staff(ctx.actor)
+    id_ = id_of(message)
+    async with picture_lock():
+        async with ctx.read() as connection:
+            raw, author = await stored.source_of(connection, id_), await stored.forwarded_author(connection, id_)
+        document = await asyncio.to_thread(html_view.document_of, raw, forwarded_from=author)
+    return Response(document or _NO_HTML, headers={"X-Frame-Options": "SAMEORIGIN"}, media_type="text/html")
+
+
+@router.post("/mail/incoming/{message}/accept-list")
+async def accept_list(ctx: CurrentContext, message: str) -> Response:
     require_staff(ctx.actor)
     id_ = id_of(message)
 
     async def work(tx: Tx) -> Reply:
-        filed = await set_aside.file_anyway(tx, id_)
+        done = await set_aside.accept_list(tx, id_)
+        left = f" Still set aside: {done.left}." if done.left else ""
+        return redirect_reply(
+            "/mail/incoming?show=set-aside", f"List accepted, and {plural(done.filed, 'message')} filed.{left}"
+        )
+
+    return to_response(await ctx.write(work))
+
+
+@router.post("/mail/incoming/lists/remove")
+async def remove_list(request: Request, ctx: CurrentContext) -> Response:
+    require_staff(ctx.actor)
+    name = text_fields(await form_of(request)).get("name", "")
+
+    async def work(tx: Tx) -> Reply:
+        await accepted_lists.remove(tx, name)
+        return redirect_reply("/mail/incoming?show=lists", "Removed. The list's mail is set aside again.")
+
+    return to_response(await ctx.write(work))
+
+
+@router.post("/mail/incoming/{message}/file")
+async def file_anyway(request: Request, ctx: CurrentContext, message: str) -> Response:
+    """``customer``: the customer's address, for an employee's message."""
+    require_staff(ctx.actor)
+    id_, customer = id_of(message), text_fields(await form_of(request)).get("customer", "")
+
+    async def work(tx: Tx) -> Reply:
+        filed = await set_aside.file_anyway(tx, id_, customer)
         text = "Filed as an issue." if filed.outcome is Outcome.ISSUE else "Added to the issue."
         return redirect_reply(f"/records/{filed.record_kind}/{filed.record_id}", text)
 

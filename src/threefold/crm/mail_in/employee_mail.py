@@ -1,0 +1,53 @@
+"""Finds the customer of an employee's message that belongs to no case: the author of the message that it forwards."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from typing import Final
+
+from threefold.crm.mail_in import bounces, forwards, lists, people, quotes, screening, senders
+from threefold.crm.mail_in.parser import Mail
+from threefold.crm.mail_in.screening import Category, Finding
+from threefold.crm.model.errors import Invalid
+from threefold.crm.request_context import Tx
+
+_NO_FORWARD: Final = Finding(Category.EMPLOYEE, "An employee sent this message, and it belongs to no issue.")
+_UNCLEAR: Final = Finding(
+    Category.EMPLOYEE, "An employee forwarded this message, and it is unclear who the customer is."
+)
+
+
+async def as_original(tx: Tx, mail: Mail, own_addresses: Collection[str]) -> Mail | Finding:
+    """The customer's message within the employee's, or why the employee's message is set aside."""
+    found = await asyncio.to_thread(forwards.originals, mail)
+    domains = {lists.domain_of(each) for each in (mail.sender, *own_addresses)}
+    for original in found:
+        if not await _can_be_customer(tx, original.sender, own_addresses):
+            continue
+        # An unknown address of the company's domain can be a colleague's.
+        if lists.domain_of(original.sender) not in domains or await senders.contacts_of(tx, original.sender):
+            return original
+    return _UNCLEAR if found or quotes.FORWARD_SUBJECT.match(mail.subject) else _NO_FORWARD
+
+
+async def for_customer(tx: Tx, mail: Mail, address: str, own_addresses: Collection[str]) -> Mail:
+    """The message for the customer that an employee has entered; without one, its original. Raises Invalid."""
+    if not address.strip() and isinstance(original := await as_original(tx, mail, own_addresses), Mail):
+        return original
+    customer = people.in_text(address)
+    if not customer.address:
+        problem = "is invalid" if address.strip() else "is required"
+        raise Invalid(
+            f"the customer's address {problem}", {"customer": problem}, hint="enter the address that gets the answers"
+        )
+    found = await asyncio.to_thread(forwards.originals, mail)
+    same = (each for each in found if each.sender == customer.address)
+    return next(same, None) or forwards.without_original(mail, customer, found[0].subject if found else "")
+
+
+async def _can_be_customer(tx: Tx, address: str, own_addresses: Collection[str]) -> bool:
+    is_program = screening.is_no_reply(address) or bounces.DAEMON.match(address)
+    if not address or is_program or screening.is_own_address(address, own_addresses):
+        return False
+    return not await senders.employee_name(tx.connection, address)
