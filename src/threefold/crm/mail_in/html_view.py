@@ -1,7 +1,7 @@
 """Makes the HTML of a stored message into a document for a sandboxed frame. Pure.
 
 nh3 decides which tags, attributes and addresses remain. It gets well-nested tags within limits, because an HTML5 parser
-needs quadratic time for deep or unclosed ones. Pictures are encoded anew and embedded, so the document loads nothing.
+needs quadratic time for deep or unclosed ones. Pictures are re-encoded and embedded, so the document loads nothing.
 The document is made for each request and stored nowhere: a newer nh3 also cleans older messages.
 """
 
@@ -48,7 +48,7 @@ _PROPERTY: Final = re.compile(
     r"(background|border|font|list-style|margin|padding|text-decoration)(-[a-z-]+)?|(m(ax|in)-)?(width|height)"
     r"|color|direction|display|float|clear|line-height|table-layout|text-(align|transform)|vertical-align|white-space"
 )
-# No escapes, no functions except colours, and no lengths that depend on the frame, whose height follows its content.
+# No escapes, no functions except colours, and no lengths relative to the frame: its height follows its content.
 _VALUE: Final = re.compile(r"(?>(?:rgb|hsl)a?\([\d\s.,%/]*+\)|\"[\w\s.-]*+\"|'[\w\s.-]*+'|[\w\s#%.,/!+-])++")
 _VIEWPORT_LENGTH: Final = re.compile(r"\d[sld]?v(h|b|min|max)\b", re.IGNORECASE)
 _LINK: Final = re.compile(r"(https?|mailto|tel):", re.IGNORECASE)

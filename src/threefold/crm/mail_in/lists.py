@@ -33,7 +33,7 @@ class MailingList:
     """The list of one message.
 
     ``id``: its List-Id. ``address``: to which its members write. Each can be empty.
-    ``author``: who wrote the message, if the list has put its own address into From.
+    ``author``: the original sender, if the list has put its own address into From.
     ``is_newsletter``: the message had signs of mass mail before it reached the list.
     ``is_bulk``: it has signs of mass mail that the list itself may have added.
     ``is_doubtful``: the only sign of a list is List-Unsubscribe, which relay services also add to a person's mail.
