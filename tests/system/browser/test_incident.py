@@ -115,7 +115,7 @@ async def answer_with_scripts(emil: Person) -> None:
     asked = []
     page.once("dialog", lambda dialog: (asked.append(dialog.message), dialog.dismiss())[1])
     await emil.press("Save call")
-    assert asked == ["The text still has the gap [first name]. Go on anyway?"]
+    assert asked == ["The text still has the gaps [first name], [issue]. Go on anyway?"]
     await expect(page.get_by_label("What the caller said")).to_be_focused()
     await page.get_by_label("What the caller said").clear()
     await page.get_by_label("Who is calling?").fill("Anna")

@@ -15,12 +15,14 @@ from uuid import UUID
 
 from psycopg import sql
 
+from threefold.crm.clocks import case_states
 from threefold.crm.model.actor import Actor
 from threefold.crm.model.list_query import Filter, ListQuery
 from threefold.crm.model.record_types import CASES, COMMON_FIELDS, LINKABLE, RECORD_TYPES, FieldType, RecordType
 from threefold.crm.records import service as records
 from threefold.crm.request_context import Connection, Row
 from threefold.crm.sql.repository import flat, table
+from threefold.kernel.errors import NotFound
 
 Titles = dict[UUID, str]
 
@@ -51,6 +53,16 @@ class RelatedRecords:
     kind: RecordType
     column: str
     rows: Sequence[Row]
+    more: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Customer:
+    """The customer of a case. ``others``: further open cases, each with its type. ``more``: that list is cut."""
+
+    contact: Row
+    erased: bool
+    others: Sequence[tuple[str, Row]]
     more: bool
 
 
@@ -149,6 +161,31 @@ async def related_records(
         RelatedRecords(RECORD_TYPES[name], column, each.rows, each.next is not None)
         for (name, column), each in zip(wanted, found, strict=True)
     ]
+
+
+async def contact_of(connection: Connection, actor: Actor, case: Row) -> Row | None:
+    """The contact of a case, also from the recycle bin. None if it does not exist."""
+    try:
+        return await records.get(connection, actor, RECORD_TYPES["contacts"], case["contact_id"], deleted=True)
+    except NotFound:
+        return None
+
+
+async def customer_of(connection: Connection, actor: Actor, case: Row, limit: int = 3) -> Customer | None:
+    """The customer of a case, with the other open cases that changed last."""
+    contact = await contact_of(connection, actor, case)
+    if contact is None:
+        return None
+    erasure = await connection.execute("SELECT FROM crm.erasures WHERE contact_id = %s", [contact["id"]])
+    several = []
+    for name in CASES:
+        is_open = Filter("status", "in", (*case_states.running(name), case_states.WAITING))
+        filters = (Filter("contact_id", "eq", contact["id"]), Filter("id", "ne", case["id"]), is_open)
+        several.append((RECORD_TYPES[name], ListQuery(filters, "-updated_at", None, limit + 1)))
+    found = await records.pages(connection, actor, several)
+    others = [(name, row) for name, page in zip(CASES, found, strict=True) for row in page.rows]
+    others.sort(key=lambda other: other[1]["updated_at"], reverse=True)
+    return Customer(contact, erasure.rowcount > 0, others[:limit], len(others) > limit)
 
 
 def other_end(kind: RecordType) -> str:

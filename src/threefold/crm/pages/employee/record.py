@@ -37,13 +37,14 @@ _PART_DATA: Final[Mapping[str, frozenset[str]]] = {
     "record-facts": frozenset(),
     "record-talk": frozenset({"talk", "answer"}),
     "record-words": frozenset({"talk"}),
+    "record-customer": frozenset({"customer"}),
     "record-work": frozenset({"people"}),
     "record-around": frozenset({"around"}),
     "record-tags": frozenset({"tags"}),
     "record-files": frozenset({"files"}),
     "record-timeline": frozenset({"timeline"}),
 }
-_ALL_DATA: Final = frozenset({"clocks", "talk", "answer", "people", "around", "tags", "files", "timeline"})
+_ALL_DATA: Final = frozenset[str]().union(*_PART_DATA.values())
 
 
 @router.get("/records/{kind}/{record}")
@@ -81,7 +82,7 @@ async def record_response(
     return render(request, "employee/record.html", context | more, status=status, block=block)
 
 
-async def context_of(  # noqa: C901 - one branch for each part of the page
+async def context_of(  # noqa: C901, PLR0912 - one branch for each part of the page
     connection: Connection, ctx: RequestContext, kind: RecordType, row: Row, want: Iterable[str], before: int | None
 ) -> dict[str, Any]:
     context: dict[str, Any] = {
@@ -111,6 +112,10 @@ async def context_of(  # noqa: C901 - one branch for each part of the page
             "saved_replies": await saved_replies.names(connection),
             "signature": await saved_replies.signature_of(connection, ctx.actor.user),
         }
+    if "customer" in want and kind.name in CASES:
+        context["customer"] = customer = await related.customer_of(connection, ctx.actor, row)
+        if customer and customer.contact["account_id"]:
+            wanted.setdefault("accounts", set()).add(customer.contact["account_id"])
     if "people" in want and kind.name in CASES:
         context |= {
             "people": await related.staff(connection),

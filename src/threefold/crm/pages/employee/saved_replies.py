@@ -12,7 +12,7 @@ from threefold.crm.model.errors import Invalid
 from threefold.crm.pages import forms
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
 from threefold.crm.pages.staff import case_of, id_of, require_staff, version_of
-from threefold.crm.readiness.outreach.texts import first_name
+from threefold.crm.readiness import gaps
 from threefold.crm.readiness.plan import placeholders
 from threefold.crm.records import related
 from threefold.crm.records import service as records
@@ -81,19 +81,20 @@ async def delete(request: Request, ctx: CurrentContext, reply: str) -> Response:
 
 @router.get("/records/{kind}/{record}/replies/{reply}")
 async def filled(ctx: CurrentContext, kind: str, record: str, reply: str) -> Response:
+    """The text of a saved reply for one case, with a gap for each missing value."""
     require_staff(ctx.actor)
     async with ctx.read() as connection:
         case = await records.get(connection, ctx.actor, case_of(kind), id_of(record))
-        titles = await related.titles_in(connection, case_of(kind), [case])
+        contact = await related.contact_of(connection, ctx.actor, case) or {}
+        account = case["account_id"] or contact.get("account_id")
+        titles = await related.titles_in(connection, case_of(kind), [case | {"account_id": account}])
         text = (await saved_replies.get(connection, id_of(reply)))["body"]
-    name = titles.get(case["contact_id"], "")
     values = {
-        "name": name,
-        "first_name": first_name(name),
-        "company": titles.get(case["account_id"]),
+        **gaps.names_of(contact),
+        "company": titles.get(account) if account else None,
         "product": titles.get(case["product_id"]),
         "issue": case["subject"],
         "number": f"#{case['number']}",
         "my_name": ctx.actor.public_name,
     }
-    return PlainTextResponse(placeholders.fill(text, values), headers={"Cache-Control": "no-store"})
+    return PlainTextResponse(gaps.fill(text, values), headers={"Cache-Control": "no-store"})

@@ -1,11 +1,11 @@
 // The approved scripts of the open incidents, beside an issue and in the form for calls. Without an open incident the
 // page requests nothing. data-scripts: the query of the request. data-into: the id of the field that takes a script.
+// It needs gaps.js.
 (() => {
   "use strict";
   const region = document.querySelector("[data-scripts]");
   if (!region) return;
   const field = () => document.getElementById(region.dataset.into);
-  const GAP = /\[(name|first name|company|product|issue|incident|next update)\]/;
   const query = new URLSearchParams(region.dataset.scripts);
   let open = Boolean(document.querySelector("[data-incidents] a"));
   let incidents = null; // as the live stream last sent them
@@ -58,22 +58,7 @@
     if (!text || !input) return;
     input.value = (input.value.trim() ? `${input.value.trimEnd()}\n\n` : "") + text;
     input.dispatchEvent(new Event("input", { bubbles: true }));
-    selectGap(input);
-  });
-
-  const selectGap = (input) => {
-    const gap = GAP.exec(input.value);
-    input.focus();
-    if (gap) input.setSelectionRange(gap.index, gap.index + gap[0].length);
-  };
-
-  // On the body: after the checks that capture the event, and before outbox-forms.js sends the form.
-  document.body.addEventListener("submit", (event) => {
-    const gap = shown && event.target === field()?.form && GAP.exec(field().value);
-    if (!gap || confirm(`The text still has the gap ${gap[0]}. Go on anyway?`)) return;
-    event.preventDefault();
-    event.stopPropagation();
-    selectGap(field());
+    self.threefold.selectGap(input);
   });
 
   query.set("zone", Intl.DateTimeFormat().resolvedOptions().timeZone || "");

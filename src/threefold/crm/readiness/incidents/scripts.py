@@ -10,15 +10,16 @@ from uuid import UUID
 
 from psycopg import sql
 
+from threefold.crm.readiness import gaps
 from threefold.crm.readiness.incidents import incidents
-from threefold.crm.readiness.outreach.texts import first_name, time_text
-from threefold.crm.readiness.plan.placeholders import PLACEHOLDERS, fill
+from threefold.crm.readiness.outreach.texts import time_text
+from threefold.crm.readiness.plan.placeholders import PLACEHOLDERS
 from threefold.crm.readiness.plan.scripts import approved_scripts
 from threefold.crm.request_context import Connection, Row
 
 _MAX_INCIDENTS: Final = 5
 _CONTACT: Final = """
-    SELECT c.full_name, c.phone, c.email, c.language, a.name AS company
+    SELECT c.full_name, c.phone, c.language, a.name AS company
     FROM crm.contacts c LEFT JOIN crm.accounts a ON a.id = c.account_id AND a.deleted_at IS NULL
     WHERE c.id = %s AND c.deleted_at IS NULL"""
 _CASE: Final = sql.SQL("""
@@ -52,7 +53,7 @@ async def for_customer(connection: Connection, customer: Row, channel: str, now:
     for incident in await incidents.listed(connection, _MAX_INCIDENTS, only_open=True):
         values = _values(incident, customer, now)
         scripts = in_language(await approved_scripts(connection, incident["scenario"], channel), language)
-        filled = [script | {"text": fill(script["body"], values)} for script in scripts]
+        filled = [script | {"text": gaps.fill(script["body"], values)} for script in scripts]
         found.append(IncidentScripts(incident, language, filled))
     return found
 
@@ -73,15 +74,11 @@ def in_language(scripts: Sequence[Row], language: str) -> list[Row]:
     return sorted((each for each in scripts if not language or rank(each) == best[each["channel"]]), key=rank)
 
 
-def _values(incident: Row, customer: Row, now: datetime) -> dict[str, str]:
-    name = customer.get("full_name", "")
-    if name in (customer.get("phone"), customer.get("email")):  # a caller who gave no name
-        name = ""
+def _values(incident: Row, customer: Row, now: datetime) -> dict[str, str | None]:
     promised: datetime | None = incident["next_update_at"]
     known = customer | {
-        "name": name,
-        "first_name": first_name(name),
+        **gaps.names_of(customer),
         "incident": incident["title"],
         "next_update": time_text(promised, now.tzinfo or UTC) if promised and promised > now else "",
     }
-    return {key: known.get(key) or f"[{key.replace('_', ' ')}]" for key in PLACEHOLDERS}
+    return {key: known.get(key) for key in PLACEHOLDERS}

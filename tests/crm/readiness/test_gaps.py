@@ -1,0 +1,39 @@
+"""A missing value leaves a gap that the answer form knows."""
+
+from __future__ import annotations
+
+import pytest
+
+from threefold.crm.erasing import erasure
+from threefold.crm.mail_in import senders
+from threefold.crm.pages.employee import saved_replies
+from threefold.crm.pages.rendering import STATIC
+from threefold.crm.readiness import gaps
+from threefold.crm.readiness.plan.placeholders import PLACEHOLDERS
+
+
+def test_empty_and_unknown_placeholders_become_gaps() -> None:
+    values = {"first_name": "", "company": None, "product": " ", "name": "{company}"}
+    assert gaps.fill("{first_name} {company} {product} {name} {firstname} {{name}}", values) == (
+        "[first name] [company] [product] {company} [unknown field: firstname] [unknown field: name]"
+    )
+
+
+@pytest.mark.parametrize(
+    ("name", "greeting"),
+    [
+        *((name, f"Maria: {name}") for name in ("Maria Keller", "Dr. Maria Keller", "Keller, Maria", "Maria")),
+        *((name, f"[first name]: {name}") for name in ("Frau Dr. Keller", "M. Keller", "Keller, M")),
+        *(
+            (name, "[first name]: [name]")
+            for name in ("m@example.com", "+49 30 123456", erasure.NAME, senders._UNKNOWN)
+        ),
+    ],
+)
+def test_a_greeting_uses_only_a_real_name(name: str, greeting: str) -> None:
+    assert gaps.fill("{first_name}: {name}", gaps.names_of({"full_name": name})) == greeting
+
+
+def test_the_form_knows_every_placeholder() -> None:
+    known = (STATIC / "gaps.js").read_text().split('NAMES = "')[1].split('"')[0].split("|")
+    assert set(known) == {*PLACEHOLDERS, *saved_replies._PLACEHOLDERS}
