@@ -13,7 +13,7 @@ from threefold.crm.model.record_types import QUERY_STATES, REQUEST_STATES
 from threefold.crm.model.serving_site import ServingSite
 from threefold.crm.model.written_numbers import read_amount
 from threefold.crm.pages import formatting
-from threefold.crm.pages.navigation import menu_groups
+from threefold.crm.pages.navigation import menu_of
 from threefold.crm.pages.next_steps import next_step
 
 NOW = datetime(2026, 11, 24, 12, tzinfo=UTC)
@@ -93,7 +93,7 @@ def test_the_banner_appears_only_with_old_data_or_without_writes() -> None:
 
 def test_each_role_has_its_own_menu_with_the_current_page_marked() -> None:
     def hrefs(role: Role, path: str = "/") -> dict[str, bool]:
-        return {place.href: place.current for _, places in menu_groups(Actor(role), path) for place in places}
+        return {place.href: place.current for place in menu_of(Actor(role), path).items}
 
     assert "/queue" not in hrefs(Role.CUSTOMER)
     assert "/admin/people" not in hrefs(Role.EMPLOYEE)

@@ -16,7 +16,7 @@ from tests.support.crm.database import crm, customer
 from tests.support.crm.statements import World, world
 from threefold.crm.edge.app import edge_migrations
 from threefold.crm.model.actor import Actor, Role
-from threefold.crm.pages.navigation import menu_groups
+from threefold.crm.pages.navigation import menu_of
 from threefold.crm.pages.rendering import ENVIRONMENT
 from threefold.crm.sql.migrate import crm_set, migrate
 
@@ -83,7 +83,7 @@ async def test_pages_say_issue_and_show_the_number() -> None:
                 assert other_words(text, path) == []
                 return text
 
-            menu = [item.href for _, items in menu_groups(ADA, "/") for item in items if item.href not in NEED_EDGE]
+            menu = [item.href for item in menu_of(ADA, "/").items if item.href not in NEED_EDGE]
             for path in (
                 *menu,
                 f"/numbers?week={issues['queries']['created_at'].date()}",

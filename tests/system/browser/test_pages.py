@@ -11,15 +11,18 @@ from typing import Any
 import psycopg
 import pytest
 import pytest_asyncio
-from playwright.async_api import Browser, ViewportSize, expect
+from playwright.async_api import Browser, Dialog, ViewportSize, expect
 
 from tests.support.browser.internals import INTERNALS, expect_no_internals
 from tests.support.browser.world import CrmServer, Person
+from tests.support.crm.set_aside import SET_ASIDE_SQL
 from tests.support.waiting import pass_midnight
+from threefold.crm.cases import saved_replies
+from threefold.crm.mail_in import filing
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.records import service as records
-from threefold.crm.request_context import Row
+from threefold.crm.request_context import Change, Row
 from threefold.crm.sample.company import ADMINISTRATOR, load_company
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -117,13 +120,72 @@ async def test_tables_fit_with_long_texts(company: Company) -> None:
         await company.ada.check_layout("long" + path.partition("?")[0].replace("/", "-"))
 
 
-async def test_the_administrators_menu_shows_the_current_entry(company: Company) -> None:
-    page = company.ada.page
+async def test_the_menu_has_a_dozen_entries_and_counts_set_aside_mail(crm: CrmServer, company: Company) -> None:
+    page, menu = company.ada.page, company.ada.page.get_by_role("navigation", name="Main")
     await page.set_viewport_size(WIDE)
-    for path in ("/admin/read-only", "/admin", "/queue"):
-        await page.goto(path)
-        await expect(page.locator("#side [aria-current]")).to_be_in_viewport(ratio=1)
-        await page.locator("#side [aria-current]").click(trial=True)
+    for path, entries in (("/admin/read-only", 13), ("/queue", 12)):
+        await company.ada.open_live(path)
+        await expect(menu.get_by_role("link")).to_have_count(entries)
+        await expect(menu.locator("[aria-current]:visible")).to_be_in_viewport(ratio=1)
+    await menu.locator("summary").press("Enter")
+    await expect(menu.get_by_role("link")).to_have_count(29)
+
+    await expect(page.locator("[data-set-aside]")).to_have_attribute("data-set-aside", "0")
+    await expect(menu.get_by_role("link", name="Incoming mail", exact=True)).to_be_visible()
+    async with crm.database() as database, database.write(SYSTEM) as tx:
+        mail = await (await tx.connection.execute(SET_ASIDE_SQL)).fetchone()
+        tx.changed.add(Change(filing.LIVE_KIND, mail["id"]))
+    await expect(menu.get_by_role("link", name="Incoming mail 1 e-mail to review")).to_be_visible()
+    await expect(page.get_by_role("link", name="1 e-mail was set aside")).to_be_visible()
+    await page.set_viewport_size(NARROW)
+    await expect(page.get_by_role("button", name="Menu 1 e-mail to review")).to_be_in_viewport()
+
+
+async def test_an_answer_with_gaps_and_its_customer(crm: CrmServer, company: Company) -> None:
+    ada, page = company.ada, company.ada.page
+    address = "maximiliane.oberhauser@stadtwerke-ulm.example"
+    contact = await crm.create("contacts", full_name="Frau Oberhauser", email=address)
+    text = "Frage zur Auftragsbestätigung von m.oberhauser@ulm.example an +49 731 1234 5678"
+    case = await crm.create("queries", subject=text, body=text, contact_id=contact["id"])
+    async with crm.database() as database, database.write(SYSTEM) as tx:
+        await saved_replies.save(tx, {"name": "Spares", "body": "Hello {first_name}, for {company} and {product}."})
+    await page.goto(f"/records/queries?contact_id={contact['id']}")
+    await ada.check_layout("issues-of-a-customer")
+    await page.set_viewport_size(WIDE)
+    await ada.open_live(f"/records/queries/{case['id']}")
+    card, body = page.locator("#record-customer"), page.locator("#answer-body")
+    async with crm.database() as database, database.write(SYSTEM) as tx:
+        await records.update(tx, RECORD_TYPES["contacts"], contact["id"], {"phone": "0731 123456"}, None)
+    await expect(card.get_by_role("link", name="0731 123456")).to_be_in_viewport(ratio=1)
+    await ada.check_layout("issue-with-customer")
+    await ada.check_accessibility()
+    await page.set_viewport_size(NARROW)
+    await card.get_by_role("link", name=address).select_text()
+    assert await page.evaluate("String(getSelection())") == address
+
+    asked: list[str] = []
+    warning = "The text still has the gaps [first name], [company], [product]. Go on anyway?"
+
+    async def answer(dialog: Dialog) -> None:
+        asked.append(dialog.message)
+        await (dialog.accept() if len(asked) > 1 else dialog.dismiss())
+
+    page.on("dialog", answer)
+    await ada.press("Insert reply")
+    await expect(body).to_have_value("Hello [first name], for [company] and [product].")
+    await page.reload()
+    await expect(page.get_by_text("Your draft was restored.")).to_be_visible()
+    await body.press("Control+Enter")
+    await page.keyboard.type("Maxi")
+    await page.get_by_role("button", name="Send", exact=True).click()
+    await expect(page.locator("#record-words")).to_contain_text("Hello Maxi, for [company] and [product].")
+    await expect(body).to_have_value("")
+    code = 'Send {"name": [1]} to /users/{name}, or print(f"Hi {name}") {ok}'
+    await body.fill(code)
+    await body.press("Control+Enter")
+    await expect(page.locator("#record-words")).to_contain_text(code)
+    page.remove_listener("dialog", answer)
+    assert asked == [warning, warning.replace("[first name], ", "")]
 
 
 @pytest.mark.parametrize("kind", ["queries", "contacts"])
@@ -137,9 +199,10 @@ async def test_the_conversation_comes_first(company: Company, kind: str) -> None
             await page.locator(name).evaluate("part => part.getBoundingClientRect()")
             for name in ("#record-talk", "aside", "#record-timeline")
         ]
+        first = await page.locator("#record-customer, aside").first.bounding_box()
         if size is WIDE:
             assert cards["x"] >= talk["x"] + talk["width"]
-            assert abs(cards["y"] - talk["y"]) < 30
+            assert abs(first["y"] - talk["y"]) < 30
         else:
             assert talk["y"] + talk["height"] <= cards["y"] < history["y"]
 

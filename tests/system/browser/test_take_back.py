@@ -72,6 +72,7 @@ async def test_an_administrator_undoes_a_mass_update_which_is_audited(running: R
     transaction = await commit(running.home.crm_conninfo(), "UPDATE crm.contacts SET phone = '<b>0</b>'")
     as_ada = "SELECT set_config('crm.user', id::text, true) FROM crm.users WHERE role = 'administrator'"
     by_ada = await commit(running.home.crm_conninfo(), f"{as_ada}; UPDATE crm.accounts SET city = 'Bath'")
+    await page.locator("#side").get_by_text("More").click()
     await page.get_by_role("link", name="Take back", exact=True).click()
     await ada.sees_heading("the newest first")
     await ada.check_layout("take-back-changes")
@@ -145,5 +146,5 @@ async def test_only_administrators_have_access_and_see_how_to_set_it_up(crm: Crm
     for invitation, status in ((await crm.invite_employee(), 403), (await crm.invite_customer(), 404)):
         async with crm.person(browser, invitation) as other:
             await other.join()
-            await expect(other.page.get_by_role("link", name="Take back")).to_have_count(0)
+            await expect(other.page.get_by_role("link", name="Take back", include_hidden=True)).to_have_count(0)
             assert set(await other.page.evaluate(statuses, requests)) == {status}

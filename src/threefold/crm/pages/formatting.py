@@ -44,6 +44,11 @@ def amount(cents: int | None) -> str:
     return f"{sign}{abs(cents) // 100}.{abs(cents) % 100:02d}"
 
 
+def capped(count: int, limit: int) -> str:
+    """The text of a count that stops at ``limit``: ``99+`` for 100 of 100."""
+    return str(count) if count < limit else f"{limit - 1}+"
+
+
 def instant(at: datetime | date | str | None) -> str:
     """ISO 8601 in UTC, for attributes that scripts read."""
     if at is None:

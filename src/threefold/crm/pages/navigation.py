@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from threefold.crm.model.actor import Actor, Role
@@ -25,6 +26,25 @@ class MenuItem:
         return replace(self, current=path == self.href or under)
 
 
+Groups = Sequence[tuple[str, Sequence[MenuItem]]]  # each with its title
+
+
+@dataclass(frozen=True, slots=True)
+class Menu:
+    """The entries that are always visible (``main``), and those under the entry More."""
+
+    main: Groups
+    more: Groups
+
+    @property
+    def items(self) -> list[MenuItem]:
+        return [item for _, items in (*self.main, *self.more) for item in items]
+
+    @property
+    def current_in_more(self) -> MenuItem | None:
+        return next((item for _, items in self.more for item in items if item.current), None)
+
+
 _CUSTOMER = (
     MenuItem("My issues", "/", "home"),
     MenuItem("Report", "/report", "plus"),
@@ -36,6 +56,7 @@ _EMPLOYEE = (
         "",
         (
             MenuItem("Queue", "/queue", "inbox"),
+            MenuItem("Incoming mail", "/mail/incoming", "mail"),
             MenuItem("Take a call", "/call", "call"),
             MenuItem("Board", "/board", "board"),
             MenuItem("Tasks", "/records/tasks", "task"),
@@ -48,16 +69,16 @@ _EMPLOYEE = (
             MenuItem("Contacts", "/records/contacts", "people"),
             MenuItem("Accounts", "/records/accounts", "building"),
             MenuItem("Issues", "/records/queries", "question"),
-            MenuItem("Deals", "/records/deals", "deal"),
-            MenuItem("Products", "/records/products", "box"),
+            MenuItem("Import", "/import", "import"),
         ),
     ),
     ("Disaster", (MenuItem("Plan", "/plan", "shield"), MenuItem("Incidents", "/incidents", "alert"))),
+)
+_EMPLOYEE_MORE = (
+    ("Sales", (MenuItem("Deals", "/records/deals", "deal"), MenuItem("Products", "/records/products", "box"))),
     (
         "Tools",
         (
-            MenuItem("Import", "/import", "import"),
-            MenuItem("Incoming mail", "/mail/incoming", "mail"),
             MenuItem("Outgoing mail", "/mail/outgoing", "send"),
             MenuItem("Saved replies", "/replies", "chat"),
             MenuItem("Duplicates", "/duplicates", "merge"),
@@ -67,7 +88,7 @@ _EMPLOYEE = (
         ),
     ),
 )
-_ADMINISTRATOR = (
+_ADMINISTRATOR_MORE = (
     (
         "Administration",
         (
@@ -85,11 +106,13 @@ _ADMINISTRATOR = (
 )
 
 
-def menu_groups(actor: Actor, path: str) -> list[tuple[str, list[MenuItem]]]:
-    """The menu in its groups, with the current entry marked."""
-    if actor.role is Role.CUSTOMER:
-        groups: tuple[tuple[str, tuple[MenuItem, ...]], ...] = (("", _CUSTOMER),)
-    else:
-        groups = _EMPLOYEE + (_ADMINISTRATOR if actor.is_administrator else ())
+def menu_of(actor: Actor, path: str) -> Menu:
+    """The menu of a user, with the current entry marked."""
     path = path.replace("/records/requests", "/records/queries")  # both lists of issues have one entry
-    return [(title, [place.seen_from(path) for place in places]) for title, places in groups]
+
+    def marked(groups: Groups) -> Groups:
+        return [(title, [item.seen_from(path) for item in items]) for title, items in groups]
+
+    if actor.role is Role.CUSTOMER:
+        return Menu(marked([("", _CUSTOMER)]), ())
+    return Menu(marked(_EMPLOYEE), marked(_EMPLOYEE_MORE + (_ADMINISTRATOR_MORE if actor.is_administrator else ())))

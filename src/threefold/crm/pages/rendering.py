@@ -30,7 +30,7 @@ from threefold.crm.model import permissions
 from threefold.crm.model.actor import Actor, Role
 from threefold.crm.model.record_types import ISSUE_LISTS, RECORD_TYPES, list_name
 from threefold.crm.pages.formatting import FILTERS
-from threefold.crm.pages.navigation import menu_groups
+from threefold.crm.pages.navigation import menu_of
 from threefold.crm.request_context import Reply, RequestContext
 from threefold.crm.services import edge_services_of
 from threefold.ui.web import assets
@@ -112,14 +112,12 @@ def text_of(request: Request, template: str, context: Mapping[str, Any] | None =
     source = ENVIRONMENT.get_template(template)
     ctx: RequestContext | None = getattr(request.state, "ctx", None)
     actor = ctx.actor if ctx is not None else _ANONYMOUS
-    groups = menu_groups(actor, request.url.path)
     variables = {
         "request": request,
         "path": request.url.path,
         "actor": actor,
         "site": edge_services_of(request).site(),
-        "place_groups": groups,
-        "places": groups[0][1],
+        "main_menu": menu_of(actor, request.url.path),
         **(context or {}),
     }
     wanted = block or _requested_block(request)

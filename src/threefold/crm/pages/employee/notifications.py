@@ -9,10 +9,12 @@ from fastapi import APIRouter, Request, Response
 from fastapi.responses import JSONResponse
 
 from threefold.crm.datalog.presence import WRITING, Visit
+from threefold.crm.mail_in import stored
 from threefold.crm.model.actor import Actor
 from threefold.crm.model.errors import Forbidden, Invalid
 from threefold.crm.notifications import inbox, unread
 from threefold.crm.notifications.event_types import EVENT_TYPES, Channels
+from threefold.crm.pages.formatting import capped
 from threefold.crm.pages.query_parameters import id_or_none
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
 from threefold.crm.pages.staff import case_of, form_of, id_of, require_staff, text_fields, with_message
@@ -40,7 +42,7 @@ async def _page(request: Request, ctx: RequestContext, before: UUID | None) -> R
 
 @router.get("/notifications/bell")
 async def bell(request: Request, ctx: CurrentContext) -> Response:
-    """The contents of the bell's panel, with the number of unread notifications."""
+    """The contents of the bell's panel, with the numbers of unread notifications and of set-aside e-mails."""
     require_staff(ctx.actor)
     return render(request, "employee/bell_panel.html", await _listed(request, ctx, _IN_BELL, None))
 
@@ -49,10 +51,12 @@ async def _listed(request: Request, ctx: RequestContext, limit: int, before: UUI
     async with ctx.read() as connection:
         rows = await inbox.newest(connection, ctx.actor, limit + 1, before)
         count = await inbox.count_unread(connection, ctx.actor)
+        set_aside = await stored.count_set_aside(connection)
     return {
         "rows": rows[:limit],
         "more": len(rows) > limit,
-        "count": str(count) if count < inbox.MAX_COUNT else f"{inbox.MAX_COUNT - 1}+",
+        "count": capped(count, inbox.MAX_COUNT),
+        "set_aside": capped(set_aside, stored.MAX_COUNT),
         "days": inbox.LIFETIME.days,
         "alerts": edge_services_of(request).site().protection.alerts if ctx.actor.is_administrator else (),
         "console_url": services_of(request).console_url,

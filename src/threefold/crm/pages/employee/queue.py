@@ -10,11 +10,13 @@ from fastapi import APIRouter, Request, Response
 
 from threefold.crm.cases import cases
 from threefold.crm.clocks import policies
+from threefold.crm.mail_in import stored
 from threefold.crm.model import permissions
 from threefold.crm.model.errors import Conflict
 from threefold.crm.model.record_types import CASES, RECORD_TYPES
 from threefold.crm.notifications import unread
 from threefold.crm.pages.clocks import database_now, next_clock
+from threefold.crm.pages.formatting import capped
 from threefold.crm.pages.query_parameters import one_of
 from threefold.crm.pages.rendering import render
 from threefold.crm.pages.staff import case_of, error_alert, form_of, id_of, with_message
@@ -83,6 +85,7 @@ async def _context(connection: Connection, ctx: RequestContext, show: str, only:
         "marks": await unread.marks(connection, ctx.actor, CASES, [row["id"] for row in rows]),
         "rows": [(row, RECORD_TYPES[row["kind"]], next_clock(row["kind"], row, now, offices)) for row in rows],
         "full": len(rows) == _MAX_CASES,
+        "set_aside": capped(await stored.count_set_aside(connection), stored.MAX_COUNT),
     }
 
 

@@ -162,12 +162,15 @@
     if (message) toast(decodeURIComponent(message));
   });
 
-  // The administrators' menu is longer than a small screen.
+  // The menu can be longer than the screen, above all while More is open.
   const showCurrentMenuEntry = () => {
     const side = document.getElementById("side");
-    const entry = side?.querySelector("[aria-current]");
+    const entry = side?.querySelector(".nav > [aria-current]");
     if (entry && entry.getBoundingClientRect().bottom > innerHeight - entry.offsetHeight) side.scrollTop = side.scrollHeight;
   };
+  document.getElementById("side-more")?.addEventListener("toggle", ({ target: more }) => {
+    if (more.open) more.closest(".side").scrollTop = more.offsetTop;
+  });
 
   const updateOfflineBanner = () => {
     const banner = document.getElementById("offline-banner");

@@ -1,4 +1,5 @@
-// The bell and the counter in the page title, read marks, presence on the page of a case, and suggestions after an @.
+// The bell and the counters in the page title and the menu, read marks, presence on the page of a case, and suggestions
+// after an @.
 // Requests that the user did not ask for fail without a message, and are repeated when the server is back.
 (() => {
   "use strict";
@@ -30,6 +31,14 @@
     if (hadFocus) (document.getElementById(focusedId) || panel.querySelector("a")).focus();
     document.dispatchEvent(new Event("threefold:shown"));
     showCount();
+    showSetAside(panel.querySelector("[data-set-aside]")?.dataset.setAside ?? "0");
+  };
+
+  const showSetAside = (count) => {
+    for (const badge of document.querySelectorAll("[data-set-aside-count]")) {
+      badge.hidden = count === "0";
+      badge.replaceChildren(count, element("span", { className: "hear", textContent: count === "1" ? " e-mail to review" : " e-mails to review" }));
+    }
   };
 
   // A fault or a mass change counts until the panel has shown it on this device: the database may confirm no read mark.
