@@ -41,6 +41,8 @@ from threefold.kernel.clock import SystemClock
 
 PICTURES = ROOT / "build" / "pictures"
 AXE = Path(__file__).parent / "vendor" / "axe.min.js"
+_FIND_SPLIT_WORDS = (Path(__file__).parent / "split_words.js").read_text()
+_LINE_WIDTH = 250  # pixels: at a width of 360, the shortest line that a text may get in a card, beside an icon
 _TIMEOUT_S = 40.0
 _NOTE_OPEN_STREAM = """window.EventSource = class extends EventSource {
   constructor(url) { super(url); this.addEventListener("open", () => { window.streamIsOpen = true; }); }
@@ -240,6 +242,8 @@ class Person:
             assert covered == [], f"{name} has toasts that cover controls at {width} px: {covered}"
             protruding = await self.page.eval_on_selector_all(".button", _FIND_PROTRUDING_BUTTONS)
             assert protruding == [], f"{name} has buttons wider than their place at {width} px: {protruding}"
+            split = await self.page.evaluate(_FIND_SPLIT_WORDS, _LINE_WIDTH) if width == 360 else []
+            assert split == [], f"{name} splits words at {width} px: {split}"
         if before is not None:
             await self.page.set_viewport_size(before)
 
