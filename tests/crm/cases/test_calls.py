@@ -100,7 +100,7 @@ async def test_each_number_of_a_contact_finds_the_caller(desk: Desk) -> None:
             assert "Mona Mobil" in await desk.text(f"{path}?{urlencode({'q': typed})}"), (path, typed)
     assert "data-same" in await desk.text("/call/callers?q=01713920012")
     assert (await desk.call(contact_id="unsearched", phone="01713920012", subject="Late"))["contact_id"] == id_
-    assert (await desk.text("/api/v1/exports/contacts.csv?q=3920012")).endswith(f"Z,'{'; '.join(others)}\r\n")
+    assert f"Z,'{'; '.join(others)},false," in await desk.text("/api/v1/exports/contacts.csv?q=3920012")
     await desk.crm.update("contacts", await desk.crm.get("contacts", id_), other_phones=[])
     assert await desk.callers("3920012") == []
     for wrong in (["1" * 41], [str(each) for each in range(21)], [None], "123", None):
