@@ -15,6 +15,7 @@ from threefold.crm.model.written_numbers import read_amount
 from threefold.crm.pages import formatting
 from threefold.crm.pages.navigation import menu_of
 from threefold.crm.pages.next_steps import next_step
+from threefold.crm.pages.rendering import ENVIRONMENT
 
 NOW = datetime(2026, 11, 24, 12, tzinfo=UTC)
 
@@ -102,3 +103,12 @@ def test_each_role_has_its_own_menu_with_the_current_page_marked() -> None:
         "/records/contacts"
     ]
     assert [href for href, current in hrefs(Role.CUSTOMER, "/products").items() if current] == ["/products"]
+
+
+def test_a_link_has_only_the_address_or_the_one_number_of_its_text() -> None:
+    parts = ENVIRONMENT.get_template("parts.html").module
+    assert 'href="mailto:a%3Fbcc%3Db@x.example"' in parts.mail_link("a?bcc=b@x.example")
+    for number, dialled in (("+49 (0)30 123456", "+4930123456"), ("(415) 555-0100", "4155550100"), ("112", "112")):
+        assert f'href="tel:{dialled}"' in parts.phone_link(number)
+    for text in ("030 123456 / 030 654321", "Mo-Fr 9-17: 030 123456", "1-800-FLOWERS"):
+        assert "href" not in parts.phone_link(text)

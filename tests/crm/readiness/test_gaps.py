@@ -28,6 +28,7 @@ def test_empty_and_unknown_placeholders_become_gaps() -> None:
             (name, "[first name]: [name]")
             for name in ("m@example.com", "+49 30 123456", erasure.NAME, senders._UNKNOWN)
         ),
+        *((name, f"[first name]: {name}") for name in ("Frau von Berg", "Dr. Keller, MBA", "Keller, Frau", "Herr")),
     ],
 )
 def test_a_greeting_uses_only_a_real_name(name: str, greeting: str) -> None:

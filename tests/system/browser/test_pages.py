@@ -180,7 +180,7 @@ async def test_an_answer_with_gaps_and_its_customer(crm: CrmServer, company: Com
     await page.get_by_role("button", name="Send", exact=True).click()
     await expect(page.locator("#record-words")).to_contain_text("Hello Maxi, for [company] and [product].")
     await expect(body).to_have_value("")
-    code = 'Send {"name": [1]} to /users/{name}, or print(f"Hi {name}") {ok}'
+    code = 'Send {"name": [1]} to /users/{name}, or print(row[name]) {ok}'
     await body.fill(code)
     await body.press("Control+Enter")
     await expect(page.locator("#record-words")).to_contain_text(code)

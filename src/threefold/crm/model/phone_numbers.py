@@ -23,6 +23,7 @@ _COUNTRY_CODE: Final = re.compile(
 _DIALLED: Final = re.compile(r"\+?[0-9][0-9 ()./-]*")
 _MIN_DIGITS: Final = 3
 _MAX_DIGITS: Final = 20
+_MAX_DIALLED: Final = 15  # digits of an international number (E.164)
 _MIN_WHOLE: Final = 6  # digits of the shortest number that can stand alone
 
 
@@ -46,6 +47,13 @@ def dialled(phone: str) -> str:
     found = _DIALLED.search(clean(phone))
     number = found[0] if found else ""
     return _digits(number.replace("(0)", "") if number.startswith(("+", "00")) else number)
+
+
+def is_one_number(phone: str) -> bool:
+    """Whether `dialled` gives the number that a text means: not two numbers, office hours or part of 1-800-FLOWERS."""
+    number, rest = dialled(phone), _DIALLED.sub("", clean(phone), count=1)
+    is_whole = len(number) >= _MIN_WHOLE or (not rest and len(number) >= _MIN_DIGITS)
+    return is_whole and len(number.lstrip("+0")) <= _MAX_DIALLED
 
 
 def is_number(text: str) -> bool:

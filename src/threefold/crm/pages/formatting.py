@@ -10,7 +10,7 @@ from datetime import UTC, date, datetime
 from typing import Any, Final
 
 from threefold.crm.model.money import money
-from threefold.crm.model.phone_numbers import dialled
+from threefold.crm.model.phone_numbers import dialled, is_one_number
 from threefold.crm.model.record_types import PRIORITIES
 from threefold.kernel.words import size
 
@@ -93,6 +93,7 @@ FILTERS: Final[dict[str, Any]] = {
     "tone": tone,
     "priority": priority,
     "dialled": dialled,
+    "is_one_number": is_one_number,
     "initials": initials,
     "colour_of": colour_of,
     "bytes_size": size,

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from threefold.crm.model.phone_numbers import is_number
-from threefold.crm.readiness.outreach.texts import first_name
+from threefold.crm.readiness.outreach.texts import first_name, is_title
 from threefold.crm.readiness.plan import placeholders
 
 _STAND_INS: Final = ("Unknown sender", "Erased person")  # the CRM gives them to contacts without a name
@@ -30,7 +30,9 @@ def names_of(contact: Mapping[str, Any]) -> dict[str, str]:
     name = contact.get("full_name", "")
     if name in (*_STAND_INS, contact.get("phone")) or "@" in name or is_number(name):
         name = ""
-    first, words = first_name(name), name.split()
-    is_surname = len(words) > 1 and "," not in name and first not in words[:-1]
+    first, words = first_name(name), name.partition(",")[0].split()
+    is_surname = len(words) > 1 and first not in words[:-1]
     is_initial = first.endswith(".") or (len(first) == 1 and first.isupper())
-    return {"name": name, "first_name": "" if is_surname or is_initial else first}
+    is_particle = first.islower() and not name.islower()  # "Frau von Berg"
+    is_only_title = first == name and (len(name.split()) > 1 or is_title(name))
+    return {"name": name, "first_name": "" if is_surname or is_initial or is_particle or is_only_title else first}

@@ -78,6 +78,8 @@ async def record_response(
         context = await context_of(connection, ctx, kind, row, _PART_DATA.get(part, _ALL_DATA), before)
     if part not in _PART_DATA:
         ctx.audit_view(kind.name, id_)
+        if context.get("customer"):  # the page shows the contact's numbers and opt-outs
+            ctx.audit_view("contacts", row["contact_id"])
     block = part.replace("-", "_") if part in _PART_DATA else ""
     return render(request, "employee/record.html", context | more, status=status, block=block)
 

@@ -3,9 +3,9 @@
 (() => {
   "use strict";
   const SKIPPED = ".unbroken, .cut, .hear, .mention-list, pre, textarea, select, datalist, script, style, noscript, svg";
-  const HAS_ADDRESS = /[\p{L}\p{N}]@[\p{L}\p{N}]|:\/\/|[\p{L}\p{N}]\.\p{L}{2}|[+0]\d/u; // host and file names too
-  const PARTS = /(?<!\S)((?:\+|\(?0)\d[\d ()/-]{5,20}\d(?!\w)|\S+)/u; // a telephone number with its spaces, or a word
-  const IS_ADDRESS = /[\p{L}\p{N}]@[\p{L}\p{N}]|:\/\/|[\p{L}\p{N}]\.\p{L}{2}|^(\+|\(?0)\d[\d ()/-]{6}/u;
+  const HAS_ADDRESS = /[\p{L}\p{N}]@[\p{L}\p{N}]|:\/\/|[\p{L}\p{N}]\.\p{L}{2}|[+0(]\d/u; // host and file names too
+  const PARTS = /(?<!\S)((?:\(?[+0]\d|\(\d{3}\))[\d ()/-]{5,20}\d(?!\w)|\S+)/u; // a telephone number with its spaces, or a word
+  const IS_ADDRESS = /[\p{L}\p{N}]@[\p{L}\p{N}]|:\/\/|[\p{L}\p{N}]\.\p{L}{2}|^(\(?[+0]\d|\(\d{3}\))[\d ()/-]{6}/u;
   const BREAKS = /(?<=[^@./_?&])(?=[@./_?&][^@./_?&])|(?<=\/\/)/; // before a separator, so that no line ends like a sentence
 
   const span = (className, children) => {

@@ -5,8 +5,8 @@
   const threefold = (self.threefold ||= {});
   const fieldId = document.currentScript.dataset.field;
   const NAMES = "name|first_name|company|product|issue|number|my_name|incident|next_update";
-  const INSERTED = String.raw`\[(${NAMES.replaceAll("_", " ")}|unknown field: [^\]\n]*)\]`;
-  const TYPED = String.raw`(?<!\S)\{(${NAMES})\}(?![\w"'\x60}/])`; // a placeholder as a word of its own, unlike one in code
+  const INSERTED = String.raw`(?<!\w)\[(${NAMES.replaceAll("_", " ")}|unknown field: [^\]\n]*)\]`;
+  const TYPED = String.raw`(?<![\w/$\x7b])\{(${NAMES})\}(?![\w}/])`; // not one in a path or in a template's code
   const gapsIn = (field) => [...field.value.matchAll(new RegExp(`${INSERTED}|${TYPED}`, "g"))];
 
   // Select the first gap, so that typing fills it.

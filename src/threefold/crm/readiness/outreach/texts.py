@@ -83,7 +83,11 @@ def first_name(full_name: str) -> str:
     """Returns "Maria" for "Dr. Maria Keller" and "Keller, Maria"."""
     last, comma, first = full_name.partition(",")
     words = (first if comma and len(last.split()) == 1 else last).split()
-    return next((word for word in words if word.rstrip(".").lower() not in _TITLES), full_name)
+    return next((word for word in words if not is_title(word)), full_name)
+
+
+def is_title(word: str) -> bool:
+    return word.rstrip(".").lower() in _TITLES
 
 
 def time_text(at: datetime, zone: tzinfo) -> str:
