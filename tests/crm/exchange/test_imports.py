@@ -305,7 +305,14 @@ async def test_undo_keeps_the_data_log_verifiable(env: Crm) -> None:
     row = await _upload(env, f"name,email,role,company,opt out\nA,{old['email']},Chief,Undone Ltd,yes\nB,,,,\n")
     await _write_as(env, EMPLOYEE, imports.run, row["id"], Choices(duplicates="update"))
     undone = await _write_as(env, EMPLOYEE, imports.undo, row["id"])
-    assert undone["undo"] == {"deleted": 2, "restored": 1, "kept": 0, "kept_records": [], "opt_outs_removed": 1}
+    assert undone["undo"] == {
+        "deleted": 2,
+        "restored": 1,
+        "kept": 0,
+        "kept_records": [],
+        "opt_outs_removed": 1,
+        "removed_opt_outs": [{"id": str(old["id"]), "fields": ["do_not_contact"]}],
+    }
     back = await env.get("contacts", old["id"])
     assert [field.name for field in CONTACTS.fields if back[field.name] != old[field.name]] == []
     async with env.database.read() as connection:

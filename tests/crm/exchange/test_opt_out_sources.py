@@ -165,10 +165,10 @@ async def test_the_progress_of_a_check_can_be_stored_while_it_runs(env, monkeypa
 
 async def test_the_preview_shows_five_records_as_they_are_saved_and_ends_with_the_file(env):
     old = await env.create("contacts", full_name="Old Name", email="old@x.example", role="Buyer")
-    rows = [f"Name,{old['email']},,,", *(f"P{at},,030 555010{at},Accounts::::Birch,{at == 7}" for at in range(8))]
-    file = "\n".join(["Last name,Email,Phone,Company,Do Not Call", *rows])
+    rows = [f"Name,{old['email']},,,yes", *(f"P{at},,030 555010{at},Accounts::::Birch,{at == 7}" for at in range(8))]
+    file = "\n".join(["Last name,Email,Phone,Company,Do Not Call", *rows, "P1,,030 5550101,,yes"])
     row = await do(env, imports.upload, CONTACTS, "people.csv", file.encode())
-    await do(env, imports.dry_run, row["id"], Choices(duplicates="update"))
+    await do(env, imports.dry_run, row["id"], Choices(duplicates="skip"))
     async with env.database.read() as connection:
         records = await imports.finished_records(connection, row["id"])
     assert [each["row"] for each in records] == [2, 3, 4, 5, 10]
@@ -180,6 +180,7 @@ async def test_the_preview_shows_five_records_as_they_are_saved_and_ends_with_th
             [each["values"]["full_name"]],
         )
         assert {field.name: each["values"][field.name] for field in CONTACTS.fields}.items() <= saved.items()
+    assert records[2]["values"]["no_calls"]  # from the last row
     assert (records[0]["values"]["role"], records[1]["values"]["account_id"]) == ("Buyer", "Birch")
     cells = "SELECT num_nonnulls(value_counts, answers, value_columns, finished_records) FROM crm.imports WHERE id = %s"
     assert await env.pg.sql(cells, [row["id"]]) == [(0,)]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from threefold.crm.erasing import erasure
+from threefold.crm.exchange.ticket_values import NO_CUSTOMER
 from threefold.crm.mail_in import senders
 from threefold.crm.pages.employee import saved_replies
 from threefold.crm.pages.rendering import STATIC
@@ -26,7 +27,7 @@ def test_empty_and_unknown_placeholders_become_gaps() -> None:
         *((name, f"[first name]: {name}") for name in ("Frau Dr. Keller", "M. Keller", "Keller, M")),
         *(
             (name, "[first name]: [name]")
-            for name in ("m@example.com", "+49 30 123456", erasure.NAME, senders._UNKNOWN)
+            for name in ("m@example.com", "+49 30 123456", erasure.NAME, senders._UNKNOWN, NO_CUSTOMER)
         ),
         *((name, f"[first name]: {name}") for name in ("Frau von Berg", "Dr. Keller, MBA", "Keller, Frau", "Herr")),
     ],

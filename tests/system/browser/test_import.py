@@ -101,8 +101,16 @@ async def test_the_page_asks_about_consent_once(crm: CrmServer, emil: Person, tm
         "SELECT consent_mail, no_advertising, no_calls, do_not_contact FROM crm.contacts WHERE full_name ~ 'Edda|Finn'"
     )
     assert await crm.cluster.sql(f"{found} ORDER BY id") == [(True, False, False, False), (False, True, True, False)]
+    await page.wait_for_load_state()
+    imported = page.url
     await choose(emil, file)
     await emil.sees_heading("Ready to import")
+    await crm.cluster.sql("UPDATE crm.contacts SET role = 'Buyer' WHERE full_name = 'Finn Holt'")
+    await page.goto(imported)
+    page.once("dialog", lambda dialog: dialog.accept())
+    await emil.press("Undo import")
+    await expect(page.get_by_text("Finn Holt: No advertising, No calls")).to_be_visible()
+    await emil.check_layout("employee-import-undone")
 
 
 async def test_another_kind_of_file_is_named(emil: Person, tmp_path: Path) -> None:

@@ -176,11 +176,19 @@ class KeptRecord(ResponseModel):
     why: str
 
 
+class RemovedOptOuts(ResponseModel):
+    id: UUID
+    fields: list[str]
+
+
 class ImportUndo(ResponseModel):
     deleted: int
     restored: int
     kept: int
     opt_outs_removed: Annotated[int, Constraint(description="Contacts that lost an opt-out which the import had set.")]
+    removed_opt_outs: Annotated[
+        list[RemovedOptOuts], Constraint(description="The first thousand of them that are not in the recycle bin.")
+    ]
     kept_records: Annotated[list[KeptRecord], Constraint(description="The first thousand.")]
 
 

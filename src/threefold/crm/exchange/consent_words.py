@@ -74,9 +74,10 @@ _REFUSAL_STEMS: Final = (
     *("black l", "blockl", "block l", "blocked", "suppress", "dnc", "dnd", "spam", "robinsonl", "widersp", "widerruf"),
     *("withdrawn", "revoked", "complain", "baja", "por sair", "verbot"),
 )
-# It matches from the n of "do not", "don't", "no", "nicht", "kein" and "ne pas": one first letter makes a search fast.
+# It matches from the n of "do not", "don't", "no", "never", "nicht", "kein" and "ne pas".
+# One first letter makes a search fast.
 _NEGATED_CHANNEL: Final = re.compile(
-    r"n(?:(?<![a-z]n)o|ot|(?<=don).?t|icht|e pas|(?<=kein)e?).?(?:mehr )?"
+    r"n(?:(?<![a-z]n)o|ot|ever|(?<=don).?t|icht|e pas|(?<=kein)e?).?(?:mehr )?"
     r"(?:conta|kontak|call|anruf|appel|e?-?mail|market|werb)"
 )
 

@@ -17,6 +17,18 @@ _SHOWN: Final = 5
 _SHOWN_WITH_OPT_OUT: Final = 2  # of them, if the file has such rows
 _MAX_TEXT: Final = 300  # characters of one value
 _WRITTEN: Final = "verdict IN ('create', 'update')"
+# A skipped row that repeats a contact adds its opt-outs.
+_ADD_LATER_REFUSALS: Final = """
+    UPDATE shown s SET do_not_contact = s.do_not_contact OR l.stop, no_advertising = s.no_advertising OR l.advertising,
+        no_calls = s.no_calls OR l.calls, consent_mail = coalesce(l.mail, s.consent_mail),
+        consent_phone = coalesce(l.phone, s.consent_phone)
+    FROM (
+        SELECT _first, bool_or(do_not_contact) AS stop, bool_or(no_advertising) AS advertising,
+               bool_or(no_calls) AS calls, nullif(bool_and(consent_mail), true) AS mail,
+               nullif(bool_and(consent_phone), true) AS phone
+        FROM planned WHERE verdict = 'skip' AND _first IN (SELECT _first FROM shown) GROUP BY _first
+    ) l WHERE l._first = s._first
+"""
 
 
 async def finished_records(plan: ImportPlan, planned_records: str) -> list[Row]:
@@ -29,10 +41,18 @@ async def finished_records(plan: ImportPlan, planned_records: str) -> list[Row]:
     if plan.kind == "contacts":  # an opt-out also reaches an existing contact whose row is skipped
         first += f""" UNION ALL (SELECT row, 0 FROM planned WHERE {HAS_OPT_OUT}
             AND ({_WRITTEN} OR verdict = 'skip' AND _id IS NOT NULL) ORDER BY row LIMIT {_SHOWN_WITH_OPT_OUT})"""
+    await plan.run(
+        f"""
+        DROP TABLE IF EXISTS pg_temp.shown;
+        CREATE TEMP TABLE shown ON COMMIT DROP AS SELECT * FROM {rows} WHERE row = ANY(ARRAY(
+            SELECT row FROM ({first}) f GROUP BY row ORDER BY min(rank), row LIMIT {_SHOWN}));
+        ANALYZE shown
+        """
+    )
+    if plan.kind == "contacts":
+        await plan.run(_ADD_LATER_REFUSALS)
     found = await plan.run(
         f"""
-        WITH shown AS MATERIALIZED (SELECT * FROM {rows} WHERE row = ANY(ARRAY(
-            SELECT row FROM ({first}) f GROUP BY row ORDER BY min(rank), row LIMIT {_SHOWN})))
         SELECT r.row, r.verdict, to_jsonb(r) || jsonb_build_object({_linked_names(plan)}) AS "values"
         FROM ({planned_records}) r ORDER BY r.row
         """

@@ -71,7 +71,7 @@ async def reverse(tx: Tx, import_id: UUID, progress: Progress) -> dict[str, Any]
         " ORDER BY step DESC",
         [import_id],
     )
-    result: dict[str, Any] = {"deleted": 0, "restored": 0, "kept": 0, "kept_records": [], "opt_outs_removed": 0}
+    result: dict[str, Any] = {"deleted": 0, "restored": 0, "kept": 0, "kept_records": []}
     source = {"source": f"{opt_outs.IMPORT_PREFIX}{import_id}"}
     done = 0
     steps = await cursor.fetchall()
@@ -95,7 +95,7 @@ async def reverse(tx: Tx, import_id: UUID, progress: Progress) -> dict[str, Any]
         progress("undoing", done)
     if any(step["kind"] == "contacts" for step in steps):
         cursor = await tx.connection.execute(_opt_out_removal().encode(), source)
-        result["opt_outs_removed"] = (await cursor.fetchall())[0]["many"]
+        result |= (await cursor.fetchall())[0]
     if any(step["kind"] in ("queries", "interactions") for step in steps):
         await tx.connection.execute(NOTE_ACTIVITY.format(issues=_TOUCHED_ISSUES).encode())
     await tx.connection.execute("DELETE FROM crm.import_records WHERE import_id = %s", [import_id])
@@ -166,7 +166,7 @@ def _restoration(kind: RecordType) -> str:
 
 
 def _opt_out_removal() -> str:
-    """SQL: remove the opt-outs whose source is this import, also in the recycle bin, and count their contacts.
+    """SQL: remove the opt-outs whose source is this import, also in the recycle bin, and report their contacts.
 
     If an earlier import that is not undone has set the same opt-out, it stays and gets that import as its source.
     """
@@ -176,6 +176,7 @@ def _opt_out_removal() -> str:
         for each in sources.values()
     ]
     ends = {name: f"t.{each} IS NOT DISTINCT FROM %(source)s AND r.{each} IS NULL" for name, each in sources.items()}
+    ended = [f"CASE WHEN {condition} THEN '{name}' END" for name, condition in ends.items()]
     new = [f"{name} = t.{name} AND NOT ({ends[name]}), {each} = r.{each}" for name, each in sources.items()]
     return f"""
         WITH held AS MATERIALIZED (
@@ -184,8 +185,14 @@ def _opt_out_removal() -> str:
             SELECT id, {", ".join(remaining)} FROM held t
         ), removed AS (
             UPDATE crm.contacts t SET {", ".join(new)} FROM remaining r WHERE t.id = r.id
+        ), lost AS (
+            SELECT id, t.deleted_at, array_remove(ARRAY[{", ".join(ended)}], NULL) AS fields
+            FROM held t JOIN remaining r USING (id) WHERE {" OR ".join(ends.values())}
         )
-        SELECT count(*) AS many FROM held t JOIN remaining r USING (id) WHERE {" OR ".join(ends.values())}"""
+        SELECT (SELECT count(*) FROM lost) AS opt_outs_removed, (
+            SELECT coalesce(jsonb_agg(k), '[]')
+            FROM (SELECT id, fields FROM lost WHERE deleted_at IS NULL ORDER BY id LIMIT {LISTED}) k
+        ) AS removed_opt_outs"""
 
 
 def _earlier_import(source: str) -> str:

@@ -60,7 +60,8 @@ _LISTED_COLUMNS: Final = (
 )
 _COLUMNS: Final = (
     f"{_LISTED_COLUMNS}, faults, columns, header_row, options, file_notes || notes AS notes, passed_over,"  # noqa: S608
-    """ '{"opt_outs_removed": 0}' || undo AS undo, coalesce(value_columns, '[]') AS value_columns,"""
+    """ '{"opt_outs_removed": 0, "removed_opt_outs": []}' || undo AS undo,"""
+    " coalesce(value_columns, '[]') AS value_columns,"
     " ARRAY(SELECT file FROM crm.import_chunks c WHERE c.import_id = imports.id AND number = 0 AND file <> 'upload'"
     f" AND (finished_at IS NULL OR finished_at > now() - interval '{import_files.KEPT_DAYS} days') ORDER BY 1) AS files"
 )
@@ -236,7 +237,7 @@ def _column_notes(row: Row) -> list[str]:
     remembered = [
         column["column"]
         for column in row["value_columns"]
-        if any(each["basis"] == "remembered" for each in column["values"])
+        if row["columns"][column["at"]]["field"] and any(each["basis"] == "remembered" for each in column["values"])
     ]
     return notes + ImportPlan.column_note(remembered, "These columns are read by the answers of an earlier import")
 

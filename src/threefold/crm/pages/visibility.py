@@ -46,7 +46,7 @@ def readable(kind: RecordType, name: str, value: Any, titles: Titles) -> Any:
     if field.type is FieldType.CENTS:
         return f"{int(value) // 100:,}.{int(value) % 100:02d}"
     if field.name in opt_outs.SOURCE_FIELDS.values():
-        return value.partition(":")[0]  # without the id of the import
+        return f"import {value[-6:]}" if opt_outs.is_from_import(value) else value  # the end of its id
     if field.name == "priority":
         return PRIORITIES.get(int(value), value)
     if field.name == "record_kind":

@@ -12,7 +12,7 @@ from threefold.crm.model.phone_numbers import is_number
 from threefold.crm.readiness.outreach.texts import first_name, is_title
 from threefold.crm.readiness.plan import placeholders
 
-_STAND_INS: Final = ("Unknown sender", "Erased person")  # the CRM gives them to contacts without a name
+_STAND_INS: Final = ("Unknown sender", "Erased person", "(No customer)")  # the CRM's names for contacts without one
 
 
 def fill(text: str, values: Mapping[str, str | None]) -> str:

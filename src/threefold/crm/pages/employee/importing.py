@@ -21,7 +21,7 @@ from threefold.crm.exchange import (
 )
 from threefold.crm.exchange.import_choices import Choices
 from threefold.crm.exchange.ticket_plan import INCOMPLETE
-from threefold.crm.model import permissions
+from threefold.crm.model import opt_outs, permissions
 from threefold.crm.model.errors import Conflict, Invalid
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages.employee import import_values_form
@@ -140,8 +140,9 @@ async def _import_page(
         sample = await imports.preview(connection, ctx.actor, id_) if is_open else []
         shown = await import_values_form.context(connection, row, sent or {}) if is_open else {}
         kept = (row["undo"] or {}).get("kept_records", [])[:_MAX_LISTED]
-        names = {each["kind"] for each in kept}
-        titles = await related.titles(connection, {name: {UUID(each["id"]) for each in kept} for name in names})
+        reachable = (row["undo"] or {}).get("removed_opt_outs", [])[:_MAX_LISTED]
+        ids = {UUID(each["id"]) for each in (*kept, *reachable)}
+        titles = await related.titles(connection, dict.fromkeys({"contacts", *(each["kind"] for each in kept)}, ids))
     kind = RECORD_TYPES[row["kind"]]
     targets = {name: import_rules.title(field) for name, field in import_kinds.targets(kind).items()}
     points = import_kinds.open_points(row) if is_open else {}
@@ -166,6 +167,10 @@ async def _import_page(
         "choices": {"duplicates": row["duplicates"], **row["options"], **(sent or {})},
         "max_listed": _MAX_LISTED,
         "kept": [{**each, "title": titles.get(UUID(each["id"]), "")} for each in kept],
+        "reachable": [
+            {**each, "title": titles.get(UUID(each["id"]), ""), "removed": map(opt_outs.LABELS.get, each["fields"])}
+            for each in reachable
+        ],
         "wrong": _alert(error, targets) if error else None,
     }
     block = "import_body" if request.method == "POST" else ""
