@@ -31,11 +31,15 @@ async def admit(tx: Tx, mail: Mail, own_addresses: Collection[str], *, has_case:
 
     Only a customer who wrote to the company's own group gets a receipt. ``has_case``: the message refers to a case.
     """
-    via = mail.via
-    if via is None or mail.finding is None or mail.finding.category is not Category.BULK or not mail.sender:
+    via, finding = mail.via, mail.finding
+    if via is None or finding is None or finding.category is not Category.BULK or not mail.sender:
         return mail
     domains = [row["domain"] for row in await (await tx.connection.execute(_STAFF_DOMAINS)).fetchall()]
-    is_own = via.belongs_to(own_addresses, domains)
+    is_own = via.belongs_to(own_addresses)
+    # An employee's domain can be that of a public provider. So its list gets no more than a Reply-To: it can name the
+    # customer of a new case, without a receipt.
+    if not is_own and via.domain in domains and not (via.author and has_case):
+        is_own, mail = True, replace(mail, accepts_receipt=mail.accepts_receipt and not via.author)
     is_newsletter = is_own and (via.is_newsletter or screening.is_no_reply(mail.sender))
     if is_own and not (is_newsletter or via.is_bulk) and await _is_to_the_desk(tx, mail, via, own_addresses):
         return replace(mail, finding=None)
@@ -47,7 +51,7 @@ async def admit(tx: Tx, mail: Mail, own_addresses: Collection[str], *, has_case:
     if is_own and via.address and (is_newsletter or via.is_bulk):
         return replace(mail, finding=_NEWSLETTER, list_name=name)
     claim = f" It came from {via.address}, which names this person as the author." if via.author else ""
-    return replace(mail, finding=Finding(Category.BULK, mail.finding.reason + claim), list_name=name)
+    return replace(mail, finding=Finding(Category.BULK, finding.reason + claim), list_name=name)
 
 
 def name_of(mail: Mail) -> str:
@@ -79,4 +83,4 @@ async def _is_to_the_desk(tx: Tx, mail: Mail, via: MailingList, own_addresses: C
         return False
     if screening.is_own_address(via.address, own_addresses) or await senders.employee_name(tx.connection, mail.sender):
         return True
-    return not lists.are_related(lists.domain_of(mail.sender), lists.domain_of(via.address) or via.id.partition(".")[2])
+    return not lists.are_related(lists.domain_of(mail.sender), via.domain)

@@ -57,6 +57,12 @@ def others(mail: Mail, own: Collection[str]) -> tuple[list[str], list[str]]:
     return without_ours(mail.reply_to_all), without_ours(recipients) if len(recipients) > 1 else []
 
 
+def of_people(mail: Mail, own: Collection[str]) -> list[str]:
+    """The addresses in the source of a message, without the CRM's and the list's. An erasure searches them."""
+    ours = {*own, mail.via.address} if mail.via else own
+    return [each for each in mail.addresses if not screening.is_own_address(each, ours)]
+
+
 async def keep_others(tx: Tx, mail: Mail, case: Row, own: Collection[str]) -> None:
     """Add the further addresses of the customer's message to its case: to its Cc or, in doubt, as suggestions."""
     reply_to, recipients = others(mail, own)
@@ -64,7 +70,7 @@ async def keep_others(tx: Tx, mail: Mail, case: Row, own: Collection[str]) -> No
     opener = await (await tx.connection.execute(_OPENER, [case["id"]])).fetchone() if reply_to else None
     if opener and opener["reply_to"] != []:  # a changing Reply-To may be the next user of a form
         doubtful.update(reply_to)
-    is_trusted = not mail.mailer and mail.finding is None
+    is_trusted = not mail.mailer and not mail.named_by and mail.finding is None
     addresses = {
         each: is_trusted and each not in doubtful and not await senders.employee_name(tx.connection, each)
         for each in (*reply_to, *recipients)

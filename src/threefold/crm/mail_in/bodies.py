@@ -78,9 +78,14 @@ class Content:
         self.pictures |= other.pictures
 
 
-def content_of(part: Part, budget: Budget, level: int = 0) -> Content:
-    """``level``: the number of packed files around the part."""
+def content_of(part: Part, budget: Budget, level: int = 0, *, to_show: bool = False) -> Content:
+    """The text and the files of a part. ``level``: the number of packed files around it.
+
+    ``to_show``: do not decode the files that can hold no text, picture or message.
+    """
     if not part.is_multipart():
+        if to_show and not _can_be_shown(part):
+            return Content()
         if part.decoded is None:
             name = f"{_name_of(part)[:150] or 'message'}.encoded.txt"
             note = f"A part could not be read: its encoding is unknown or damaged. It is in the file {name}."
@@ -91,7 +96,7 @@ def content_of(part: Part, budget: Budget, level: int = 0) -> Content:
         if content_id := part.header("content-id").strip("<> ").lower():
             content.pictures[content_id] = part.content
         return content
-    found = [content_of(child, budget, level) for child in part.children]
+    found = [content_of(child, budget, level, to_show=to_show) for child in part.children]
     if part.media_type == "multipart/alternative":
         _keep_one_text(found)
     content = Content(notes=[*_NOTES.get(part.media_type, ())])
@@ -131,6 +136,8 @@ def _keep_one_text(alternatives: list[Content]) -> None:
     if len(with_text) > 1 and len(with_text[0].text) < 200 and "html" in with_text[0].text.lower():
         with_text.sort(key=lambda each: -len(each.text))
     with_text.sort(key=lambda each: not (each.has_html and html_text.STRUCK in each.text))
+    for each in alternatives:  # HTML with only a picture from the internet would give an empty frame
+        each.has_html &= bool(each.texts or not with_text or "cid:" in "".join(each.html).lower())
     shown = [each for each in alternatives if each.has_html][-1:] or with_text[:1]
     for each in alternatives:
         if not shown or each is not shown[0]:
@@ -151,6 +158,18 @@ def _is_text(part: Part) -> bool:
     if part.media_type in ("text/plain", "text/html"):
         return part.get_content_disposition() != "attachment"
     return part.media_type.startswith("multipart/")
+
+
+def _can_be_shown(part: Part) -> bool:
+    """Whether the part can be a text, a picture of the HTML or a message, or can have one packed in it."""
+    media_type = part.media_type
+    return (
+        _is_text(part)
+        or (bool(part.header("content-id")) and media_type.startswith(("image/", _UNKNOWN_TYPE)))
+        or media_type.startswith(("message/", "multipart/"))
+        or media_type.endswith(("ms-tnef", "pkcs7-mime"))
+        or _name_of(part).lower().endswith((".eml", _TNEF_NAME, _SMIME_NAME))
+    )
 
 
 def _text_of(part: Part, budget: Budget, level: int) -> Content:

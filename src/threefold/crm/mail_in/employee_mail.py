@@ -25,8 +25,9 @@ async def as_original(tx: Tx, mail: Mail, own_addresses: Collection[str]) -> Mai
     for original in found:
         if not await _can_be_customer(tx, original.sender, own_addresses):
             continue
-        # An unknown address of the company's domain can be a colleague's.
-        if lists.domain_of(original.sender) not in domains or await senders.contacts_of(tx, original.sender):
+        # An unknown address in, above or below the company's domain can be a colleague's.
+        is_inside = any(lists.are_related(lists.domain_of(original.sender), each) for each in domains)
+        if not is_inside or await senders.contacts_of(tx, original.sender):
             return original
     return _UNCLEAR if found or quotes.FORWARD_SUBJECT.match(mail.subject) else _NO_FORWARD
 
@@ -36,14 +37,15 @@ async def for_customer(tx: Tx, mail: Mail, address: str, own_addresses: Collecti
     if not address.strip() and isinstance(original := await as_original(tx, mail, own_addresses), Mail):
         return original
     customer = people.in_text(address)
-    if not customer.address:
+    if not await _can_be_customer(tx, customer.address, own_addresses):
         problem = "is invalid" if address.strip() else "is required"
+        problem = "is that of an employee, a program or the CRM" if customer.address else problem
         raise Invalid(
             f"the customer's address {problem}", {"customer": problem}, hint="enter the address that gets the answers"
         )
     found = await asyncio.to_thread(forwards.originals, mail)
     same = (each for each in found if each.sender == customer.address)
-    return next(same, None) or forwards.without_original(mail, customer, found[0].subject if found else "")
+    return next(same, None) or forwards.without_original(mail, customer)
 
 
 async def _can_be_customer(tx: Tx, address: str, own_addresses: Collection[str]) -> bool:

@@ -114,7 +114,7 @@ async def file(
         log_event("a message cannot be filed and is set aside", level="warning", error=type(error).__name__)
         reason = "The message could not be filed because of an error in the CRM."
         filed = Filed(Outcome.SET_ASIDE, category=Category.UNREADABLE, reason=reason)
-        await store(tx, mail, filed, arrived_at)
+        await store(tx, mail, filed, arrived_at, own_addresses)
     return filed
 
 
@@ -136,7 +136,8 @@ async def store(tx: Tx, mail: Mail, filed: Filed, arrived_at: datetime, own_addr
         "preview": mail.text[:_PREVIEW_LENGTH] if is_aside else "",
         "quoted": "" if is_aside else mail.quoted,
         "raw": mail.raw or None if is_aside or not is_cut else None,
-        "addresses": list(mail.addresses),
+        "addresses": addressing.of_people(mail, own_addresses),
+        "via": mail.named_by,
         "html_digest": stored.digest_of(mail.text) if mail.has_html and not is_aside else None,
         "forwarded_by": mail.remark.employee.address if mail.remark else "",
         "list_name": mail.list_name if is_aside else "",
@@ -319,21 +320,25 @@ _CONFIRM: Final = """
 _STORE: Final = """
     INSERT INTO crm.incoming_mail (id, fingerprint, arrived_at, outcome, category, reason, sender, sender_name, subject,
         preview, quoted, warning, receipt, contact_id, record_kind, record_id, interaction_id, raw, mailer, reply_to,
-        cc, addresses, html_digest, forwarded_by, list_name)
+        cc, addresses, html_digest, forwarded_by, list_name, via)
     VALUES (%(id)s, %(fingerprint)s, %(arrived_at)s, %(outcome)s, %(category)s, %(reason)s, %(sender)s, %(sender_name)s,
         %(subject)s, %(preview)s, %(quoted)s, %(warning)s, %(receipt)s, %(contact_id)s, %(record_kind)s, %(record_id)s,
         %(interaction_id)s, %(raw)b, %(mailer)s, %(reply_to)s, %(cc)s, %(addresses)s, %(html_digest)s,
-        %(forwarded_by)s, %(list_name)s)
+        %(forwarded_by)s, %(list_name)s, %(via)s)
     ON CONFLICT (fingerprint) DO UPDATE SET
         (outcome, category, reason, sender, sender_name, preview, quoted, warning, contact_id, record_kind, record_id,
-         interaction_id, raw, mailer, subject, addresses, html_digest, forwarded_by, list_name)
+         interaction_id, raw, mailer, subject, addresses, html_digest, forwarded_by, list_name, via)
       = (excluded.outcome, excluded.category, excluded.reason, excluded.sender, excluded.sender_name, excluded.preview,
          excluded.quoted, excluded.warning, excluded.contact_id, excluded.record_kind, excluded.record_id,
          excluded.interaction_id, excluded.raw, excluded.mailer, excluded.subject, excluded.addresses,
-         excluded.html_digest, excluded.forwarded_by, excluded.list_name)
+         excluded.html_digest, excluded.forwarded_by, excluded.list_name, excluded.via)
     RETURNING id
 """
-_RECENT: Final = "SELECT FROM crm.incoming_mail WHERE sender = %s AND arrived_at BETWEEN %s AND %s LIMIT %s"
+# Any sender can name a customer as the author, so such a message does not count unless it was filed.
+_RECENT: Final = """
+    SELECT FROM crm.incoming_mail WHERE sender = %s AND arrived_at BETWEEN %s AND %s
+        AND (via = '' AND mailer = '' OR outcome NOT IN ('set aside', 'dismissed')) LIMIT %s
+"""
 _RECEIPTS: Final = """
     SELECT FROM crm.incoming_mail
     WHERE sender = %s AND arrived_at > %s AND receipt AND filed_at > now() - interval '1 hour'

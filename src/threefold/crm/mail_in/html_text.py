@@ -53,6 +53,7 @@ class _Writer:
         self._line: list[tuple[bool, str]] = []  # each piece, and whether it is struck out
         self._quote_depth = 0
         self._preformatted = False
+        self._divisions: list[bool] = []  # for each open div, whether it has Outlook's header lines
         self._link = ""
         self._link_text: list[str] = []
         self._lists: list[int | None] = []  # the last number of each open list; None for bullets
@@ -82,15 +83,21 @@ class _Writer:
             self._quote_depth += -1 if closing else 1
         elif name in _LINES or name in _PARAGRAPHS:
             self._block(name, closing=closing)
+        if name == "div":
+            self._division(token)
         if closing:
             self._strikes.end()
         elif token.kind is Kind.START:
             self._strikes.start(token)
 
     def end_line(self, *, always: bool = False) -> None:
-        """End the line if it has text. ``always``: also an empty one, unless the line before it is empty too."""
+        """End the line if it has text. ``always``: also an empty one, unless the line before it is empty too.
+
+        A line with only a no-break space is an empty line.
+        """
         line = ""
         if self._line:
+            always = always or any("\xa0" in text for _, text in self._line)
             runs = ((key, "".join(text for _, text in run)) for key, run in groupby(self._line, lambda each: each[0]))
             line = "".join(as_struck(text) if is_struck else text for is_struck, text in runs)
             line = (line if self._preformatted else _SPACES.sub(" ", line).lstrip(" ")).replace("\xa0", " ").rstrip()
@@ -116,6 +123,13 @@ class _Writer:
                 self._lists.pop()
         elif name == "li" and not closing:
             self._line.append((False, self._list_mark()))
+
+    def _division(self, token: Token) -> None:
+        """An empty line separates Outlook's header lines from the text below them."""
+        if token.kind is Kind.START:
+            self._divisions.append("divRplyFwdMsg" in token.source)
+        elif self._divisions and self._divisions.pop():
+            self.end_line(always=True)
 
     def _list_mark(self) -> str:
         last = self._lists[-1] if self._lists else None

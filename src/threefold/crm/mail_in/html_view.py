@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from html import escape
 from itertools import islice
 from typing import Final
@@ -17,10 +17,9 @@ from urllib.parse import unquote
 
 import nh3
 
-from threefold.crm.mail_in import forwards, html_styles, html_text, html_tokens, parser, quotes
+from threefold.crm.mail_in import forwards, html_styles, html_text, html_tokens, mime, parser, quotes
 from threefold.crm.mail_in.html_tokens import Kind, Token
 from threefold.crm.mail_in.mime import TooComplex
-from threefold.crm.mail_in.parser import Mail
 from threefold.crm.mail_in.people import Person
 from threefold.crm.records import previews
 
@@ -45,12 +44,30 @@ _ATTRIBUTES: Final = {
     **{cell: {"colspan", "height", "nowrap", "rowspan", "width"} for cell in ("td", "th")},
 }
 _PROPERTY: Final = re.compile(
-    r"(background|border|font|list-style|margin|padding|text-decoration)(-[a-z-]+)?|(m(ax|in)-)?(width|height)"
+    r"(background|border|font|list-style|margin|padding|text-decoration)(-[a-z-]+)?|(min-)?(width|height)|max-width"
     r"|color|direction|display|float|clear|line-height|table-layout|text-(align|transform)|vertical-align|white-space"
 )
 # No escapes, no functions except colours, and no lengths relative to the frame: its height follows its content.
 _VALUE: Final = re.compile(r"(?>(?:rgb|hsl)a?\([\d\s.,%/]*+\)|\"[\w\s.-]*+\"|'[\w\s.-]*+'|[\w\s#%.,/!+-])++")
 _VIEWPORT_LENGTH: Final = re.compile(r"\d[sld]?v(h|b|min|max)\b", re.IGNORECASE)
+# These would hide a text that the portal shows, or lay it over another.
+_HIDING: Final = re.compile(
+    r"display:none|color:(transparent|(rgb|hsl)a?\(([^,]*,){3}\s*0?\.?0*\s*\))|margin[a-z-]*:(.*\s)?-\.?\d"
+    r"|(font-size|font|line-height|(max-)?width):(0*\.?0+(?![\d.])|[0-4](\.\d+)?p[xt])",
+    re.IGNORECASE,
+)
+_IMAGE: Final = re.compile(r"(url|[a-z-]{0,20}gradient)\((?>[^()]|\([^()]*+\))*+\)?", re.IGNORECASE)
+_COLOUR: Final = re.compile(
+    r"#[\da-f]{3,8}\b|(rgb|hsl)a?\([^()]*+\)|(?<![\w.%-])(?!(repeat|scroll|fixed|local|top|bottom|left|right|center"
+    r"|cover|contain|auto|space|round|none|transparent|important)\b)[a-z]++(?![-(])",
+    re.IGNORECASE,
+)
+_BACKDROP: Final = "background-color:#999"  # instead of a picture; both white and black text can be read on it
+# What a mail program adds to its plain text: addresses of links, names of pictures, and the numbers of lists.
+_ADDITIONS: Final = re.compile(
+    r"<[^<>\s]*+>|\[(image|cid):[^\[\]]*+\]|\b(https?|mailto|tel|cid):\S++|^[> \t]*+\d++\. ", re.MULTILINE
+)
+_MAX_WRAPPED_WORDS: Final = 200
 _LINK: Final = re.compile(r"(https?|mailto|tel):", re.IGNORECASE)
 _EMBEDDED: Final = f"data:{previews.MEDIA_TYPE};base64,"
 _BASE_STYLE: Final = """
@@ -66,24 +83,39 @@ summary { padding-block: 4px; color: #555; font: 14px/1.45 system-ui, sans-serif
 """
 
 
-def document_of(raw: bytes, *, forwarded_from: str = "") -> str | None:
+def _preview(data: bytes) -> bytes | None:
+    return previews.preview(data, previews.LARGE)
+
+
+def document_of(
+    raw: bytes, *, forwarded_from: str = "", preview: Callable[[bytes], bytes | None] = _preview
+) -> str | None:
     """The document for a message; None if it has no HTML, or that exceeds a limit.
 
     ``forwarded_from``: the author, if ``raw`` is an employee's forward. Only that author's message is shown.
-    The attributes data-remote and data-missing of the root count the pictures that are left out.
+    ``preview``: re-encodes a picture.
+    The attributes data-remote and data-missing of the root count the pictures that are left out. The root has
+    data-incomplete if the plain text has words that the document lacks.
     """
-    mail = parser.parse(raw) if forwarded_from else parser.headers_of(raw)
+    mail, content = parser.headers_of(mime.split(raw)[0]), parser.content_of(raw, to_show=True)
+    text = content.text if len(mail.subject) <= parser.MAX_LINE_LENGTH else f"{mail.subject}\n{content.text}"
+
+    def original_in(lines: list[str]) -> forwards.Inline | None:
+        found = forwards.inline_in(lines, mail.subject, Person(mail.sender_name, mail.sender))
+        return next((each for each in found if each.author.address == forwarded_from), None)
+
+    if forwarded_from and (filed := original_in(content.text.split("\n"))):
+        text = filed.text
+    elif forwarded_from and (attached := forwards.attached_in(content.files)):
+        return document_of(attached.data, preview=preview)
+    if not content.has_html:
+        return None
+    html = "<br>".join(content.html)
     try:
-        if forwarded_from and (attached := forwards.attached_in(mail)) and not _has_inline(mail, forwarded_from):
-            return document_of(attached.data)
-        content = parser.content_of(raw)
-        html = "<br>".join(content.html)
         tokens, sheet = _limited(html_tokens.read(html)), html_tokens.style_sheet(html)
     except TooComplex:
         return None
-    if not content.has_html:
-        return None
-    pictures, (lines, ends) = _Pictures(content.pictures), html_text.lines_of(tokens, sheet)
+    pictures, (lines, ends) = _Pictures(content.pictures, preview), html_text.lines_of(tokens, sheet)
 
     def part(start: int, end: int) -> str:
         """The HTML of these lines of the text."""
@@ -91,9 +123,7 @@ def document_of(raw: bytes, *, forwarded_from: str = "") -> str | None:
         return _cleaned(_within_ancestors(tokens, first, last if end < len(lines) else len(tokens)), pictures)
 
     if forwarded_from:
-        found = forwards.inline_in(lines, mail.subject, Person(mail.sender_name, mail.sender))
-        inline = next((each for each in found if each.author.address == forwarded_from), None)
-        if inline is None:
+        if (inline := original_in(lines)) is None:
             return None
         body = part(inline.start, inline.end)
     else:
@@ -108,16 +138,21 @@ def document_of(raw: bytes, *, forwarded_from: str = "") -> str | None:
         else:
             body = part(0, len(lines))
     rules = (f"{each.selector} {{{_declarations(each.declarations)}}}" for each in html_styles.rules_of(sheet))
+    shown, _ = html_text.lines_of(html_tokens.read(body), sheet)
+    incomplete = " data-incomplete" if _lacks_words("\n".join(shown), text) else ""
     return (
-        f'<!doctype html><html data-remote="{pictures.remote}" data-missing="{pictures.missing}"><meta charset="utf-8">'
-        f'<title>E-mail</title><style>{_BASE_STYLE}</style><style>{" ".join(rules)}</style><body dir="auto">{body}'
+        f'<!doctype html><html data-remote="{pictures.remote}" data-missing="{pictures.missing}"{incomplete}>'
+        f'<meta charset="utf-8"><title>E-mail</title><style>{_BASE_STYLE}</style><style>{" ".join(rules)}</style>'
+        f'<body dir="auto">{body}'
     )
 
 
-def _has_inline(mail: Mail, author: str) -> bool:
-    lines = parser.content_of(mail.raw).text.split("\n")
-    found = forwards.inline_in(lines, mail.subject, Person(mail.sender_name, mail.sender))
-    return any(each.author.address == author for each in found)
+def _lacks_words(shown: str, text: str) -> bool:
+    """Whether the text has a word that is not shown. In a script without spaces, a line can end within a word."""
+    shown = shown.lower()
+    known = set(re.findall(r"[^\W_]+", f"{shown} {shown.replace(html_text.STRUCK, '').replace(']', '')}"))
+    missing = set(re.findall(r"[^\W_]+", _ADDITIONS.sub(" ", text.lower()))) - known
+    return len(missing) > _MAX_WRAPPED_WORDS or any(each.isascii() or each not in shown for each in missing)
 
 
 def _limited(tokens: Iterator[Token]) -> list[Token]:
@@ -152,9 +187,9 @@ def _within_ancestors(tokens: list[Token], first: int, last: int) -> list[Token]
 class _Pictures:
     """The pictures of one document. ``remote`` and ``missing`` count those that it does not show."""
 
-    def __init__(self, parts: dict[str, bytes]) -> None:
+    def __init__(self, parts: dict[str, bytes], preview: Callable[[bytes], bytes | None]) -> None:
         self.remote = self.missing = self._size = 0
-        self._parts = parts
+        self._parts, self._preview = parts, preview
         self._embedded: dict[str, str] = {}
 
     def embed(self, address: str) -> str:
@@ -164,7 +199,7 @@ class _Pictures:
             return ""
         name = unquote(address).lower().removeprefix("cid:")
         if name in self._parts and name not in self._embedded and len(self._embedded) < MAX_PICTURES:
-            picture = previews.preview(self._parts[name], previews.LARGE)
+            picture = self._preview(self._parts[name])
             self._embedded[name] = _EMBEDDED + base64.b64encode(picture).decode() if picture else ""
         url = self._embedded.get(name, "")
         if not url or self._size + len(url) > _MAX_PICTURES_SIZE:
@@ -200,7 +235,18 @@ def _written(token: Token, pictures: _Pictures) -> str:
             return escape(f"[{attributes['alt']}]") if attributes.get("alt") else ""
     elif re.search(r"url\(\W{0,3}http|^http", attributes.get("background") or attributes.get("style", "")):
         pictures.remote += 1
+    if token.name == "body" or "background" in attributes or "url(" in attributes.get("style", "").lower():
+        attributes["style"] = _colours(attributes) + attributes.get("style", "")
     return "<" + " ".join([name, *(f'{key}="{escape(value)}"' for key, value in attributes.items())]) + ">"
+
+
+def _colours(attributes: dict[str, str]) -> str:
+    """The attributes that set colours, as CSS. Those of a body have no effect on the div that replaces it."""
+    found = [_BACKDROP] if attributes.get("background") else []
+    for attribute, name in (("bgcolor", "background-color"), ("text", "color")):
+        if value := attributes.get(attribute):
+            found.append(f"{name}:{'#' if re.fullmatch(r'[0-9a-fA-F]{6}', value) else ''}{value}")
+    return "".join(f"{each};" for each in found)
 
 
 def _filtered(_tag: str, attribute: str, value: str) -> str | None:
@@ -213,9 +259,16 @@ def _filtered(_tag: str, attribute: str, value: str) -> str | None:
 
 def _declarations(source: str) -> str:
     """The harmless CSS declarations. nh3 can only filter by property, and would keep `background: url(...)`."""
-    pairs = ((name.strip().lower(), value.strip()) for name, _, value in (d.partition(":") for d in source.split(";")))
-    return ";".join(
-        f"{name}:{value}"
-        for name, value in pairs
-        if _PROPERTY.fullmatch(name) and _VALUE.fullmatch(value) and not _VIEWPORT_LENGTH.search(value)
-    )
+    kept: list[str] = []
+    for declaration in _IMAGE.sub("url()", source).split(";"):
+        name, _, value = (each.strip() for each in declaration.partition(":"))
+        name = name.lower()
+        if name.startswith("background") and "url()" in value:
+            kept.insert(0, _BACKDROP)
+            colour = _COLOUR.search(value)
+            name, value = "background-color", colour[0] if colour else ""
+        name = "min-height" if name == "height" else name  # a longer text would overlap the next one
+        is_harmless = _PROPERTY.fullmatch(name) and _VALUE.fullmatch(value) and not _VIEWPORT_LENGTH.search(value)
+        if is_harmless and not _HIDING.match(f"{name}:{value[:200]}"):
+            kept.append(f"{name}:{value}")
+    return ";".join(kept)

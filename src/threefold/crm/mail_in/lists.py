@@ -20,7 +20,7 @@ _POSTING_HEADERS: Final = ("list-post", "mailing-list", "x-beenthere")
 _CAMPAIGN_HEADER: Final = re.compile(r"x-csa-complaints|x-mc-user|x-[\w-]{0,20}campaign", re.IGNORECASE)
 _CAMPAIGN_SENDER: Final = re.compile(r"(newsletters?|news|marketing)@")
 _HOST: Final = re.compile(r"(?:mailto:[^@<>\s]{1,200}@|https?://)([\w.-]+)")
-# Any person can get an address there, so it is no group of the company, even if the CRM or an employee has one too.
+# Any person can get an address there, so it is no group of the company, even if the CRM has one too.
 _PUBLIC_PROVIDER: Final = re.compile(
     r"(gmail|googlemail|outlook|hotmail|live|msn|yahoo|aol|icloud|me|gmx|web|t-online|proton|protonmail|mail|yandex|qq)"
     r"(\.com?)?\.[a-z]{2,3}"
@@ -46,12 +46,15 @@ class MailingList:
     is_bulk: bool = False
     is_doubtful: bool = False
 
-    def belongs_to(self, own_addresses: Collection[str], staff_domains: Collection[str]) -> bool:
-        """Whether the list is the company's: in the CRM's domain, above or below it, or in that of an employee."""
-        domain = domain_of(self.address) or self.id.partition(".")[2]
-        if _PUBLIC_PROVIDER.fullmatch(domain):
+    @property
+    def domain(self) -> str:
+        return domain_of(self.address) or self.id.partition(".")[2]
+
+    def belongs_to(self, own_addresses: Collection[str]) -> bool:
+        """Whether the list is the company's: in the CRM's domain, or above or below it."""
+        if _PUBLIC_PROVIDER.fullmatch(self.domain):
             return screening.is_own_address(self.address, own_addresses)
-        return domain in staff_domains or any(are_related(domain, domain_of(each)) for each in own_addresses)
+        return any(are_related(self.domain, domain_of(each)) for each in own_addresses)
 
 
 def list_of(headers: Part, sender: Person, label: str) -> MailingList | None:
@@ -63,6 +66,7 @@ def list_of(headers: Part, sender: Person, label: str) -> MailingList | None:
     id_ = found[1] or found[2] if found else ""
     address = _address(headers, id_, sender)
     id_ = id_ if not address or _fits(address, id_) else ""
+    id_ = "" if "@" in id_ else id_  # it would pass for an accepted address
     author = _author(headers, sender, label) if address and address == sender.address else None
     is_campaign = any(map(_CAMPAIGN_HEADER.match, headers.keys()))
     return MailingList(
@@ -100,6 +104,8 @@ def _address(headers: Part, id_: str, sender: Person) -> str:
 
 
 def _author(headers: Part, sender: Person, label: str) -> Person | None:
+    """The author that all headers agree on. A list passes on those that the sender wrote, and adds its own."""
+
     def others(*names: str) -> list[Person]:
         found = (each for name in names for each in people.all_in(headers, name, label))
         return [each for each in found if each.address != sender.address]
@@ -107,8 +113,10 @@ def _author(headers: Part, sender: Person, label: str) -> Person | None:
     name = sender.name.rpartition(" via ")[0].strip("\"' ")
     same_name = [each for each in others("reply-to", "cc") if name and name.lower() in _names_of(each)]
     reply_to = others("reply-to") if name and "x-original-sender" not in headers else []
-    found = others("x-original-from", "x-original-sender") or same_name or (reply_to if len(reply_to) == 1 else [])
-    return Person(found[0].name or name, found[0].address) if found else None
+    found = others("x-original-from", "x-original-sender")
+    if not (found and screening.is_no_reply(found[0].address)):  # a contact form names its user in Reply-To
+        found += same_name + (reply_to if found or not same_name else [])
+    return Person(found[0].name or name, found[0].address) if len({each.address for each in found}) == 1 else None
 
 
 def _names_of(person: Person) -> tuple[str, str]:

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -28,6 +29,11 @@ _MAX_REFERENCES: Final = 50
 _MAX_ADDRESSES: Final = 5000
 _WHOLE_TEXT: Final = "message.txt"
 _SHORTENED: Final = f"\n\n[The whole text is in the file {_WHOLE_TEXT}.]"
+# A large document or recording in base64. The standard library needs a second for the lines of 20 MiB.
+_LARGE_FILE: Final = re.compile(
+    rb"(\n(?i:Content-Type): (?:application/(?:pdf|zip|msword|vnd\.o)|audio/|video/)[^\n]{0,999}\n"
+    rb"(?:[^\r\n]{1,999}\r?\n){0,20}\r?\n)[A-Za-z0-9+/=\r\n]{100000,}+"
+)
 _IDENTIFYING_HEADERS: Final = ("message-id", "date", "from", "to", "cc", "subject", "in-reply-to")
 _RECIPIENT_HEADERS: Final = ("to", "cc", "delivered-to", "x-original-to", "envelope-to")
 
@@ -81,6 +87,11 @@ class Mail:
     addresses: tuple[str, ...] = ()
     remark: Remark | None = None
 
+    @property
+    def named_by(self) -> str:
+        """The address of the list in From, if ``sender`` is the author that this list names."""
+        return self.via.address if self.via and self.via.author else ""
+
 
 def parse(raw: bytes, size: int = 0) -> Mail:
     """Read a message. ``size``: the size of the whole message, if ``raw`` is only its start."""
@@ -112,11 +123,15 @@ def from_author(mail: Mail, own_addresses: Collection[str]) -> Mail:
     return replace(mail, sender=address, sender_name=name, subject=subject, notes=(note, *mail.notes))
 
 
-def content_of(raw: bytes) -> Content:
-    """The whole text, the HTML and the files of a message; none if it cannot be read."""
+def content_of(raw: bytes, *, to_show: bool = False) -> Content:
+    """The whole text, the HTML and the files of a message; none if it cannot be read.
+
+    ``to_show``: leave out the files that can hold no text, picture or message.
+    """
     budget = mime.Budget()
+    raw = _LARGE_FILE.sub(rb"\1\n", raw) if to_show else raw
     try:
-        return bodies.content_of(mime.read(raw, budget), budget)
+        return bodies.content_of(mime.read(raw, budget), budget, to_show=to_show)
     except Exception:  # noqa: BLE001 - as in `parse`
         return Content()
 
@@ -240,6 +255,7 @@ def _unreadable(mail: Mail, reason: str) -> Mail:
     """The message with its source as its only file."""
     files = (File("message.eml", "message/rfc822", mail.raw),) if 0 < len(mail.raw) <= MAX_FILES_SIZE else ()
     finding = Finding(Category.UNREADABLE, reason)
+    mail = replace(mail, addresses=_addresses(mail, Content(texts=[mail.raw[:HEAD_SIZE].decode("latin-1")])))
     return replace(mail, subject=_one_line(mail.subject), files=files, notes=(reason,), finding=finding)
 
 

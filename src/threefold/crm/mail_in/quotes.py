@@ -35,7 +35,7 @@ ORIGINAL_LINE: Final = re.compile(
     re.IGNORECASE,
 )
 RULER: Final = re.compile(r"[-_=]{5,}$|-{2,}+[^-]{1,40}-{2,}$")
-FIELD: Final = re.compile(r"\*?([^\W\d][^\d:\uff1a<>@,*]{0,20}+)\*?[:\uff1a](?!//)[*\s]*(.*)")
+FIELD: Final = re.compile(r"\*?([^\W\d][^\d:\uff1a<>@,*\[]{0,20}+)\*?[:\uff1a](?!//)[*\s]*(.*)")
 # With these labels, header lines need no further sign.
 _LABELS: Final = (
     {"from", "von", "de"},

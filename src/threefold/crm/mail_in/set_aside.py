@@ -22,7 +22,7 @@ KEPT_AFTER_DISMISSAL: Final = timedelta(days=30)
 MAX_FILED_AT_ONCE: Final = 50
 
 _SELECT: Final = """
-    SELECT fingerprint, arrived_at, category, reason, sender, cc, raw FROM crm.incoming_mail
+    SELECT fingerprint, arrived_at, category, reason, sender, cc, addresses, raw FROM crm.incoming_mail
     WHERE id = %s AND outcome IN ('set aside', 'dismissed') AND raw IS NOT NULL FOR UPDATE
 """
 _LIST_OF: Final = """
@@ -71,13 +71,15 @@ async def file_anyway(tx: Tx, id_: UUID, customer: str = "") -> Filed:
         raise _already_filed()
     mail = _as_personal(await asyncio.to_thread(parser.parse, bytes(row["raw"])), row)
     own = {each.address for each in mail.to + mail.cc} - {*row["cc"], mail.sender}  # as found on arrival
+    # Without a further recipient, `own` can be a customer's address. The stored addresses lack only the CRM's.
+    ours = set(mail.addresses) - set(row["addresses"]) if row["addresses"] else own
     personal, key = await addressing.attribute(tx, replace(mail, finding=None), await filing.case_of(tx, mail), own)
     mail = replace(personal, finding=mail.finding)
     if await filing.is_employees_own(tx, mail, key):
-        mail, key = await employee_mail.for_customer(tx, mail, customer, own), None
+        mail, key = await employee_mail.for_customer(tx, mail, customer, ours), None
     async with delivery.together(tx):
         filed = await filing.enter(tx, mail, key, own, receipt=False)
-        await filing.store(tx, mail, filed, row["arrived_at"])
+        await filing.store(tx, mail, filed, row["arrived_at"], ours)
     return filed
 
 

@@ -20,7 +20,7 @@ _SORT: Final = "-filed_at"
 _DETAILS: Final = """
     SELECT coalesce(interaction_id, record_id) AS id, sender, sender_name, quoted, warning, mailer, cc,
            contact_id, coalesce(reply_to, '{}') AS reply_to, id AS mail_id, raw IS NOT NULL AS has_source,
-           html_digest, forwarded_by
+           html_digest, forwarded_by, via
     FROM crm.incoming_mail
     WHERE (interaction_id = ANY(%(ids)s) AND outcome IN ('answer', 'note'))
        OR (record_id = ANY(%(ids)s) AND outcome = 'issue')

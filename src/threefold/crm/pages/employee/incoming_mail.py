@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from typing import Final
+from weakref import WeakKeyDictionary
 
 from fastapi import APIRouter, Request, Response
 
@@ -16,6 +17,7 @@ from threefold.crm.mail_in.mailbox import REPORT_INTERVAL_S
 from threefold.crm.pages.downloads import picture_lock
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
 from threefold.crm.pages.staff import form_of, id_of, require_staff, text_fields, with_message
+from threefold.crm.records import previews
 from threefold.crm.request_context import CurrentContext, Reply, Row, Tx, no_content
 from threefold.kernel.words import plural
 
@@ -23,6 +25,8 @@ router = APIRouter(include_in_schema=False)
 
 _TABS: Final = ("all", "set-aside", "senders", "lists")
 _MAX_SENDERS: Final = 100
+_FRAMES_AT_ONCE: Final = 2  # each has its whole message in memory
+_FRAME_SLOTS: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Semaphore]] = WeakKeyDictionary()
 _NO_HTML: Final = "<!doctype html><title>E-mail</title><p>The HTML of this e-mail cannot be shown."
 _SOURCE_HEADERS: Final = {
     "Content-Disposition": 'attachment; filename="message.eml"',
@@ -77,11 +81,16 @@ async def source(ctx: CurrentContext, message: str) -> Response:
 async def html(ctx: CurrentContext, message: str) -> Response:
     """The document for the frame of a message. The edge adds the policy of framed responses (edge/headers.py)."""
     require_staff(ctx.actor)
-    id_ = id_of(message)
-    async with picture_lock():
+    id_, loop = id_of(message), asyncio.get_running_loop()
+
+    def preview(data: bytes) -> bytes | None:
+        return asyncio.run_coroutine_threadsafe(_preview(data), loop).result()
+
+    async with _FRAME_SLOTS.setdefault(loop, asyncio.Semaphore(_FRAMES_AT_ONCE)):
         async with ctx.read() as connection:
             raw, author = await stored.source_of(connection, id_), await stored.forwarded_author(connection, id_)
-        document = await asyncio.to_thread(html_view.document_of, raw, forwarded_from=author)
+        document = await asyncio.to_thread(html_view.document_of, raw, forwarded_from=author, preview=preview)
+    ctx.audit_view("incoming_mail", id_)
     return Response(document or _NO_HTML, headers={"X-Frame-Options": "SAMEORIGIN"}, media_type="text/html")
 
 
@@ -142,6 +151,11 @@ async def confirm(ctx: CurrentContext, contact: str) -> Response:
     id_ = id_of(contact)
     reply = await ctx.write(no_content(lambda tx: senders.confirm(tx, id_)))
     return with_message(to_response(reply), "Contact confirmed.")
+
+
+async def _preview(data: bytes) -> bytes | None:
+    async with picture_lock():
+        return await asyncio.to_thread(previews.preview, data, previews.LARGE)
 
 
 def _is_silent(mailbox: Row) -> bool:

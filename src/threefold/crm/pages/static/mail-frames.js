@@ -18,11 +18,13 @@
 
   const show = (frame) => {
     const box = frame.parentElement;
-    const { remote, missing } = frame.contentDocument?.documentElement.dataset ?? {};
+    const { remote, missing, incomplete } = frame.contentDocument?.documentElement.dataset ?? {};
     const note = box.querySelector("[data-note]");
     note.textContent = remote
       ? `${pictures(remote, "from the internet not loaded.")} ${pictures(missing, "cannot be shown here.")}`.trim()
       : "The formatting of this e-mail cannot be shown. The original has it.";
+    box.toggleAttribute("data-incomplete", incomplete !== undefined);
+    if (incomplete !== undefined) note.textContent += " The plain text has further words:";
     note.hidden = !note.textContent;
     if (!remote) return delete box.dataset.view;
     box.dataset.view ||= "html";
