@@ -13,11 +13,13 @@ from tests.support.crm.database import Crm, crm, customer
 from tests.support.crm.mail_samples import OWN, address, deliver, message
 from threefold.crm.erasing import erasure
 from threefold.crm.erasing.erasure_ledger import ErasureLedger
-from threefold.crm.mail_in import accepted_lists, set_aside, stored
+from threefold.crm.mail_in import accepted_lists, filing, set_aside, stored
 from threefold.crm.mail_in.filing import Filed, Outcome
+from threefold.crm.mail_out import copies
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.errors import Invalid
 from threefold.crm.pages import conversation
+from threefold.crm.records import attachments
 from threefold.kernel.errors import NotFound
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -202,3 +204,85 @@ async def test_an_erasure_removes_the_sources_that_name_the_person(desk: Crm, tm
     assert await count(desk, "incoming_mail WHERE record_id = %s AND raw IS NOT NULL", other.id) == 1
     assert (await desk.get("queries", (await file_anyway(desk, waiting)).record_id))["body"] == "Still needed."
     assert await tables_with(desk, "erased@invalid") == ["incoming_mail"]
+
+
+async def erase(desk: Crm, email: str, directory: Path) -> dict:
+    contact = await desk.create("contacts", full_name="Nn", email=email)
+    async with desk.database.write(SYSTEM) as tx:
+        return await erasure.erase(tx, contact["id"], "on request", ErasureLedger(directory / "ledger"))
+
+
+async def has_source(desk: Crm, raw: bytes) -> bool:
+    return await count(desk, "incoming_mail WHERE id = %s AND raw IS NOT NULL", await row_id(desk, raw)) == 1
+
+
+async def test_a_doubtful_author_has_no_voice_in_an_issue(desk: Crm) -> None:
+    thread, eve = await Thread(desk).open(), "eve@provider.example"
+    await desk.create("users", full_name="Cy", email="cy@provider.example", role="employee")
+    await desk.pg.sql("INSERT INTO crm.accepted_lists (name) VALUES ('ulf@other.example')")
+    own = {"sender": "Eve via Help <help@example.org>", "List_Id": "<help.example.org>"}
+    for headers in (
+        {**own, "Reply_To": eve},
+        {**own, "X_Original_Sender": eve},
+        {"sender": eve, "List_Post": f"<mailto:{eve}>"},
+        {"sender": "eve@other.example", "List_Id": "<ulf@other.example>"},
+    ):
+        filed = await thread.reply(X_Original_From=thread.sender, Precedence="list", **headers)
+        assert filed.outcome is Outcome.SET_ASIDE, headers
+
+
+async def test_a_lists_author_adds_no_address_to_cc(desk: Crm) -> None:
+    thread = await Thread(desk).open()
+    filed = await thread.reply(sender=f"V via Desk <{OWN}>", X_Original_Sender=thread.sender, Cc=address(), **GROUP)
+    async with desk.database.read() as connection:
+        assert (await stored.details_of(connection, [filed.interaction_id]))[filed.interaction_id]["via"] == OWN
+        [suggested] = await desk.pg.sql("SELECT address FROM crm.mail_copies WHERE case_id = %s", [thread.id])
+        assert not await copies.is_in_cc(connection, thread.id, suggested[0])
+
+
+async def test_a_claimed_author_does_not_reach_the_flood_limit(desk: Crm, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(filing, "MAX_MESSAGES", 1)
+    await deliver(desk.database, message(X_Original_From=(author := address()), Precedence="list"))
+    assert await customer_of(desk, await deliver(desk.database, message(sender=author))) == author
+
+
+async def test_a_colleague_at_a_subdomain_is_not_the_customer(desk: Crm) -> None:
+    text = forward_of("carl@de.firm.example", forward_of(author := address()), "Fwd: Toner")
+    assert await customer_of(desk, await deliver(desk.database, message(text, sender=ADA))) == author
+
+
+async def test_an_entered_customer_is_checked_and_gets_a_neutral_subject(desk: Crm) -> None:
+    await deliver(desk.database, raw := message(forward_of(BOB), sender=ADA, subject="A fraud"))
+    for entered in (OWN, BOB, "noreply@example.com"):
+        with pytest.raises(Invalid, match="that of an employee"):
+            await file_anyway(desk, raw, entered)
+    assert (await desk.get("queries", (await file_anyway(desk, raw, address())).record_id))["subject"] == "Your message"
+
+
+async def test_an_erasure_keeps_the_mail_of_others(desk: Crm, tmp_path: Path) -> None:
+    await desk.create("users", full_name="Di", email="di@firm.example", role="employee")
+    attached = [("a.eml", "message/rfc822", message(sender=each)) for each in ("one@example.com", address())]
+    kept = [message(sender=ADA, files=attached), message(To="all@example.org", Cc=f"di@firm.example, {OWN}",
+                                                         List_Id="<all.example.org>")]  # fmt: skip
+    for raw in kept:
+        await deliver(desk.database, raw)
+    assert "incoming_mail" in [each["place"] for each in (await erase(desk, "one@example.com", tmp_path))["remaining"]]
+    for email in (OWN, "all@example.org", "di@firm.example"):
+        await erase(desk, email, tmp_path)
+    assert [await has_source(desk, raw) for raw in kept] == [True, True]
+
+
+@pytest.mark.parametrize("edited", ["queries", "interactions", "file"])
+async def test_an_edit_drops_the_original(desk: Crm, edited: str) -> None:
+    raw = message(forward_of(address()), sender=ADA, files=[("a.txt", "text/plain", b"1")])
+    id_ = (await deliver(desk.database, raw)).record_id
+    issue = await desk.get("queries", id_)
+    await desk.update("queries", issue, body=issue["body"].replace(" ", "\n"))
+    assert await has_source(desk, raw)
+    [(file, note)] = await desk.pg.sql("SELECT id, interaction_id FROM crm.attachments WHERE record_id = %s", [id_])
+    if edited == "file":
+        async with desk.database.write(SYSTEM) as tx:
+            await attachments.delete(tx, file)
+    else:
+        await desk.update(edited, await desk.get(edited, id_ if edited == "queries" else note), body="Removed.")
+    assert not await has_source(desk, raw)

@@ -139,7 +139,9 @@ async def _erase_mail(tx: Tx, about: Mapping[str, Any]) -> tuple[bytes, ...]:
     await tx.connection.execute(_OUTGOING_MAIL, about)
     await tx.connection.execute(_MAIL_THREADS, about)
     await tx.connection.execute(_LISTS, about)
+    forwards = await mail_sources.waiting_forwards(tx, about["words"])
     await mail_sources.erase_recipient(tx, about["words"])
+    about = {**about, "forwards": await mail_sources.only_of_person(tx, forwards, about["words"])}
     await tx.connection.execute(_CC, about)
     cursor = await tx.connection.execute(_INCOMING_MAIL, about)
     return tuple(bytes(row["fingerprint"]) for row in await cursor.fetchall())
@@ -250,22 +252,20 @@ _CC: Final = """
     WITH copies AS (DELETE FROM crm.mail_copies
                     WHERE case_id = ANY(%(records)s) OR contact_id = ANY(%(persons)s) OR address = ANY(%(words)s))
     UPDATE crm.incoming_mail SET mailer = CASE WHEN mailer = ANY(%(words)s) THEN %(text)s ELSE mailer END,
+        via = CASE WHEN via = ANY(%(words)s) THEN %(text)s ELSE via END,
         cc = ARRAY(SELECT a FROM unnest(cc) a WHERE a <> ALL(%(words)s)),
         reply_to = ARRAY(SELECT a FROM unnest(reply_to) a WHERE a <> ALL(%(words)s))
-    WHERE (cc || reply_to || mailer) && %(words)s::text[]
+    WHERE (cc || reply_to || mailer || via) && %(words)s::text[]
 """
 _LISTS: Final = "DELETE FROM crm.accepted_lists WHERE name = ANY(%(words)s)"
 # The row stays, because its fingerprint prevents that the message is filed again. An employee's message that was set
-# aside is often a forwarded message of a customer.
+# aside can be the only copy of another customer's message, so mail_sources.py decides on it.
 _INCOMING_MAIL: Final = """
     UPDATE crm.incoming_mail SET outcome = 'erased', category = '', reason = '', sender = '', sender_name = '',
         subject = '', preview = '', quoted = '', warning = '', raw = NULL, mailer = '', reply_to = NULL, cc = '{}',
-        addresses = '{}', html_digest = NULL, forwarded_by = '', list_name = ''
-    WHERE contact_id = ANY(%(persons)s) OR record_id = ANY(%(records)s) OR sender = ANY(%(words)s)
-       OR category = 'employee' AND outcome IN ('set aside', 'dismissed') AND EXISTS (
-           SELECT FROM unnest(%(words)s::text[]) word WHERE word LIKE '%%@%%' AND (
-               word = ANY(addresses) OR position(word IN lower(preview)) > 0
-               OR addresses = '{}' AND position(convert_to('<' || word || '>', 'UTF8') IN raw) > 0))
+        addresses = '{}', html_digest = NULL, forwarded_by = '', list_name = '', via = ''
+    WHERE id = ANY(%(forwards)s) OR record_id = ANY(%(records)s)
+       OR (contact_id = ANY(%(persons)s) OR sender = ANY(%(words)s)) AND NOT (category = 'employee' AND raw IS NOT NULL)
     RETURNING fingerprint
 """
 _BLOBS: Final = """
