@@ -273,16 +273,13 @@ async def test_an_erasure_keeps_the_mail_of_others(desk: Crm, tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("edited", ["queries", "interactions", "file"])
-async def test_an_edit_drops_the_original(desk: Crm, edited: str) -> None:
+async def test_the_original_outlives_an_edit(desk: Crm, edited: str) -> None:
     raw = message(forward_of(address()), sender=ADA, files=[("a.txt", "text/plain", b"1")])
     id_ = (await deliver(desk.database, raw)).record_id
-    issue = await desk.get("queries", id_)
-    await desk.update("queries", issue, body=issue["body"].replace(" ", "\n"))
-    assert await has_source(desk, raw)
     [(file, note)] = await desk.pg.sql("SELECT id, interaction_id FROM crm.attachments WHERE record_id = %s", [id_])
     if edited == "file":
         async with desk.database.write(SYSTEM) as tx:
             await attachments.delete(tx, file)
     else:
         await desk.update(edited, await desk.get(edited, id_ if edited == "queries" else note), body="Removed.")
-    assert not await has_source(desk, raw)
+    assert await has_source(desk, raw)

@@ -29,7 +29,7 @@ _IS_CRM: Final = """
 # An undo of the mail tables would send or file a message a second time.
 _INTERNAL: Final = {
     *("log", "erasures", "migrations", "deliveries", "webhook_feed", "batches", "views"),
-    *("imports", "import_chunks", "import_records", "import_account_keys"),
+    *("imports", "import_chunks", "import_records", "import_account_keys", "import_meanings"),
     *("outgoing_mail", "mail_server", "mail_tokens", "mail_references", "incoming_mail", "mailboxes", "mail_copies"),
     *("accepted_lists", "case_activity", "case_reads", "notifications", "notification_choices"),
     *("incidents", "incident_entries", "incident_steps", "incident_scopes", "damage_costs"),

@@ -12,6 +12,7 @@
     const scrollBar = Math.max(frame.contentWindow.innerHeight - root.clientHeight, 0);
     root.style.overflowY = content > MAX_HEIGHT ? "auto" : "";
     frame.height = Math.min(content, MAX_HEIGHT) + scrollBar + frame.offsetHeight - frame.clientHeight;
+    frame.parentElement.querySelector("[data-wide]").hidden = root.scrollWidth <= root.clientWidth; // a phone shows no scroll bar
   };
 
   const pictures = (count, rest) => (count > 0 ? `${count} ${count === "1" ? "picture" : "pictures"} ${rest}` : "");
