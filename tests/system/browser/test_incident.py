@@ -139,10 +139,10 @@ async def move_calls(crm: CrmServer, ada: Person, incident: UUID) -> None:
 async def read_without_writes(crm: CrmServer, ada: Person) -> None:
     await crm.cluster.sql("ALTER SYSTEM SET default_transaction_read_only = on")
     await crm.cluster.sql("SELECT pg_reload_conf()")
-    await expect(ada.page.get_by_text("Write notes and decisions on the page of")).to_be_visible()
+    await expect(ada.page.get_by_text("write notes and decisions there")).to_be_visible()
     await crm.cluster.sql("ALTER SYSTEM RESET default_transaction_read_only")
     await crm.cluster.sql("SELECT pg_reload_conf()")
-    await expect(ada.page.get_by_text("Write notes and decisions on the page of")).to_be_hidden()
+    await expect(ada.page.get_by_text("write notes and decisions there")).to_be_hidden()
 
 
 async def resolve_and_review(crm: CrmServer, ada: Person, incident: UUID) -> None:

@@ -42,7 +42,7 @@ _CONSENT: Final = _stems(
 )
 _AGREED: Final = _stems(r"opt(?:ed)? in|(?<!un)subscribed")
 _WISH: Final = _stems(r"\b(?:may|can|ok to|ok|darf|accepts?|acepta|aceita|wants?)\b|(?<!un)(?:er|ge)wunscht")
-# These are refusals beside a channel or a consent. Elsewhere they are ordinary words.
+# These are refusals together with a channel or a consent. Elsewhere they are ordinary words.
 _DENIAL: Final = _stems(
     r"\b(?:declined|refus\w+|denied|object\w+|abgelehnt|verweigert|unerwunscht|ohne|sans|without|out)\b|^bel me niet"
 )

@@ -85,7 +85,7 @@ def originals(mail: Mail) -> list[Mail]:
 
 
 def authors(mail: Mail) -> set[str]:
-    """The addresses in From of all messages within a forward, also an unclear one. An empty one stands for a name."""
+    """The addresses in From of all messages within a forward, also an unclear one. An empty one means a name alone."""
     lines = [_bare(each) for each in parser.content_of(mail.raw).text.split("\n")]
     fields = filter(None, map(quotes.FIELD.match, lines))
     inline = {_person(each[2].removeprefix("| ")).address for each in fields if each[1].strip().lower() in _FROM}
