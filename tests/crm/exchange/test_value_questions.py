@@ -164,6 +164,10 @@ def test_a_column_with_few_values_is_offered_and_takes_an_answer():
     assert saved(survey_of("Group", ["A", "b"], answers={"1": {"b": "no_advertising"}}), "B") == "no_advertising"
 
 
+def test_an_answer_for_empty_cells_counts_also_in_an_empty_column():
+    assert saved(survey_of("Consent date", [""], answers={"1": {"": "no_advertising"}}), "") == "no_advertising"
+
+
 def test_the_answer_for_a_code_is_remembered_only_for_the_same_columns():
     def key(header, value):
         survey = Survey("queries", header, [column_mapping.Column("status")] * len(header), [])

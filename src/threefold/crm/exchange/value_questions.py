@@ -111,7 +111,7 @@ def value_columns(survey: Survey) -> list[ValueColumn]:
     for at, topic in _topics(survey):
         column = _consent_column(survey, at) if topic == CONSENT else _ticket_column(survey, at, topic)
         values = {each.value for each in column.values} - {EMPTY}
-        if column.is_asked or (survey.columns[at].field and values):
+        if column.is_asked or (survey.columns[at].field and (values or survey.answers.get(str(at)))):
             found.append(column)
         elif 0 < len(values) <= _FEW and OTHER not in values and values != {DATE} and offered < _MAX_OFFERED:
             found.append(column)
