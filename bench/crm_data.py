@@ -18,8 +18,8 @@ import psycopg
 from mimesis import Locale
 from mimesis.providers import Person
 
-from threefold.crm.edge.app import edge_migrations
-from threefold.crm.sql.migrate import crm_set, migrate
+from threefold_crm.edge.app import edge_migrations
+from threefold_crm.sql.migrate import crm_set, migrate
 
 TABLES: Final = ("accounts", "contacts", "products", "queries", "requests", "interactions")
 _CHUNK: Final = 100_000

@@ -26,14 +26,14 @@ from bench import crm_data
 from bench.crm import LARGE, CrmInstance
 from bench.crm_load import LoadRequest
 from bench.rig import Rig
-from threefold.crm.erasing import erasure
-from threefold.crm.erasing.erasure_ledger import ErasureLedger
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import merge
-from threefold.crm.request_context import Tx
-from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock
+from threefold_crm.erasing import erasure
+from threefold_crm.erasing.erasure_ledger import ErasureLedger
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import merge
+from threefold_crm.request_context import Tx
+from threefold_crm.sql.database import Database
 
 LIMIT_MS: Final = 100
 _WARM_UP: Final = 10  # requests that are not counted; PostgreSQL prepares a statement after five

@@ -24,11 +24,11 @@ from tests.support.crm.statements import Sent, recorded, world
 
 from bench.crm_data import Size, name_of, names
 from bench.crm_load import LoadRequest, RequestFactory
-from threefold.crm.edge.authentication import token_digest
-from threefold.crm.model.actor import Actor, Role
-from threefold.crm.model.paging import PagePosition
-from threefold.crm.sql.database import SESSION, Database
 from threefold.kernel.clock import SystemClock
+from threefold_crm.edge.authentication import token_digest
+from threefold_crm.model.actor import Actor, Role
+from threefold_crm.model.paging import PagePosition
+from threefold_crm.sql.database import SESSION, Database
 
 # The operations, and the highest rate per second for which proofs are prepared.
 OPERATIONS: Final[Mapping[str, float]] = {

@@ -39,12 +39,12 @@ from psycopg.conninfo import make_conninfo
 from bench.machine import machine
 from bench.prepared import restore_prepared
 from threefold.assembly.bootstrap.components import Components, journal_of, open_parts
-from threefold.assembly.local.create import create_home, random_ports
-from threefold.assembly.local.home import Home
-from threefold.assembly.local.stack import Stack
 from threefold.engine.failover.agent_beacon import read_agent
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.postgres.server.process import Server
+from threefold.setup.create import create_home, random_ports
+from threefold.setup.home import Home
+from threefold.supervisor.stack import Stack
 
 _READY_S: Final = 600.0
 _BACK_S: Final = 600.0

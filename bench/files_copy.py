@@ -21,8 +21,8 @@ from bench.files_agent import SET, Agent
 from bench.files_bounds import bare_restore, bare_scan
 from bench.machine import drop_page_cache
 from bench.rig import STORES, Rig
-from threefold.assembly.local.create import BUCKET
 from threefold.kernel.errors import NotFound
+from threefold.setup.create import BUCKET
 
 _BYTES_OF_SMALL_FILE = 200
 

@@ -15,8 +15,8 @@ from typing import Any, Final
 import psycopg
 
 from bench.rig import STORES, Rig
-from threefold.assembly.local.home import SUPERUSER
 from threefold.postgres.server.process import Server
+from threefold.setup.home import SUPERUSER
 
 _SMALL: Final = {
     "shared_buffers": "8MB",

@@ -28,14 +28,14 @@ from typing import Final
 
 import psycopg
 
-from threefold.assembly.local.create import create_home, random_ports
-from threefold.assembly.local.home import Home
-from threefold.assembly.local.processes import Child, start
-from threefold.assembly.local.restarts import RestartCallbacks
-from threefold.assembly.local.stack import Stack
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.tasks import cancel_and_wait
+from threefold.setup.create import create_home, random_ports
+from threefold.setup.home import Home
+from threefold.supervisor.processes import Child, start
+from threefold.supervisor.restarts import RestartCallbacks
+from threefold.supervisor.stack import Stack
 
 SETUPS: Final = ("cold", "existing", "trial", "warm")
 _USD_A_MILLION: Final = {"read": 0.4, "write": 5.0, "list": 5.0}  # AWS S3 Standard

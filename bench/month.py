@@ -30,14 +30,14 @@ import psycopg
 
 from bench import short_days
 from bench.month_figures import Sample, Trend, take_sample, trends
-from threefold.assembly.bootstrap.guard import stop_guard
-from threefold.assembly.local.create import free_ports
-from threefold.assembly.local.home import Home
-from threefold.assembly.local.processes import Child, start, wait_until_ready
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.postgres.binaries import find_binaries
 from threefold.postgres.server.process import Server
+from threefold.setup.create import free_ports
+from threefold.setup.home import Home
+from threefold.supervisor.processes import Child, start, wait_until_ready
+from threefold.workflows.guard_process import stop_guard
 
 MIN_DAYS: Final = 15  # the stores level off after about six
 _PASSWORD: Final = "only for a benchmark"

@@ -14,10 +14,10 @@ from typing import Final
 import psutil
 
 from threefold.assembly.bootstrap.components import open_stores
-from threefold.assembly.bootstrap.guard import guard_pid
-from threefold.assembly.local.home import Home
 from threefold.operations.upkeep.listing import union
+from threefold.setup.home import Home
 from threefold.storage.quorum.objects import SEAL_BYTES
+from threefold.workflows.guard_process import guard_pid
 
 _PREFIXES: Final = (
     *("beacons", "bundles", "degraded", "documents", "epochs", "files", "keys", "log", "members", "packs", "prune"),

@@ -17,9 +17,9 @@ from typing import Any, Final
 
 from bench.child import ProcessResult, run
 from bench.rig import Rig
-from threefold.assembly.local.create import BUCKET
 from threefold.kernel.errors import NotFound
 from threefold.postgres.binaries import find_binaries
+from threefold.setup.create import BUCKET
 
 MAJOR: Final = 15  # the newest that Debian 12's pgBackRest knows
 STORE: Final = "S1"

@@ -28,9 +28,9 @@ from bench import pgbackrest
 from bench.child import run
 from bench.distance import ROUND_TRIP_S, distant_stores
 from bench.rig import Rig
-from threefold.assembly.local.create import free_ports
 from threefold.engine.recover.replay.fast_replay import replay_settings, sync_data_folder
 from threefold.postgres.server.process import Server
+from threefold.setup.create import free_ports
 
 _RATE: Final = 100e6  # bytes a second to each distant store
 _PRIMARY: Final = {"archive_mode": "on", "shared_buffers": "128MB", "max_wal_size": "1GB", "checkpoint_timeout": "30s"}

@@ -20,11 +20,11 @@ from urllib.parse import urlsplit
 
 from threefold.assembly.bootstrap.components import store_configs
 from threefold.assembly.bootstrap.keys import keyring_from
-from threefold.assembly.local.home import Home
 from threefold.engine.snapshot.needed_log import SnapshotLog
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
+from threefold.setup.home import Home
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.appender import Appender, Encode, Encoded
 from threefold.storage.quorum.driver import Driver

@@ -39,7 +39,7 @@ def _replace(owner: object, name: str, value: object) -> None:
 
 
 _CHANGES: Final[dict[str, Callable[[ModuleType], None]]] = {
-    "threefold.assembly.local.schedule": lambda module: _replace(module.Job, "next_after", _next_after),
+    "threefold.supervisor.schedule": lambda module: _replace(module.Job, "next_after", _next_after),
     "threefold.engine.protect.epoch_leader": lambda module: _replace(module, "_MAX_EPOCH_S", _days()[1]),
     "threefold.operations.upkeep.reachability": lambda module: _replace(module, "FORK_BYTES", _FORK_BYTES),
 }

@@ -20,7 +20,19 @@ pytest_plugins = [f"tests.support.{name}" for name in ("selection", "ci_rules", 
 
 _IN_MEMORY = "/dev/shm"
 _ROOM = 6 * 2**30
-_SLOW_FIRST = ("system", "engine", "crm", "operations", "postgres", "assembly", "project", "service", "storage")
+_SLOW_FIRST = (
+    "system",
+    "engine",
+    "crm",
+    "operations",
+    "postgres",
+    "supervisor",
+    "setup",
+    "workflows",
+    "project",
+    "service",
+    "storage",
+)
 
 # `make soak` uses the second profile: new examples each time, and more of them.
 _NO_DEADLINE = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from threefold.assembly.bootstrap.crm import plan_url_of
 from threefold.assembly.settings.sections import load_crm
+from threefold_crm.wiring.server import plan_url_of
 
 _REMOTE_USERS = 'public_url = "https://crm.example.com"\n'
 _CONTAINER = 'listen = "0.0.0.0:8080"\n'

@@ -22,12 +22,12 @@ from psycopg.conninfo import conninfo_to_dict
 from tests.support.docs.terminal import TIMEOUT_S
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, Cluster, cluster
-from threefold.assembly.local.init_database import samples
 from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
 from threefold.engine.health import applications
 from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.setup.init_database import samples
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")
 Init = Callable[..., tuple[dict[str, Any], Settings]]

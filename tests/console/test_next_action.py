@@ -18,7 +18,6 @@ from tests.console.states import (
     with_standby,
 )
 from tests.support.failover.samples import switch_until
-from threefold.assembly.bootstrap.status import unknown_status
 from threefold.console.next_action import (
     COPY,
     DRILL,
@@ -38,6 +37,7 @@ from threefold.kernel.errors import BadInput
 from threefold.operations.drill.reports.schedule import History
 from threefold.operations.status.drills import DrillStatus
 from threefold.operations.status.system_status import ProtectionStatus
+from threefold.workflows.status.collector import unknown_status
 
 
 def _switching(status: ProtectionStatus, step: str) -> ProtectionStatus:

@@ -13,7 +13,6 @@ import pytest
 from tests.console.states import ENDED, GOING_ON, NOBODY_SAVES, PROTECTED, SITE_LOST, STORE_DOWN, judged, with_standby
 from tests.support.statuses import NOW, status_of
 from threefold import console
-from threefold.assembly.bootstrap.setup_list import SetupItem
 from threefold.console.pages import overview, overview_facts, systems
 from threefold.console.pages.overview_charts import charts_of
 from threefold.console.pages.overview_flow import picture_of
@@ -26,6 +25,7 @@ from threefold.engine.health.protection import Commits, LeaderSeen
 from threefold.engine.undo.alerts.beacon import Alert, WatchState
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.operations.status.watcher import Watcher
+from threefold.workflows.status.setup_list import SetupItem
 
 MARKUP = '<img src=x onerror="alert(1)">'
 NOT_WAITING = Commits((CommitWaitProblem(Effect.UNCONFIRMED, "commits do not wait for the stores", "threefold check"),))

@@ -13,7 +13,6 @@ import pytest
 
 from tests.support.failover.samples import AT, agent_status, leader_status, switch_until
 from threefold.assembly.bootstrap.failover import lock_data_dir
-from threefold.assembly.bootstrap.switch_host import why_not_here
 from threefold.assembly.settings.sections import Settings, Site, load
 from threefold.console.actions.registry import ACTIONS
 from threefold.console.actions.switch import works
@@ -26,6 +25,7 @@ from threefold.engine.failover.switching.switch_request import SwitchRequest
 from threefold.engine.health.protection import Assessment, Protection
 from threefold.engine.recover.folder.destination import MARKER
 from threefold.operations.status.system_status import ProtectionStatus, Sites
+from threefold.workflows.disaster.switch_host import why_not_here
 
 NO_SWITCH = Sites(Switches().active("office"), Switches(), {}, {}, "")
 

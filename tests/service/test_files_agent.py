@@ -16,10 +16,10 @@ from tests.support.postgres.cluster import PASSWORD, SUPERUSER, cluster, small_d
 from tests.support.service.command import threefold, write_secret
 from tests.support.service.manager import load_unit
 from tests.support.waiting import until
-from threefold.assembly.local.administrator import Administrator
-from threefold.assembly.local.home import Home
 from threefold.cli.shared.existing_database import configured_primary
 from threefold.kernel.clock import SystemClock
+from threefold.setup.administrator import Administrator
+from threefold.setup.home import Home
 
 __all__ = ["place"]  # a fixture
 

@@ -21,8 +21,8 @@ from tests.support.service.clean_root import CleanRoot, clean_root, running
 from tests.support.service.command import write_certificate, write_secret
 from tests.support.service.host import http_get
 from tests.support.sites.protect_process import Site, site, until
-from threefold.assembly.local.processes import accepts_connections
 from threefold.service.units import values_of
+from threefold.supervisor.processes import accepts_connections
 
 PAGE = "docs/howto/run-as-a-service.md"
 UNITS = "/etc/systemd/system"

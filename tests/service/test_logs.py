@@ -13,9 +13,9 @@ from tests.support.forked import Forked
 from tests.support.ports import free_port
 from tests.support.processes import HANG_S, until
 from tests.support.service.command import python, threefold, write_secret
-from threefold.assembly.local.processes import accepts_connections
 from threefold.assembly.telemetry import FORMATS, read_error
 from threefold.cli.shared.log_mode import SERVERS
+from threefold.supervisor.processes import accepts_connections
 
 # `storage serve`, with every kind of output in place of serving.
 _NOISY = r"""

@@ -12,14 +12,14 @@ import pytest
 from tests.support.postgres.cluster import cluster
 from tests.support.service.command import threefold
 from tests.support.sites.protect_process import PASSPHRASE, until
-from threefold.assembly.local.home import Home
-from threefold.assembly.local.shutdown import names_folder
-from threefold.assembly.local.stack import Stack
-from threefold.assembly.local.up_lock import hold_up_lock
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.cores import compute_threads
 from threefold.postgres.server.stale_locks import remove_if_stale
 from threefold.service.backoff import back_off
+from threefold.setup.home import Home
+from threefold.supervisor.shutdown import names_folder
+from threefold.supervisor.stack import Stack
+from threefold.supervisor.up_lock import hold_up_lock
 
 
 class RecordingClock(SystemClock):

@@ -11,10 +11,10 @@ import pytest
 
 from tests.support.service.command import write_secret
 from tests.support.sites.protect_process import until
-from threefold.assembly.bootstrap.systems import Supervisor
 from threefold.kernel import keyfile
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
+from threefold.workflows.serving.systems import Supervisor
 
 SETTINGS = '[system]\nname = "crm"\ndsn = "host=127.0.0.1"\n[keys]\nmaster = "file:key"\n' + "".join(
     f'[[store]]\nname = "S{n}"\nurl = "s3://bucket{n}"\nendpoint = "https://127.0.0.1:1"\n'
@@ -67,7 +67,7 @@ def system(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> System:
     write_secret(tmp_path / "key", keyfile.encode(Keyring(bytes(32))))
     made = System(tmp_path)
     monkeypatch.setenv("THREEFOLD_PASSPHRASE", "replaces the key file")
-    monkeypatch.setattr("threefold.assembly.bootstrap.systems.log_event", lambda event, **_: made.events.append(event))
+    monkeypatch.setattr("threefold.workflows.serving.systems.log_event", lambda event, **_: made.events.append(event))
     return made
 
 

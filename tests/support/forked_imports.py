@@ -5,9 +5,13 @@ from importlib import import_module
 from pkgutil import walk_packages
 
 from threefold import cli
+from threefold_crm import commands
 
 gc.disable()
-for each in walk_packages(cli.__path__, "threefold.cli."):
+for each in (
+    *walk_packages(cli.__path__, "threefold.cli."),
+    *walk_packages(commands.__path__, "threefold_crm.commands."),
+):
     import_module(each.name)
 for module in (
     "tests.support.forked",

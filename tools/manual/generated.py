@@ -11,8 +11,8 @@ from typer.core import TyperGroup
 
 from threefold.cli.main import make_app
 from threefold.cli.shared.help import plain
-from threefold.crm.api import document
-from threefold.crm.model.record_types import RECORD_TYPES
+from threefold_crm.api import document
+from threefold_crm.model.record_types import RECORD_TYPES
 
 _COMMON_OPTIONS = {"--json", "--quiet", "--config", "--system"}  # the page names them once
 

@@ -42,7 +42,7 @@ def check_contents(sdist: Path, wheel: Path) -> str:
         for text in (described.read() if described else b"", zipped.read(f"threefold-{version}.dist-info/METADATA")):
             require(str(Metadata.from_email(text, validate=True).version) == version, "the versions differ")
         packed = {name for name in zipped.namelist() if ".dist-info/" not in name and not name.endswith(".so")}
-    files = (path for path in (ROOT / "src/threefold").rglob("*") if path.is_file())
+    files = (path for path in (ROOT / "src").rglob("*") if path.is_file())
     source = {str(path.relative_to(ROOT / "src")) for path in files if path.suffix not in {".pyc", ".so"}}
     differing = packed ^ (source | {_VERSION_FILE})
     require(not differing, f"the wheel differs from src/ in {', '.join(sorted(differing))}")

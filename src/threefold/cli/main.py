@@ -24,13 +24,14 @@ from typing import Annotated, Any, Final
 
 import typer
 
+from threefold.assembly.bootstrap.crm_plugin import installed_crm, required_crm
 from threefold.cli.shared.help import VerbCommand, VerbGroup
 from threefold.cli.shared.log_mode import LOG_MODE, log_mode
 from threefold.cli.shared.options import Options
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.report import log_event
 
-_EPILOG = "Documentation: docs/tutorial/first-evening.md. Begin with: threefold demo"
+_EPILOG: Final = "Documentation: docs/tutorial/first-evening.md. Begin with: threefold {verb}"
 
 _HEADINGS: Final = {
     "Begin": "demo init up console down",
@@ -39,6 +40,7 @@ _HEADINGS: Final = {
     "Disaster": "plan calls records list failover failback catch-up standby recover verify eject",
 }
 _VERBS: Final = {verb: heading for heading, verbs in _HEADINGS.items() for verb in verbs.split()}
+_VERBS_OF_THE_CRM: Final = frozenset({"crm", "demo"})
 # The verbs that must not take hidden objects for missing ones.
 _READERS_OF_COPIES: Final = frozenset({"recover", "list", "verify", "eject"})
 # The verbs that have subcommands, with their help.
@@ -66,14 +68,14 @@ def make_app(verb: str = "") -> typer.Typer:
         cls=VerbGroup,
         help="Disaster recovery for PostgreSQL: every committed change is on two of three independent object stores "
         "before the commit is confirmed.",
-        epilog=_EPILOG,
+        epilog=_EPILOG.format(verb="demo" if installed_crm() else "init --help"),
         no_args_is_help=True,
         pretty_exceptions_enable=False,
         add_completion=not verb,  # its options take 0.2 s to parse, for every verb
         context_settings={"help_option_names": ["-h", "--help"]},
     )
     app.callback(invoke_without_command=True)(_root)
-    for name in [verb] if verb else _VERBS:
+    for name in [verb] if verb else [each for each in _VERBS if installed_crm() or each not in _VERBS_OF_THE_CRM]:
         if name in _GROUPS:
             group = typer.Typer(no_args_is_help=True)
             for subcommand, options in commands_of(name).items():
@@ -88,9 +90,16 @@ def commands_of(verb: str) -> dict[str, type[Options]]:
     """A verb's commands by name, in the order of their definition. ``VerifyLogOptions`` is the command verify-log."""
     return {
         re.sub(r"\B(?=[A-Z])", "-", name.removesuffix("Options")).lower(): each
-        for name, each in vars(import_module(f"threefold.cli.{verb.replace('-', '_')}.options")).items()
+        for name, each in vars(import_module(_options_module(verb))).items()
         if isinstance(each, type) and issubclass(each, Options) and each.work
     }
+
+
+def _options_module(verb: str) -> str:
+    """Name the module that has a verb's options. Raises BadInput for a verb of the CRM if that is not installed."""
+    if verb in _VERBS_OF_THE_CRM:
+        return required_crm(f"`threefold {verb}`").verbs()[verb]
+    return f"threefold.cli.{verb.replace('-', '_')}.options"
 
 
 def _callback(options: type[Options]) -> Callable[..., None]:

@@ -10,7 +10,6 @@ from typing import Final
 from psycopg.conninfo import conninfo_to_dict
 
 from threefold.assembly.bootstrap.web import copies_folder
-from threefold.assembly.local.ports import port_problem
 from threefold.assembly.settings.sections import Settings
 from threefold.console.jobs.record import ID
 from threefold.console.visit import Visit
@@ -21,6 +20,7 @@ from threefold.engine.recover.folder.temporary_copy import TemporaryCopy
 from threefold.kernel.errors import NotFound, Refused, Unavailable
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.process import Server
+from threefold.setup.ports import port_problem
 
 HOST: Final = "127.0.0.1"
 _PORTS: Final = range(10300, 11200)

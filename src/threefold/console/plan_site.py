@@ -8,7 +8,6 @@ from contextlib import AsyncExitStack
 from typing import Final
 
 from threefold.assembly.bootstrap.components import open_parts
-from threefold.assembly.bootstrap.offsite_plan import site_of
 from threefold.assembly.settings.sections import Settings
 from threefold.console.state import Console
 from threefold.console.systems import System
@@ -17,6 +16,7 @@ from threefold.kernel.errors import Unavailable
 from threefold.kernel.report import log_event
 from threefold.operations.offsite_plan.site import PlanSite
 from threefold.storage.quorum.membership import StoreReplacedError
+from threefold.workflows.offsite_plan import site_of
 
 _MAX_AGE_S: Final = 600.0  # the keys may have been rotated
 

@@ -12,8 +12,6 @@ from typing import Any, Final
 from zoneinfo import ZoneInfo
 
 from threefold.assembly.bootstrap.components import Components
-from threefold.assembly.bootstrap.file_sets import wanted_sets
-from threefold.assembly.bootstrap.recovery import points_of_all_parts
 from threefold.engine.health.files_beacon import find_agent
 from threefold.engine.recover.folder.destination import Destination, existing_parent
 from threefold.engine.recover.plan.log_part import part_for
@@ -35,6 +33,8 @@ from threefold.operations.recovery_time.outlook import StoredFiles, stored_files
 from threefold.operations.recovery_time.words import about, rates_sentences
 from threefold.operations.status.periods import nearest_recoverable, period_at, periods_of
 from threefold.operations.status.recovery_points import RecoveryPoints
+from threefold.workflows.disaster.recovery import points_of_all_parts
+from threefold.workflows.status.file_sets import wanted_sets
 
 _DETAILS_TIMEOUT_S: Final = 3.0
 

@@ -12,8 +12,6 @@ from pathlib import Path
 from typing import Final
 
 from threefold.assembly.bootstrap.components import Components, named_stores, read_membership
-from threefold.assembly.bootstrap.open_system import OpenSystem, SharedBySystems
-from threefold.assembly.bootstrap.status import read_again, unknown_status
 from threefold.assembly.settings.sections import Settings
 from threefold.console.reading import Reading
 from threefold.engine.undo.alerts.beacon import read_state
@@ -23,6 +21,8 @@ from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.monitoring.stored_facts import Snapshots, StoreAccess, read_snapshots
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.operations.status.watcher import Watcher, watcher_of
+from threefold.workflows.serving.open_system import OpenSystem, SharedBySystems
+from threefold.workflows.status.collector import read_again, unknown_status
 
 # A page claims protection only from a measurement that began at most this long before its request. console.js hides
 # the claim 3.5 s after the request, so no claim is older than 5 s.

@@ -1,6 +1,6 @@
 """Protects master keys in memory from core dumps, and from other processes of the same user (debuggers, /proc/PID/mem).
 
-It is called before a process reads a key (bootstrap/keys.py) or creates one (local/create.py). It does not protect
+It is called before a process reads a key (bootstrap/keys.py) or creates one (setup/create.py). It does not protect
 against root or against swapping (docs/explanation/security.md).
 """
 

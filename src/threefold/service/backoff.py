@@ -10,23 +10,25 @@ import asyncio
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
 from threefold.kernel.clock import Clock, SystemClock
-
-_MAX_DELAY_S: Final = 15.0
-_STABLE_S: Final = 120.0  # after a run of this length, a failure counts as the first
+from threefold.kernel.restart_policy import STABLE_S, restart_delay_s
 
 
 async def back_off(state: Path, clock: Clock) -> None:
-    """``state`` has the last delay and its end. systemd deletes it at a reboot, and when the service is stopped."""
-    delay = 0.0
+    """Wait before the next start, the longer the more often the service has just failed.
+
+    The file ``state`` has the number of the last delay and its end. systemd deletes it at a reboot, and when the
+    service is stopped.
+    """
+    attempt = 0
     with suppress(OSError, ValueError):
-        last_delay, restarted = map(float, state.read_text().split())  # noqa: ASYNC240 - the only task
-        if clock.monotonic() - restarted < _STABLE_S:
-            delay = min(max(2 * last_delay, 1.0), _MAX_DELAY_S)
+        last_attempt, restarted = map(float, state.read_text().split())  # noqa: ASYNC240 - the only task
+        if clock.monotonic() - restarted < STABLE_S:
+            attempt = int(last_attempt) + 1
+    delay = restart_delay_s(attempt) if attempt else 0.0
     with suppress(OSError):
-        state.write_text(f"{delay} {clock.monotonic() + delay}")  # noqa: ASYNC240
+        state.write_text(f"{attempt} {clock.monotonic() + delay}")  # noqa: ASYNC240
     await clock.sleep(delay)
 
 

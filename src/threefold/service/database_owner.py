@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Literal
 
-from threefold.assembly.local.home import Home
 from threefold.assembly.settings.sections import Settings
 from threefold.service.roles import Role
 from threefold.service.unit_folder import SYSTEM_UNITS, installed_units
+from threefold.setup.home import Home
 
 
 def run_by(settings: Settings, folder: Path) -> Literal["up", "standby"] | None:

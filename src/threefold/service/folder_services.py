@@ -8,11 +8,11 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from threefold.assembly.local.home import Home
 from threefold.kernel.errors import BadInput
 from threefold.service.roles import Role
 from threefold.service.systemctl import unit_states
 from threefold.service.unit_folder import units_of
+from threefold.setup.home import Home
 
 
 def running_services(folder: Path) -> list[str]:

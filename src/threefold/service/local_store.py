@@ -10,9 +10,9 @@ import shlex
 import sys
 from pathlib import Path
 
-from threefold.assembly.local.home import Home
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.service.system_settings import load_variables
+from threefold.setup.home import Home
 
 
 def serve(name: str, config: Path) -> None:

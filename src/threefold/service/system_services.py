@@ -13,15 +13,11 @@ from typing import Final
 
 from threefold.assembly.bootstrap.calls import spool_folders
 from threefold.assembly.bootstrap.components import site_of
+from threefold.assembly.bootstrap.crm_plugin import required_crm, runs_crm
 from threefold.assembly.bootstrap.failover import data_dir_of
 from threefold.assembly.bootstrap.file_paths import files_folder, folders_written_at
 from threefold.assembly.bootstrap.guard import guard_folder
 from threefold.assembly.bootstrap.web import STATE_DIR, console_folder_of
-from threefold.assembly.local.file_agents import agent_names, local_agents, local_paths
-from threefold.assembly.local.home import Home
-from threefold.assembly.local.records_commands import watches
-from threefold.assembly.local.schedule import JOBS, Job
-from threefold.assembly.local.up_lock import AS_SERVICE, LOCK, OWN_GUARD
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.assembly.settings.web import Console
 from threefold.kernel.errors import BadInput, Fenced
@@ -31,6 +27,11 @@ from threefold.service.roles import SHARED_ROLES, Role, service_name
 from threefold.service.system_settings import VARIABLES_FILE, SystemSettings, check_shared_environment
 from threefold.service.units import STORE_PORT, Schedule, Service
 from threefold.service.watches import wanted_watches
+from threefold.setup.home import Home
+from threefold.supervisor.file_agents import agent_names, local_agents, local_paths
+from threefold.supervisor.records_commands import watches
+from threefold.supervisor.schedule import JOBS, Job
+from threefold.supervisor.up_lock import AS_SERVICE, LOCK, OWN_GUARD
 
 AGENT_SERVICES: Final = "THREEFOLD_AGENT_SERVICES"  # `protect` starts no agent for these systems
 CONSOLE_FOLDER: Final = "THREEFOLD_CONSOLE__FOLDER"
@@ -109,8 +110,8 @@ def _roles(system: SystemSettings, chosen: Sequence[Role], agent: str | None = N
         Role.STORES: Home(settings.folder, settings).local_stores
         and (system.in_folder or not is_of_plain_init(settings)),
         Role.SOURCE: settings.source,
-        Role.CRM: settings.crm,
-        Role.RECORDS: settings.crm and settings.crm.records_url,
+        Role.CRM: runs_crm(settings),
+        Role.RECORDS: runs_crm(settings) and settings.crm and settings.crm.records_url,
         Role.PLAN: "plan" in settings.model_fields_set,
     }
     always = Role.PROTECT, Role.CONSOLE, *map(Role, JOBS)
@@ -320,6 +321,7 @@ def _crm(service: Service, system: SystemSettings) -> Service:
     crm = system.settings.crm
     if crm is None:
         raise _missing(system, Role.CRM, "[crm]")
+    required_crm("this service")
     return replace(
         service,
         folders=(system.path(crm.mail.journal),) if crm.mail.smtp_server else (),

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from threefold.assembly.bootstrap.keys import PASSPHRASE, SHARE_FILES
-from threefold.assembly.bootstrap.systems import is_crm_only, load_system
 from threefold.assembly.settings.sections import CrmSettings, Settings, load, load_crm
+from threefold.assembly.settings.system_files import is_crm_only, load_system
 from threefold.kernel import secret_file
 from threefold.kernel.errors import BadInput, ThreefoldError
 

@@ -13,15 +13,15 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
-from threefold.assembly.local import hand_over
-from threefold.assembly.local.shutdown import servers, stop_up
-from threefold.assembly.local.up_lock import is_free, read_holder
 from threefold.kernel.clock import Clock
 from threefold.service.install import wait_until_started
 from threefold.service.roles import Role
 from threefold.service.systemctl import systemctl, systemd_runs
 from threefold.service.unit_folder import units_of
 from threefold.service.units import Service
+from threefold.supervisor import hand_over
+from threefold.supervisor.shutdown import servers, stop_up
+from threefold.supervisor.up_lock import is_free, read_holder
 
 _POLL_S: Final = 0.05
 _RELEASE_TIMEOUT_S: Final = 20.0

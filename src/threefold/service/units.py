@@ -15,9 +15,9 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
-from threefold.assembly.local.service_state import SERVICE_STATE, production_dir
 from threefold.kernel.errors import BadInput
 from threefold.service.roles import bridge_name
+from threefold.setup.service_state import SERVICE_STATE, production_dir
 
 HEADER: Final = "# Written by `threefold service install`, which replaces this file. Change it with `systemctl edit`."
 

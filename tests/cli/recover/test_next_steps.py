@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from threefold.assembly.local.up_lock import hold_up_lock
 from threefold.cli.recover.files import up_step
+from threefold.supervisor.up_lock import hold_up_lock
 
 
 def test_only_a_running_up_is_stopped_before_it_is_started(tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import typer
 
-from threefold.assembly.bootstrap.systems import load_system
+from threefold.assembly.settings.system_files import load_system
 from threefold.cli.shared.common import settings
 from threefold.cli.shared.find_settings import all_systems, find_settings
 from threefold.cli.shared.options import CONFIG, CURRENT_FOLDER, AllSystems, Config, HomeFolder, System

@@ -2,8 +2,8 @@
 
 from types import SimpleNamespace
 
-from threefold.assembly.local.up_lock import hold_up_lock
 from threefold.cli.status.run import up_is_stopped
+from threefold.supervisor.up_lock import hold_up_lock
 
 
 def test_up_is_suggested_only_for_its_own_folder_while_it_is_stopped(tmp_path):

@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from threefold.cli.shared import existing_database
-from threefold.cli.up.existing import _Protection
+from threefold.cli.up.existing import ExistingPrimarySteps
 from threefold.cli.up.options import UpOptions
 from threefold.kernel.errors import NotFound, Refused, Unavailable
 
@@ -38,7 +38,7 @@ async def test_two_stores_continue_a_log_also_if_the_status_runs_out_of_time(
     home: Any = SimpleNamespace(settings=SimpleNamespace(system=SimpleNamespace(max_wait=None), model_fields_set=set()))
     has_log = isinstance(listed, dict) and listed["log"]
     with nullcontext() if has_log else pytest.raises(Refused, match="failed checks: store S2"):
-        await _Protection(home, UpOptions(), None)._check(_stack(answers), refuse=True)
+        await ExistingPrimarySteps(home, UpOptions(), None)._check(_stack(answers), refuse=True)
 
 
 def _listed(*timelines: int) -> dict[str, Any]:
@@ -62,6 +62,6 @@ async def test_the_first_snapshot_is_not_skipped_because_the_status_runs_out_of_
     late = {"leader": leader, "log": None, "snapshots": [], "trouble": "too few stores answer"}
     monkeypatch.setattr(existing_database, "configured_primary", lambda _: AsyncMock())
     stack, schedule = _stack({"status": late, "list": listed, "snapshot": {}}), Mock()
-    await _Protection(Mock(), UpOptions(), None)._first_snapshot(stack, schedule)
+    await ExistingPrimarySteps(Mock(), UpOptions(), None).take_first_snapshot(stack, schedule)
     assert [name for name, *_ in schedule.method_calls] == [outcome] * bool(outcome)
     assert ("snapshot" in stack.verbs) == (outcome == "done")

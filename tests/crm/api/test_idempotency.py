@@ -24,9 +24,9 @@ from tests.support.crm.api_world import Api, api
 from tests.support.crm.edge_client import Answer, Client
 from tests.support.invariant import check_invariant
 from tests.support.waiting import Polls, delay, delay_thread
-from threefold.crm.datalog import verification
-from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock
+from threefold_crm.datalog import verification
+from threefold_crm.sql.database import Database
 
 WORKERS = 6
 CHANGES = 22  # of each worker

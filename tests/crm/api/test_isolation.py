@@ -10,8 +10,8 @@ import pytest
 import pytest_asyncio
 
 from tests.support.crm.api_world import Api, api
-from threefold.crm.api import document
-from threefold.crm.model.record_types import CUSTOMER_READABLE
+from threefold_crm.api import document
+from threefold_crm.model.record_types import CUSTOMER_READABLE
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 SECRET = "XYZZY"  # in every text field of the other customer's records

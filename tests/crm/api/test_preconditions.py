@@ -6,8 +6,8 @@ import pytest
 from fastapi import Request
 from starlette.exceptions import HTTPException
 
-from threefold.crm.api import preconditions
 from threefold.kernel.errors import BadInput
+from threefold_crm.api import preconditions
 
 
 def request(name: str, *values: str) -> Request:

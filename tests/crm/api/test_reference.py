@@ -9,8 +9,8 @@ from typing import Any
 
 from tests.support import ROOT
 from tests.support.crm.api_world import api
-from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.kernel.webhook import sign
+from threefold_crm.model.record_types import RECORD_TYPES
 
 REFERENCE = ROOT / "docs/reference"
 PAGE = (REFERENCE / "crm-api.md").read_text()

@@ -12,10 +12,10 @@ import pytest
 import pytest_asyncio
 
 from tests.support.crm.database import Crm, crm
-from threefold.crm.cases import admin_queries
-from threefold.crm.model.actor import Actor, Role
-from threefold.crm.model.paging import PagePosition
 from threefold.kernel.errors import BadInput
+from threefold_crm.cases import admin_queries
+from threefold_crm.model.actor import Actor, Role
+from threefold_crm.model.paging import PagePosition
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

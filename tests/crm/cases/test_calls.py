@@ -17,15 +17,15 @@ import pytest_asyncio
 
 from tests.support.crm.database import EMPLOYEE, Crm, crm, customer
 from tests.support.crm.statements import World, recorded, world
-from threefold.crm.edge.app import edge_migrations
-from threefold.crm.model import phone_numbers
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.errors import Conflict, Invalid
-from threefold.crm.model.list_query import ListQuery
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import callers, merge
-from threefold.crm.records import service as records
-from threefold.crm.sql.migrate import crm_set, migrate
+from threefold_crm.edge.app import edge_migrations
+from threefold_crm.model import phone_numbers
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.list_query import ListQuery
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import callers, merge
+from threefold_crm.records import service as records
+from threefold_crm.sql.migrate import crm_set, migrate
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

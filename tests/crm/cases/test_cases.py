@@ -11,15 +11,15 @@ import pytest
 import pytest_asyncio
 
 from tests.support.crm.database import Crm, crm, customer
-from threefold.crm.cases import cases
-from threefold.crm.clocks import policies
-from threefold.crm.clocks.sla import ClockState, Office
-from threefold.crm.model.actor import SYSTEM, Actor, Role
-from threefold.crm.model.errors import Conflict, Forbidden, Invalid
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import merge
-from threefold.crm.request_context import Row
 from threefold.kernel.errors import NotFound
+from threefold_crm.cases import cases
+from threefold_crm.clocks import policies
+from threefold_crm.clocks.sla import ClockState, Office
+from threefold_crm.model.actor import SYSTEM, Actor, Role
+from threefold_crm.model.errors import Conflict, Forbidden, Invalid
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import merge
+from threefold_crm.request_context import Row
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 QUERIES, REQUESTS = RECORD_TYPES["queries"], RECORD_TYPES["requests"]
@@ -88,7 +88,7 @@ async def test_policy_and_office_hours_determine_due_times(env: Crm) -> None:
 
 
 def _due(start: datetime, minutes: int, office: Office) -> datetime:
-    from threefold.crm.clocks import sla
+    from threefold_crm.clocks import sla
 
     return sla.due(start, minutes, office)
 

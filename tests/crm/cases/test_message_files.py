@@ -19,13 +19,13 @@ from tests.support.crm.deployment import CrmDeployment, crm_deployment
 from tests.support.crm.edge_client import Answer
 from tests.support.crm.sent_files import MULTIPART, SVG, multipart, picture
 from tests.support.waiting import Polls
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import attachments
-from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock
 from threefold.storage.stores.opening import StoreConfig, open_store
 from threefold.storage.stores.store import Page
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import attachments
+from threefold_crm.sql.database import Database
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

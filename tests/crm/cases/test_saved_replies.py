@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.support.crm.database import EMPLOYEE, crm
-from threefold.crm.cases import saved_replies
-from threefold.crm.model.errors import Invalid, Stale
+from threefold_crm.cases import saved_replies
+from threefold_crm.model.errors import Invalid, Stale
 
 
 async def test_a_saved_reply_is_not_overwritten_unseen() -> None:

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from threefold.crm.clocks import case_states, sla
-from threefold.crm.clocks.sla import ClockState, Office
-from threefold.crm.model.errors import Conflict, Invalid
+from threefold_crm.clocks import case_states, sla
+from threefold_crm.clocks.sla import ClockState, Office
+from threefold_crm.model.errors import Conflict, Invalid
 
 BERLIN = Office("Europe/Berlin")
 EVERY_NIGHT = Office("Europe/Berlin", time(0), time(23, 59, 59), tuple(range(7)))

@@ -12,11 +12,11 @@ import pytest_asyncio
 
 from tests.support.crm.database import EMPLOYEE, Crm, crm, customer
 from tests.support.postgres.cluster import BOTH
-from threefold.crm.datalog import feed, verification
-from threefold.crm.datalog.verification import DataLogReport
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.request_context import Connection
 from threefold.kernel.errors import BadInput, Damaged, NotFound
+from threefold_crm.datalog import feed, verification
+from threefold_crm.datalog.verification import DataLogReport
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.request_context import Connection
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -17,7 +17,7 @@ import pytest_asyncio
 from tests.support.crm.edge_client import Answer, Client
 from tests.support.crm.edge_server import PASSWORD, Crm, edge_crm, recorded_proofs, until_admitted
 from tests.support.waiting import HANG_S, until
-from threefold.crm.edge import running_requests
+from threefold_crm.edge import running_requests
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 PAGE = {"Accept": "text/html", "DPoP": None, "Sec-Fetch-Mode": "navigate"}

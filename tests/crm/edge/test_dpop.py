@@ -8,8 +8,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from tests.support.crm.edge_client import Key, b64, unb64
-from threefold.crm.edge.dpop import MAX_CLOCK_SKEW, MAX_PROOF_LENGTH, Proof, check, token_hash
-from threefold.crm.edge.errors import BadProof
+from threefold_crm.edge.dpop import MAX_CLOCK_SKEW, MAX_PROOF_LENGTH, Proof, check, token_hash
+from threefold_crm.edge.errors import BadProof
 
 NOW = datetime(2026, 11, 24, 12, 0, tzinfo=UTC)
 ADDRESS = "https://crm.example/api/v1/queries"

@@ -17,15 +17,15 @@ from hypothesis import strategies as st
 from tests.support.postgres.pair import Pair, pair
 from tests.support.postgres.suspended import suspended
 from tests.support.waiting import Polls, forever, until
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import service as records
-from threefold.crm.sql import server_monitor
-from threefold.crm.sql.database import Database
-from threefold.crm.sql.migrate import migrate
-from threefold.crm.sql.server_monitor import ServerStatus, choose_servers, split_conninfo
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import service as records
+from threefold_crm.sql import server_monitor
+from threefold_crm.sql.database import Database
+from threefold_crm.sql.migrate import migrate
+from threefold_crm.sql.server_monitor import ServerStatus, choose_servers, split_conninfo
 
 pytestmark = pytest.mark.long
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from threefold.crm.edge.errors import TooLarge, TooMany
-from threefold.crm.edge.headers import RequestHeaders, client_address, origin_of, with_security_headers
-from threefold.crm.edge.problems import problem_of
-from threefold.crm.edge.request_body import RequestBody, max_body_bytes
-from threefold.crm.model.errors import Invalid, NotSaved, Stale
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, NotFound
+from threefold_crm.edge.errors import TooLarge, TooMany
+from threefold_crm.edge.headers import RequestHeaders, client_address, origin_of, with_security_headers
+from threefold_crm.edge.problems import problem_of
+from threefold_crm.edge.request_body import RequestBody, max_body_bytes
+from threefold_crm.model.errors import Invalid, NotSaved, Stale
 
 OURS = origin_of("https://crm.example")
 LOCAL = origin_of("http://localhost:8000")

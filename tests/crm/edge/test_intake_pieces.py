@@ -14,17 +14,17 @@ import pytest
 
 from tests.support.crm.sent_files import MULTIPART, multipart
 from tests.support.storage.memory import MemoryStore
-from threefold.crm.edge import deferrable, intake_pieces
-from threefold.crm.edge.deferrable import Envelope
-from threefold.crm.edge.errors import TooMany
-from threefold.crm.edge.intake import DeferrableRequest, DeferredRequests
-from threefold.crm.edge.sent_content import content_of
-from threefold.crm.model.actor import Actor, Role
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.storage.quorum.intake import StoreIntake
 from threefold.storage.stores.store import Unknown
+from threefold_crm.edge import deferrable, intake_pieces
+from threefold_crm.edge.deferrable import Envelope
+from threefold_crm.edge.errors import TooMany
+from threefold_crm.edge.intake import DeferrableRequest, DeferredRequests
+from threefold_crm.edge.sent_content import content_of
+from threefold_crm.model.actor import Actor, Role
 
 NOW = datetime(2026, 11, 24, 20, tzinfo=UTC)
 ID = "00000000-0000-0000-0000-000000000007"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from threefold.crm.edge.headers import RequestHeaders, client_address
-from threefold.crm.edge.limits import Buckets, Rate, bucket_key
+from threefold_crm.edge.headers import RequestHeaders, client_address
+from threefold_crm.edge.limits import Buckets, Rate, bucket_key
 
 
 def test_a_burst_is_accepted_and_the_next_request_must_wait() -> None:

@@ -28,17 +28,17 @@ from tests.support.crm.edge_client import Client
 from tests.support.crm.edge_server import Crm, edge_crm
 from tests.support.postgres.pair import pair
 from tests.support.waiting import HANG_S, forever, processor_budget, run_ready_tasks, until
-from threefold.crm.edge import authentication, dpop
-from threefold.crm.edge.app import edge_migrations
-from threefold.crm.edge.authentication import Authenticator
-from threefold.crm.edge.components import Edge
-from threefold.crm.edge.dpop import Proof
-from threefold.crm.edge.errors import BadProof
-from threefold.crm.edge.headers import Origin
-from threefold.crm.sql.database import Database
-from threefold.crm.sql.migrate import crm_set, migrate
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
+from threefold_crm.edge import authentication, dpop
+from threefold_crm.edge.app import edge_migrations
+from threefold_crm.edge.authentication import Authenticator
+from threefold_crm.edge.components import Edge
+from threefold_crm.edge.dpop import Proof
+from threefold_crm.edge.errors import BadProof
+from threefold_crm.edge.headers import Origin
+from threefold_crm.sql.database import Database
+from threefold_crm.sql.migrate import crm_set, migrate
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

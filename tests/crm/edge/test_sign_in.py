@@ -19,15 +19,15 @@ import pytest_asyncio
 from tests.support.crm.edge_client import Authenticator, Client
 from tests.support.crm.edge_server import PASSWORD, Crm, edge_crm
 from tests.support.waiting import Polls
-from threefold.crm.edge import invitations
-from threefold.crm.edge.audit import AuditBuffer
-from threefold.crm.edge.erasure import erase_from_edge
-from threefold.crm.erasing import erasure
-from threefold.crm.erasing.erasure_ledger import ErasureLedger
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused
+from threefold_crm.edge import invitations
+from threefold_crm.edge.audit import AuditBuffer
+from threefold_crm.edge.erasure import erase_from_edge
+from threefold_crm.erasing import erasure
+from threefold_crm.erasing.erasure_ledger import ErasureLedger
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.sql.database import Database
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

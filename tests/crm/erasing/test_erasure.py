@@ -15,18 +15,18 @@ import pytest_asyncio
 
 from tests.support.crm.database import EMPLOYEE, Crm, crm, customer
 from tests.support.crm.mail_samples import address, deliver, message
-from threefold.crm.cases import cases
-from threefold.crm.datalog import verification
-from threefold.crm.erasing import erasure, other_records
-from threefold.crm.erasing.erasure_ledger import ErasureLedger
-from threefold.crm.exchange import imports
-from threefold.crm.mail_out import copies
-from threefold.crm.model.actor import SYSTEM, Actor
-from threefold.crm.model.errors import Conflict, Forbidden
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import attachments, batches, merge, views
-from threefold.crm.request_context import Row, Tx
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
+from threefold_crm.cases import cases
+from threefold_crm.datalog import verification
+from threefold_crm.erasing import erasure, other_records
+from threefold_crm.erasing.erasure_ledger import ErasureLedger
+from threefold_crm.exchange import imports
+from threefold_crm.mail_out import copies
+from threefold_crm.model.actor import SYSTEM, Actor
+from threefold_crm.model.errors import Conflict, Forbidden
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import attachments, batches, merge, views
+from threefold_crm.request_context import Row, Tx
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 CONTACTS, QUERIES = RECORD_TYPES["contacts"], RECORD_TYPES["queries"]

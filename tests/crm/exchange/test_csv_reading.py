@@ -12,9 +12,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.crm.import_files import table, workbook
-from threefold.crm.exchange import csv_reading, file_reading, import_cells
-from threefold.crm.exchange.table_layout import Record
-from threefold.crm.model.errors import Invalid
+from threefold_crm.exchange import csv_reading, file_reading, import_cells
+from threefold_crm.exchange.table_layout import Record
+from threefold_crm.model.errors import Invalid
 
 TABLE = "name,city\nMüller,Köln\n"
 

@@ -14,7 +14,7 @@ import pytest_asyncio
 from tests.support.crm.api_world import Api, api
 from tests.support.crm.edge_client import Answer
 from tests.support.crm.import_files import HUBSPOT_CONTACTS, workbook
-from threefold.crm.exchange import column_mapping, csv_reading, file_reading
+from threefold_crm.exchange import column_mapping, csv_reading, file_reading
 
 pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 CSV = {"Content-Type": "text/csv"}

@@ -9,7 +9,7 @@ import openpyxl
 import pytest
 
 from tests.crm.exchange.test_import_variants import only, read
-from threefold.crm.exchange import column_mapping, column_names, file_reading
+from threefold_crm.exchange import column_mapping, column_names, file_reading
 
 RECORDS: dict[str, dict[str, object]] = {
     "contacts": {

@@ -13,7 +13,7 @@ import pytest
 from tests.support.crm.api_world import Api, api
 from tests.support.crm.import_files import large_export
 from tests.support.waiting import next_poll
-from threefold.crm.exchange import csv_reading
+from threefold_crm.exchange import csv_reading
 
 
 def peak_mb(env: Api) -> float:

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from threefold.crm.exchange import column_mapping, csv_reading, file_reading, import_cells
-from threefold.crm.exchange.import_values import Reading, RowReader, needs_survey, survey
-from threefold.crm.model.record_types import RECORD_TYPES
+from threefold_crm.exchange import column_mapping, csv_reading, file_reading, import_cells
+from threefold_crm.exchange.import_values import Reading, RowReader, needs_survey, survey
+from threefold_crm.model.record_types import RECORD_TYPES
 
 
 def read(kind: str, file: str | bytes) -> tuple[list[dict[str, Any]], list[str]]:

@@ -14,16 +14,16 @@ import pytest_asyncio
 
 from tests.support.crm.database import EMPLOYEE, Crm, crm, customer
 from tests.support.waiting import HANG_S
-from threefold.crm.datalog import verification
-from threefold.crm.exchange import exports, import_files, import_rules, imports
-from threefold.crm.exchange.imports import Choices
-from threefold.crm.model import validation
-from threefold.crm.model.actor import SYSTEM, Actor
-from threefold.crm.model.errors import Conflict, Invalid
-from threefold.crm.model.list_query import Filter, ListQuery, parse
-from threefold.crm.model.record_types import RECORD_TYPES, Field, FieldType
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
+from threefold_crm.datalog import verification
+from threefold_crm.exchange import exports, import_files, import_rules, imports
+from threefold_crm.exchange.imports import Choices
+from threefold_crm.model import validation
+from threefold_crm.model.actor import SYSTEM, Actor
+from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.list_query import Filter, ListQuery, parse
+from threefold_crm.model.record_types import RECORD_TYPES, Field, FieldType
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 CONTACTS, ACCOUNTS, PRODUCTS = RECORD_TYPES["contacts"], RECORD_TYPES["accounts"], RECORD_TYPES["products"]

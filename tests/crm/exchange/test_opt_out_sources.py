@@ -8,15 +8,15 @@ import pytest
 import pytest_asyncio
 
 from tests.support.crm.database import EMPLOYEE, crm
-from threefold.crm.datalog import verification
-from threefold.crm.exchange import imports
-from threefold.crm.exchange.import_choices import Choices
-from threefold.crm.exchange.import_plan import ImportPlan
-from threefold.crm.mail_out import opt_out, outreach_mail
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.errors import Invalid
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import merge
+from threefold_crm.datalog import verification
+from threefold_crm.exchange import imports
+from threefold_crm.exchange.import_choices import Choices
+from threefold_crm.exchange.import_plan import ImportPlan
+from threefold_crm.mail_out import opt_out, outreach_mail
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.errors import Invalid
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import merge
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 CONTACTS = RECORD_TYPES["contacts"]

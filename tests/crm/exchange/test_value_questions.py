@@ -7,10 +7,10 @@ from dataclasses import replace
 
 import pytest
 
-from threefold.crm.exchange import column_mapping, value_counts, value_questions
-from threefold.crm.exchange.import_consent import ConsentReader
-from threefold.crm.exchange.value_questions import Survey
-from threefold.crm.model.record_types import RECORD_TYPES
+from threefold_crm.exchange import column_mapping, value_counts, value_questions
+from threefold_crm.exchange.import_consent import ConsentReader
+from threefold_crm.exchange.value_questions import Survey
+from threefold_crm.model.record_types import RECORD_TYPES
 
 
 def survey_of(name, cells, **more):

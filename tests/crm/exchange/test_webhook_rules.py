@@ -8,9 +8,9 @@ from base64 import b64encode
 
 import pytest
 
-from threefold.crm.exchange import webhook_rules
-from threefold.crm.model.errors import Invalid
 from threefold.kernel.webhook import sign, verify_signature
+from threefold_crm.exchange import webhook_rules
+from threefold_crm.model.errors import Invalid
 
 SECRET, BODY, AT = "shh", b'{"id":"1"}', 1_800_000_000
 

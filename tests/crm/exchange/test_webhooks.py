@@ -23,14 +23,14 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from tests.support.crm.database import EMPLOYEE, Crm, crm
 from tests.support.ports import free_port
 from tests.support.waiting import HANG_S, Polls, until
-from threefold.crm.exchange import webhook_rules, webhooks
-from threefold.crm.exchange.webhook_delivery import DeliveryWorker, create_deliveries
-from threefold.crm.exchange.webhook_sending import WebhookClient
-from threefold.crm.model.actor import SYSTEM, Actor
-from threefold.crm.model.errors import Conflict, Forbidden, Invalid, Stale
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
 from threefold.kernel.webhook import verify_signature
+from threefold_crm.exchange import webhook_rules, webhooks
+from threefold_crm.exchange.webhook_delivery import DeliveryWorker, create_deliveries
+from threefold_crm.exchange.webhook_sending import WebhookClient
+from threefold_crm.model.actor import SYSTEM, Actor
+from threefold_crm.model.errors import Conflict, Forbidden, Invalid, Stale
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 OK = b"HTTP/1.1 204 No Content\r\n\r\n"

@@ -14,15 +14,15 @@ from tests.support.crm.database import EMPLOYEE, Crm, crm, customer
 from tests.support.crm.mail_samples import OWN, address, deliver, delivery_report, message
 from tests.support.crm.mail_sender import sender
 from tests.support.crm.smtp_server import smtp_server
-from threefold.crm.cases import case_mail, cases, own_cases
-from threefold.crm.clocks import answer_clocks
-from threefold.crm.mail_in import set_aside
-from threefold.crm.mail_in.filing import Filed, Outcome
-from threefold.crm.mail_out import copies, overview, rules
-from threefold.crm.model.errors import Conflict
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import merge
 from threefold.kernel.errors import NotFound
+from threefold_crm.cases import case_mail, cases, own_cases
+from threefold_crm.clocks import answer_clocks
+from threefold_crm.mail_in import set_aside
+from threefold_crm.mail_in.filing import Filed, Outcome
+from threefold_crm.mail_out import copies, overview, rules
+from threefold_crm.model.errors import Conflict
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import merge
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 QUERIES = RECORD_TYPES["queries"]

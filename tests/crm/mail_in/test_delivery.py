@@ -27,17 +27,17 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, cluster
 from tests.support.processes import Process
 from tests.support.waiting import HANG_S, delay, until
-from threefold.crm.edge import read_only_state
-from threefold.crm.edge.app import edge_migrations
-from threefold.crm.mail_in import parser
-from threefold.crm.mail_in.imap import Folder
-from threefold.crm.mail_in.mailbox import Mailbox, MailboxReader
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.errors import NotSaved
-from threefold.crm.sql.database import Database
-from threefold.crm.sql.migrate import migrate
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
+from threefold_crm.edge import read_only_state
+from threefold_crm.edge.app import edge_migrations
+from threefold_crm.mail_in import parser
+from threefold_crm.mail_in.imap import Folder
+from threefold_crm.mail_in.mailbox import Mailbox, MailboxReader
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.errors import NotSaved
+from threefold_crm.sql.database import Database
+from threefold_crm.sql.migrate import migrate
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

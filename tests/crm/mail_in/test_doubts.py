@@ -7,7 +7,7 @@ import pytest
 from tests.crm.mail_in.test_forwards import ADA, VERA
 from tests.crm.mail_in.test_html import body_of
 from tests.support.crm.mail_samples import message
-from threefold.crm.mail_in import forwards, html_view, mime, parser, transfer
+from threefold_crm.mail_in import forwards, html_view, mime, parser, transfer
 
 OTTO = "Otto <otto@example.net>"
 

@@ -13,18 +13,18 @@ import pytest_asyncio
 
 from tests.support.crm.database import Crm, crm, customer
 from tests.support.crm.mail_samples import OWN, address, deliver, delivery_report, message
-from threefold.crm.cases import cases
-from threefold.crm.datalog import verification
-from threefold.crm.erasing import erasure
-from threefold.crm.erasing.erasure_ledger import ErasureLedger
-from threefold.crm.mail_in import filing, parser, senders, set_aside, stored
-from threefold.crm.mail_in.filing import Filed, Outcome
-from threefold.crm.mail_out import identifiers
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.errors import Conflict
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import attachments, merge
 from threefold.kernel.errors import NotFound
+from threefold_crm.cases import cases
+from threefold_crm.datalog import verification
+from threefold_crm.erasing import erasure
+from threefold_crm.erasing.erasure_ledger import ErasureLedger
+from threefold_crm.mail_in import filing, parser, senders, set_aside, stored
+from threefold_crm.mail_in.filing import Filed, Outcome
+from threefold_crm.mail_out import identifiers
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.errors import Conflict
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import attachments, merge
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 QUERIES = RECORD_TYPES["queries"]

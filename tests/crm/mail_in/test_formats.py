@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, pkcs7
 
 from tests.support.crm.mail_samples import message
 from tests.support.waiting import processor_budget
-from threefold.crm.mail_in.parser import Mail, parse
+from threefold_crm.mail_in.parser import Mail, parse
 
 HEAD = b"From: carla@example.com\n"
 UNCHECKED = "The message has a digital signature, which the CRM did not check."

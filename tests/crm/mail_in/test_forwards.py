@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.crm.mail_samples import message
-from threefold.crm.mail_in import forwards, html_view, parser
+from threefold_crm.mail_in import forwards, html_view, parser
 
 ADA, VERA = "Ada Okafor <ada@example.org>", "Vera Dahl <vera@example.com>"
 TEXTS = {

@@ -8,7 +8,7 @@ import re
 import pytest
 
 from tests.support.crm.mail_samples import message, picture
-from threefold.crm.mail_in import html_text, html_view, parser, rtf_text
+from threefold_crm.mail_in import html_text, html_view, parser, rtf_text
 
 MARKED = "Send [struck out: 10] 4"
 

@@ -18,13 +18,13 @@ from tests.support.crm.mail_sender import answer, new_case, sender
 from tests.support.ports import free_port
 from tests.support.processes import Process
 from tests.support.token_server import CLIENT_SECRET, USER, oauth_smtp, token_server
-from threefold.assembly.bootstrap.crm_mail import mailbox_of, smtp_server_of
 from threefold.assembly.settings.sections import load_crm
-from threefold.crm.mail_in.imap import Folder
-from threefold.crm.mail_in.mailbox import MailboxReader
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.service.system_settings import read_system
+from threefold_crm.mail_in.imap import Folder
+from threefold_crm.mail_in.mailbox import MailboxReader
+from threefold_crm.wiring.mail import mailbox_of, smtp_server_of
 
 pytestmark = pytest.mark.filterwarnings("ignore:Session.login_data")
 IMAP = 'imap_server = "127.0.0.1:993"\n'

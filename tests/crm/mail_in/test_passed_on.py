@@ -11,16 +11,16 @@ import pytest_asyncio
 from tests.crm.mail_in.test_filing import Thread, count, row_id
 from tests.support.crm.database import Crm, crm, customer
 from tests.support.crm.mail_samples import OWN, address, deliver, message
-from threefold.crm.erasing import erasure
-from threefold.crm.erasing.erasure_ledger import ErasureLedger
-from threefold.crm.mail_in import accepted_lists, filing, set_aside, stored
-from threefold.crm.mail_in.filing import Filed, Outcome
-from threefold.crm.mail_out import copies
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.errors import Invalid
-from threefold.crm.pages import conversation
-from threefold.crm.records import attachments
 from threefold.kernel.errors import NotFound
+from threefold_crm.erasing import erasure
+from threefold_crm.erasing.erasure_ledger import ErasureLedger
+from threefold_crm.mail_in import accepted_lists, filing, set_aside, stored
+from threefold_crm.mail_in.filing import Filed, Outcome
+from threefold_crm.mail_out import copies
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.errors import Invalid
+from threefold_crm.pages import conversation
+from threefold_crm.records import attachments
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 ADA, BOB = "ada@firm.example", "bob@firm.example"

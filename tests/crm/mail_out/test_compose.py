@@ -12,9 +12,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from threefold.crm.mail_out import identifiers, rules
-from threefold.crm.mail_out.compose import File, Identity, compose, envelope_address
 from threefold.kernel.errors import BadInput
+from threefold_crm.mail_out import identifiers, rules
+from threefold_crm.mail_out.compose import File, Identity, compose, envelope_address
 
 IDENTITY = Identity("support@example.org", "Nordwind", "https://crm.example.org/")
 MAIL = {

@@ -21,9 +21,9 @@ from tests.support.invariant import check_invariant
 from tests.support.postgres.cluster import Cluster
 from tests.support.postgres.pair import pair
 from tests.support.waiting import delay, delay_thread, outlast, until
-from threefold.crm.sql.database import Database
-from threefold.crm.sql.migrate import migrate
 from threefold.kernel.clock import SystemClock
+from threefold_crm.sql.database import Database
+from threefold_crm.sql.migrate import migrate
 
 pytestmark = pytest.mark.long
 

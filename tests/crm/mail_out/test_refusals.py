@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from threefold.crm.mail_out import limits
-from threefold.crm.mail_out.refusals import Cause, cause_of, is_own_limit, is_unknown_address
+from threefold_crm.mail_out import limits
+from threefold_crm.mail_out.refusals import Cause, cause_of, is_own_limit, is_unknown_address
 
 TO = "quota@example.com"
 REPLIES = {

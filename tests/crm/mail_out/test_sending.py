@@ -15,13 +15,13 @@ from tests.support.crm.smtp_server import CUT_OFF, smtp_server
 from tests.support.invariant import check_invariant
 from tests.support.monitoring.receivers import tls_context
 from tests.support.ports import free_port
-from threefold.crm.cases import case_mail, cases
-from threefold.crm.mail_out import overview, queue, threads, transitions
-from threefold.crm.mail_out.smtp import SmtpServer
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.errors import Conflict, NotSaved
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import attachments, merge
+from threefold_crm.cases import case_mail, cases
+from threefold_crm.mail_out import overview, queue, threads, transitions
+from threefold_crm.mail_out.smtp import SmtpServer
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.errors import Conflict, NotSaved
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import attachments, merge
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 QUERIES = RECORD_TYPES["queries"]

@@ -16,17 +16,17 @@ from tests.support.crm.mail_sender import answer, new_case, sender
 from tests.support.crm.outreach import TEXT, Desk, loops, outreach_desk, text_of
 from tests.support.crm.smtp_server import ADDRESS, SmtpInbox, smtp_server
 from tests.support.waiting import until
-from threefold.crm.cases import cases
-from threefold.crm.clocks import answer_clocks
-from threefold.crm.edge.background import running_tasks
-from threefold.crm.mail_in import filing, parser
-from threefold.crm.mail_out import overview
-from threefold.crm.mail_out.sender import MailSender
-from threefold.crm.mail_out.smtp import SmtpServer
-from threefold.crm.model.actor import SYSTEM, Actor, Role
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.request_context import Row
 from threefold.kernel.clock import SystemClock
+from threefold_crm.cases import cases
+from threefold_crm.clocks import answer_clocks
+from threefold_crm.edge.background import running_tasks
+from threefold_crm.mail_in import filing, parser
+from threefold_crm.mail_out import overview
+from threefold_crm.mail_out.sender import MailSender
+from threefold_crm.mail_out.smtp import SmtpServer
+from threefold_crm.model.actor import SYSTEM, Actor, Role
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.request_context import Row
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 QUERIES = RECORD_TYPES["queries"]

@@ -6,15 +6,15 @@ from itertools import product
 
 import pytest
 
-from threefold.crm.api import document
-from threefold.crm.api.operations import OPERATIONS
-from threefold.crm.api.params import COMPARED
-from threefold.crm.model import list_query, permissions
-from threefold.crm.model.actor import Actor, Role
-from threefold.crm.model.errors import Forbidden, Invalid
-from threefold.crm.model.permissions import Access, Permission, access_for
-from threefold.crm.model.record_types import COMMON_FIELDS, RECORD_TYPES, FieldType, RecordType
 from threefold.kernel.errors import NotFound
+from threefold_crm.api import document
+from threefold_crm.api.operations import OPERATIONS
+from threefold_crm.api.params import COMPARED
+from threefold_crm.model import list_query, permissions
+from threefold_crm.model.actor import Actor, Role
+from threefold_crm.model.errors import Forbidden, Invalid
+from threefold_crm.model.permissions import Access, Permission, access_for
+from threefold_crm.model.record_types import COMMON_FIELDS, RECORD_TYPES, FieldType, RecordType
 
 CUSTOMER = Actor(Role.CUSTOMER)
 SAMPLE = {

@@ -11,13 +11,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from threefold.crm.datalog import history
-from threefold.crm.model.errors import Invalid
-from threefold.crm.model.list_query import Filter, ListQuery, parse
-from threefold.crm.model.paging import PagePosition, decode_cursor
-from threefold.crm.model.record_types import COMMON_FIELDS, RECORD_TYPES, Field, FieldType, RecordType
-from threefold.crm.model.validation import nullable, parse_text, validate_change, validate_new, validate_value
 from threefold.kernel.errors import BadInput, Damaged, NotFound
+from threefold_crm.datalog import history
+from threefold_crm.model.errors import Invalid
+from threefold_crm.model.list_query import Filter, ListQuery, parse
+from threefold_crm.model.paging import PagePosition, decode_cursor
+from threefold_crm.model.record_types import COMMON_FIELDS, RECORD_TYPES, Field, FieldType, RecordType
+from threefold_crm.model.validation import nullable, parse_text, validate_change, validate_new, validate_value
 
 AN_ID = "0199a3c2-7d10-7f3a-9c55-2f6f0d8a4b11"
 ANYTHING = st.recursive(

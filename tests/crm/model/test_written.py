@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-from threefold.crm.model import written_dates, written_numbers, written_values
-from threefold.crm.model.errors import InvalidValue
+from threefold_crm.model import written_dates, written_numbers, written_values
+from threefold_crm.model.errors import InvalidValue
 
 BERLIN = ZoneInfo("Europe/Berlin")
 NOW = datetime(2026, 12, 18, 10, 15, tzinfo=BERLIN)  # a Friday

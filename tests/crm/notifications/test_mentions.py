@@ -7,9 +7,9 @@ from uuid import UUID
 
 import pytest
 
-from threefold.crm.clocks import case_states
-from threefold.crm.datalog.presence import LIFETIME_S, WRITING, Presence, Visit
-from threefold.crm.notifications import mentions, unread
+from threefold_crm.clocks import case_states
+from threefold_crm.datalog.presence import LIFETIME_S, WRITING, Presence, Visit
+from threefold_crm.notifications import mentions, unread
 
 NAMES = ("Zoë Müller", "Ann", "Ann Marie Berg", "Emil Ek", "Emil Ekman", "Łukasz O'Neil", "Jean-Luc Roux", "王 芳")
 PEOPLE = {UUID(int=number): name for number, name in enumerate(NAMES)}

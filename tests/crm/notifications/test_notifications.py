@@ -19,22 +19,22 @@ from tests.support.crm.database import EMPLOYEE, Crm, crm, customer
 from tests.support.crm.statements import World, world
 from tests.support.postgres.cluster import cluster
 from tests.support.waiting import HANG_S, next_poll, until
-from threefold.crm.cases import cases
-from threefold.crm.clocks.escalation import escalation
-from threefold.crm.datalog.change_hub import NOTIFICATIONS, ChangeHub
-from threefold.crm.datalog.presence import Visit
-from threefold.crm.erasing import erasure
-from threefold.crm.erasing.erasure_ledger import ErasureLedger
-from threefold.crm.model.actor import SYSTEM, Actor, Role
-from threefold.crm.model.errors import Conflict, Invalid
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.notifications import inbox, unread
-from threefold.crm.notifications.event_types import EVENT_TYPES, Channels
-from threefold.crm.records import batches
-from threefold.crm.request_context import Change, Row
-from threefold.crm.sql.database import Database
-from threefold.crm.sql.migrate import crm_set, migrate
 from threefold.kernel.clock import SystemClock
+from threefold_crm.cases import cases
+from threefold_crm.clocks.escalation import escalation
+from threefold_crm.datalog.change_hub import NOTIFICATIONS, ChangeHub
+from threefold_crm.datalog.presence import Visit
+from threefold_crm.erasing import erasure
+from threefold_crm.erasing.erasure_ledger import ErasureLedger
+from threefold_crm.model.actor import SYSTEM, Actor, Role
+from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.notifications import inbox, unread
+from threefold_crm.notifications.event_types import EVENT_TYPES, Channels
+from threefold_crm.records import batches
+from threefold_crm.request_context import Change, Row
+from threefold_crm.sql.database import Database
+from threefold_crm.sql.migrate import crm_set, migrate
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 QUERIES = RECORD_TYPES["queries"]

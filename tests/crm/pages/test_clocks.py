@@ -6,8 +6,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from threefold.crm.clocks import sla
-from threefold.crm.pages.clocks import next_clock
+from threefold_crm.clocks import sla
+from threefold_crm.pages.clocks import next_clock
 
 MONDAY = datetime(2026, 11, 23, 9, tzinfo=UTC)
 HOUR = timedelta(hours=1)

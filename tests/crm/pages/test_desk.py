@@ -12,12 +12,12 @@ import psycopg
 from tests.support.crm.database import crm
 from tests.support.crm.set_aside import SET_ASIDE_SQL
 from tests.support.crm.statements import world
-from threefold.crm.edge.app import edge_migrations
-from threefold.crm.erasing import erasure
-from threefold.crm.erasing.erasure_ledger import ErasureLedger
-from threefold.crm.model.actor import Actor, Role
-from threefold.crm.pages.rendering import ENVIRONMENT
-from threefold.crm.sql.migrate import crm_set, migrate
+from threefold_crm.edge.app import edge_migrations
+from threefold_crm.erasing import erasure
+from threefold_crm.erasing.erasure_ledger import ErasureLedger
+from threefold_crm.model.actor import Actor, Role
+from threefold_crm.pages.rendering import ENVIRONMENT
+from threefold_crm.sql.migrate import crm_set, migrate
 
 ADA = Actor(Role.ADMINISTRATOR, user=uuid4(), device=uuid4(), name="Ada")
 

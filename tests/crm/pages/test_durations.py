@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from threefold.crm.pages.durations import MAX_MINUTES, minutes_of
 from threefold.kernel.words import exact_duration
+from threefold_crm.pages.durations import MAX_MINUTES, minutes_of
 
 
 @given(st.integers(1, MAX_MINUTES))

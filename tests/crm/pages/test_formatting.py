@@ -7,15 +7,15 @@ from typing import Any
 
 import pytest
 
-from threefold.crm.model.actor import Actor, Role
-from threefold.crm.model.errors import InvalidValue
-from threefold.crm.model.record_types import QUERY_STATES, REQUEST_STATES
-from threefold.crm.model.serving_site import ServingSite
-from threefold.crm.model.written_numbers import read_amount
-from threefold.crm.pages import formatting
-from threefold.crm.pages.navigation import menu_of
-from threefold.crm.pages.next_steps import next_step
-from threefold.crm.pages.rendering import ENVIRONMENT
+from threefold_crm.model.actor import Actor, Role
+from threefold_crm.model.errors import InvalidValue
+from threefold_crm.model.record_types import QUERY_STATES, REQUEST_STATES
+from threefold_crm.model.serving_site import ServingSite
+from threefold_crm.model.written_numbers import read_amount
+from threefold_crm.pages import formatting
+from threefold_crm.pages.navigation import menu_of
+from threefold_crm.pages.next_steps import next_step
+from threefold_crm.pages.rendering import ENVIRONMENT
 
 NOW = datetime(2026, 11, 24, 12, tzinfo=UTC)
 

@@ -9,10 +9,10 @@ from uuid import UUID
 import pytest
 from pydantic import TypeAdapter
 
-from threefold.crm.api import about, params, request_parsing
-from threefold.crm.api.operations import Param
-from threefold.crm.model.errors import Invalid
-from threefold.crm.pages import query_parameters
+from threefold_crm.api import about, params, request_parsing
+from threefold_crm.api.operations import Param
+from threefold_crm.model.errors import Invalid
+from threefold_crm.pages import query_parameters
 
 ID = "0199a3c2-7d10-7f3a-9c55-2f6f0d8a4b11"
 

@@ -22,15 +22,15 @@ import pytest_asyncio
 
 from tests.support.crm.database import Crm, crm
 from tests.support.crm.statements import Sent, World, recorded, world
-from threefold.crm.clocks import case_states
-from threefold.crm.edge.app import edge_migrations
-from threefold.crm.model.actor import Actor, Role
-from threefold.crm.model.errors import Forbidden
-from threefold.crm.model.record_types import CASES, RECORD_TYPES, STAGES
-from threefold.crm.pages import listing
-from threefold.crm.pages.employee.board import LANES
-from threefold.crm.sql.migrate import crm_set, migrate
 from threefold.kernel.errors import NotFound
+from threefold_crm.clocks import case_states
+from threefold_crm.edge.app import edge_migrations
+from threefold_crm.model.actor import Actor, Role
+from threefold_crm.model.errors import Forbidden
+from threefold_crm.model.record_types import CASES, RECORD_TYPES, STAGES
+from threefold_crm.pages import listing
+from threefold_crm.pages.employee.board import LANES
+from threefold_crm.sql.migrate import crm_set, migrate
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

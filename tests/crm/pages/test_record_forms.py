@@ -6,10 +6,10 @@ from uuid import UUID
 
 import pytest
 
-from threefold.crm.model import list_query
-from threefold.crm.model.errors import Invalid
-from threefold.crm.model.record_types import RECORD_TYPES, RecordType
-from threefold.crm.pages import listing, record_forms
+from threefold_crm.model import list_query
+from threefold_crm.model.errors import Invalid
+from threefold_crm.model.record_types import RECORD_TYPES, RecordType
+from threefold_crm.pages import listing, record_forms
 
 
 @pytest.mark.parametrize("kind", RECORD_TYPES.values(), ids=lambda kind: kind.name)

@@ -10,10 +10,10 @@ import pytest
 
 from tests.support.crm.database import crm, customer
 from tests.support.crm.statements import world
-from threefold.crm.cases import cases
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.pages import admin, employee
 from threefold.kernel.errors import NotFound
+from threefold_crm.cases import cases
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.pages import admin, employee
 
 FORM = {"content-type": "application/x-www-form-urlencoded"}
 

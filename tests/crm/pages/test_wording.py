@@ -11,16 +11,16 @@ from uuid import uuid4
 import psycopg
 from jinja2 import nodes
 
-import threefold.crm
+import threefold_crm
 from tests.support.crm.database import crm, customer
 from tests.support.crm.statements import World, world
-from threefold.crm.edge.app import edge_migrations
-from threefold.crm.model.actor import Actor, Role
-from threefold.crm.pages.navigation import menu_of
-from threefold.crm.pages.rendering import ENVIRONMENT
-from threefold.crm.sql.migrate import crm_set, migrate
+from threefold_crm.edge.app import edge_migrations
+from threefold_crm.model.actor import Actor, Role
+from threefold_crm.pages.navigation import menu_of
+from threefold_crm.pages.rendering import ENVIRONMENT
+from threefold_crm.sql.migrate import crm_set, migrate
 
-SOURCES = Path(threefold.crm.__file__).parent
+SOURCES = Path(threefold_crm.__file__).parent
 OTHER_WORD = re.compile(r"(?<![\w/.={#'-])(quer(y|ies)|cases?|tickets?|requests?)(?![\w/=-]|\.\w)", re.IGNORECASE)
 OTHER_MEANING = re.compile(
     r"(their|on|POST|Too many|carries out the) requests?|request (body|less|to move calls|is saved)|in each case"

@@ -22,20 +22,20 @@ from tests.support.crm.damage_example import at
 from tests.support.crm.database import EMPLOYEE, customer
 from tests.support.crm.statements import Answer, World, world
 from tests.support.postgres.cluster import Cluster, cluster
-from threefold.crm.edge.app import edge_migrations
-from threefold.crm.erasing import erasure
-from threefold.crm.erasing.erasure_ledger import ErasureLedger
-from threefold.crm.model.actor import SYSTEM, Actor, Role
-from threefold.crm.model.errors import Conflict, Forbidden
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.readiness.damage import estimates, model, pools, summary
-from threefold.crm.readiness.outreach import scope
-from threefold.crm.records import merge
-from threefold.crm.sample.company import load_company
-from threefold.crm.sql.database import Database
-from threefold.crm.sql.migrate import crm_set, migrate
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
+from threefold_crm.edge.app import edge_migrations
+from threefold_crm.erasing import erasure
+from threefold_crm.erasing.erasure_ledger import ErasureLedger
+from threefold_crm.model.actor import SYSTEM, Actor, Role
+from threefold_crm.model.errors import Conflict, Forbidden
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.readiness.damage import estimates, model, pools, summary
+from threefold_crm.readiness.outreach import scope
+from threefold_crm.records import merge
+from threefold_crm.sample.company import load_company
+from threefold_crm.sql.database import Database
+from threefold_crm.sql.migrate import crm_set, migrate
 
 pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 

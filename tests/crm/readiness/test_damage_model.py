@@ -10,11 +10,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from threefold.crm.model.errors import Invalid
-from threefold.crm.pages.readiness import damage_typed
-from threefold.crm.readiness.damage import amounts, model
-from threefold.crm.readiness.damage.assumptions import ASSUMPTIONS, Assumption, Unit, Value
-from threefold.crm.readiness.damage.model import Basis, Cost, Estimate, Pool
+from threefold_crm.model.errors import Invalid
+from threefold_crm.pages.readiness import damage_typed
+from threefold_crm.readiness.damage import amounts, model
+from threefold_crm.readiness.damage.assumptions import ASSUMPTIONS, Assumption, Unit, Value
+from threefold_crm.readiness.damage.model import Basis, Cost, Estimate, Pool
 
 CURRENCIES = st.sampled_from(("EUR", "USD", "CAD"))
 KEYS = st.sampled_from((*"abcdefg", model.NONE, model.REST))

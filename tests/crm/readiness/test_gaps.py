@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from threefold.crm.erasing import erasure
-from threefold.crm.exchange.ticket_values import NO_CUSTOMER
-from threefold.crm.mail_in import senders
-from threefold.crm.pages.employee import saved_replies
-from threefold.crm.pages.rendering import STATIC
-from threefold.crm.readiness import gaps
-from threefold.crm.readiness.plan.placeholders import PLACEHOLDERS
+from threefold_crm.erasing import erasure
+from threefold_crm.exchange.ticket_values import NO_CUSTOMER
+from threefold_crm.mail_in import senders
+from threefold_crm.pages.employee import saved_replies
+from threefold_crm.pages.rendering import STATIC
+from threefold_crm.readiness import gaps
+from threefold_crm.readiness.plan.placeholders import PLACEHOLDERS
 
 
 def test_empty_and_unknown_placeholders_become_gaps() -> None:

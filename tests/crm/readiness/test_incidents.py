@@ -22,22 +22,22 @@ from tests.support.crm.statements import Answer, World, recorded, world
 from tests.support.postgres.pair import pair
 from tests.support.sites.incident_samples import entry, site_failure, write_plan
 from tests.support.waiting import outlast
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.errors import Conflict, Invalid
-from threefold.crm.model.serving_site import OPEN_INCIDENTS, ServingSite, open_incidents
-from threefold.crm.pages.readiness import incident_changes, incident_review
-from threefold.crm.pages.readiness import incidents as incident_pages
-from threefold.crm.pages.rendering import ENVIRONMENT
-from threefold.crm.readiness.export import Estimates, export
-from threefold.crm.readiness.incidents import timeline
-from threefold.crm.readiness.outreach import messages, waves
-from threefold.crm.readiness.outreach.scope import Scope
-from threefold.crm.readiness.outreach.texts import Text
-from threefold.crm.sql.database import Database
-from threefold.crm.sql.migrate import migrate
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound, Unavailable
 from threefold.ui.printing.document import Document
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.serving_site import OPEN_INCIDENTS, ServingSite, open_incidents
+from threefold_crm.pages.readiness import incident_changes, incident_review
+from threefold_crm.pages.readiness import incidents as incident_pages
+from threefold_crm.pages.rendering import ENVIRONMENT
+from threefold_crm.readiness.export import Estimates, export
+from threefold_crm.readiness.incidents import timeline
+from threefold_crm.readiness.outreach import messages, waves
+from threefold_crm.readiness.outreach.scope import Scope
+from threefold_crm.readiness.outreach.texts import Text
+from threefold_crm.sql.database import Database
+from threefold_crm.sql.migrate import migrate
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 FORM = {"content-type": "application/x-www-form-urlencoded"}

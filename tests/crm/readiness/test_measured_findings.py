@@ -14,13 +14,13 @@ from tests.support.crm import statements
 from tests.support.crm.database import crm
 from tests.support.crm.plan_world import pdf_words, words
 from tests.support.crm.services import NO_EDGE
-from threefold.crm.model.actor import SYSTEM, Actor, Role
-from threefold.crm.model.protection import Drills, Fault, Level, ProtectionState
-from threefold.crm.model.serving_site import ServingSite
-from threefold.crm.readiness.plan import versions
-from threefold.crm.readiness.plan.export import export_plan
-from threefold.crm.readiness.plan.measured_findings import measured_texts
-from threefold.crm.sample.company import load_company
+from threefold.ui.printing.protection_words import Drills, Fault, Level
+from threefold_crm.model.actor import SYSTEM, Actor, Role
+from threefold_crm.model.protection import ProtectionState
+from threefold_crm.model.serving_site import ServingSite
+from threefold_crm.readiness.plan import versions
+from threefold_crm.readiness.plan.export import export_plan
+from threefold_crm.sample.company import load_company
 
 PASSED = Drills(datetime(2026, 1, 1, tzinfo=UTC))
 FINE = ProtectionState(Level.PROTECTED, drills=PASSED)
@@ -40,7 +40,7 @@ STOPPED = ProtectionState(Level.UNPROTECTED, (Fault("<S2> does not answer", "thr
     ],
 )
 def test_only_a_protected_system_with_a_passed_drill_has_none(state: ProtectionState, beginnings: list[str]) -> None:
-    assert all(text.startswith(start) for text, start in zip(measured_texts(state), beginnings, strict=True))
+    assert all(text.startswith(start) for text, start in zip(state.finding_texts, beginnings, strict=True))
 
 
 async def test_they_are_shown_and_printed_but_never_stored(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -63,7 +63,7 @@ async def test_they_are_shown_and_printed_but_never_stored(monkeypatch: pytest.M
         assert "Findings 1 Not protected." in for_employee
         assert "<S2>" not in for_employee
         plan = json.loads((await employee.ask("GET", "/api/v1/plan")).body)
-        assert (plan["findings"], plan["changed_since_approval"]) == (measured_texts(STOPPED), False)
+        assert (plan["findings"], plan["changed_since_approval"]) == (STOPPED.finding_texts, False)
         for path in ("/plan/print", "/plan/print?version=1"):
             printed = pdf_words((await employee.ask("GET", path)).body)
             assert "Not protected." in printed

@@ -28,23 +28,23 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, cluster
 from tests.support.sites.incident_samples import site_failure
 from tests.support.waiting import HANG_S, until
-from threefold.crm.edge.background import running_tasks
-from threefold.crm.erasing import erasure
-from threefold.crm.erasing.erasure_ledger import ErasureLedger
-from threefold.crm.mail_in import filing, parser
-from threefold.crm.mail_out import opt_out, rules
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.errors import Conflict
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.readiness.incidents import closing, timeline
-from threefold.crm.readiness.outreach import audience, summary
-from threefold.crm.readiness.outreach import scope as scopes
-from threefold.crm.readiness.plan import starter
-from threefold.crm.records import merge
-from threefold.crm.sql.database import Database
-from threefold.crm.sql.migrate import migrate
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound, Unavailable
+from threefold_crm.edge.background import running_tasks
+from threefold_crm.erasing import erasure
+from threefold_crm.erasing.erasure_ledger import ErasureLedger
+from threefold_crm.mail_in import filing, parser
+from threefold_crm.mail_out import opt_out, rules
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.errors import Conflict
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.readiness.incidents import closing, timeline
+from threefold_crm.readiness.outreach import audience, summary
+from threefold_crm.readiness.outreach import scope as scopes
+from threefold_crm.readiness.plan import starter
+from threefold_crm.records import merge
+from threefold_crm.sql.database import Database
+from threefold_crm.sql.migrate import migrate
 
 pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 

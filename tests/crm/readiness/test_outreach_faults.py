@@ -18,13 +18,13 @@ from tests.support.invariant import check_invariant
 from tests.support.ports import free_port
 from tests.support.postgres.pair import pair
 from tests.support.waiting import delay, delay_thread, until
-from threefold.crm.edge.background import running_tasks
-from threefold.crm.mail_out import rules
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.readiness.outreach import audience, messages, waves
-from threefold.crm.sql.database import Database
-from threefold.crm.sql.migrate import migrate
 from threefold.kernel.clock import SystemClock
+from threefold_crm.edge.background import running_tasks
+from threefold_crm.mail_out import rules
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.readiness.outreach import audience, messages, waves
+from threefold_crm.sql.database import Database
+from threefold_crm.sql.migrate import migrate
 
 pytestmark = pytest.mark.long
 CUSTOMERS = 24

@@ -16,20 +16,19 @@ import pytest_asyncio
 from tests.support.crm.database import crm
 from tests.support.crm.plan_world import Office, open_office, pdf_words, words
 from tests.support.waiting import pass_midnight, until
-from threefold.crm.datalog import verification
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.protection import ProtectionState
-from threefold.crm.readiness.plan import reminders
-from threefold.crm.readiness.plan.export import export_plan
-from threefold.crm.readiness.plan.measured_findings import measured_texts
-from threefold.crm.readiness.plan.parts import MAX_ENTRIES, PARTS
-from threefold.crm.readiness.plan.scenarios import SCENARIOS
-from threefold.crm.readiness.plan.scripts import approved_scripts
-from threefold.crm.readiness.plan.steps import planned_steps
-from threefold.crm.sample.company import load_company
-from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock
 from threefold.ui.printing.document import Document
+from threefold_crm.datalog import verification
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.protection import ProtectionState
+from threefold_crm.readiness.plan import reminders
+from threefold_crm.readiness.plan.export import export_plan
+from threefold_crm.readiness.plan.parts import MAX_ENTRIES, PARTS
+from threefold_crm.readiness.plan.scenarios import SCENARIOS
+from threefold_crm.readiness.plan.scripts import approved_scripts
+from threefold_crm.readiness.plan.steps import planned_steps
+from threefold_crm.sample.company import load_company
+from threefold_crm.sql.database import Database
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
 
@@ -235,7 +234,7 @@ async def test_findings_name_what_is_missing_and_what_ends(office: Office) -> No
         "Later": "valid",
     }
     assert set(plan["findings"]) == {
-        *measured_texts(ProtectionState()),
+        *ProtectionState().finding_texts,
         "Alan has no telephone number.",
         "Alan has no substitute.",
         "The plan has no priorities.",

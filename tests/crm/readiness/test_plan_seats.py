@@ -11,9 +11,9 @@ import pytest_asyncio
 
 from tests.support.crm.edge_client import Answer, Client
 from tests.support.crm.plan_world import PASSWORD, Office, enrolled, open_office, words
-from threefold.crm.datalog import verification
-from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock
+from threefold_crm.datalog import verification
+from threefold_crm.sql.database import Database
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
 

@@ -11,16 +11,16 @@ from tests.support.crm.database import crm, customer
 from tests.support.crm.outreach import Desk, loops, outreach_desk, text_of
 from tests.support.crm.smtp_server import smtp_server
 from tests.support.crm.statements import recorded, world
-from threefold.crm.edge.background import running_tasks
-from threefold.crm.erasing import erasure
-from threefold.crm.erasing.erasure_ledger import ErasureLedger
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.readiness.incidents import closing, incidents, timeline
-from threefold.crm.readiness.outreach import portal
-from threefold.crm.records import merge
-from threefold.crm.request_context import Row
 from threefold.kernel.clock import SystemClock
+from threefold_crm.edge.background import running_tasks
+from threefold_crm.erasing import erasure
+from threefold_crm.erasing.erasure_ledger import ErasureLedger
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.readiness.incidents import closing, incidents, timeline
+from threefold_crm.readiness.outreach import portal
+from threefold_crm.records import merge
+from threefold_crm.request_context import Row
 
 pytestmark = pytest.mark.long
 

@@ -19,15 +19,15 @@ import pytest_asyncio
 
 from tests.support.crm.database import Crm, crm, customer
 from tests.support.waiting import delay
-from threefold.crm.datalog import timeline, verification
-from threefold.crm.model import list_query
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.errors import Stale
-from threefold.crm.model.list_query import ListQuery
-from threefold.crm.model.record_types import COMMON_FIELDS, RECORD_TYPES
-from threefold.crm.records import service as records
-from threefold.crm.sql import repository
 from threefold.kernel.errors import BadInput, NotFound
+from threefold_crm.datalog import timeline, verification
+from threefold_crm.model import list_query
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.errors import Stale
+from threefold_crm.model.list_query import ListQuery
+from threefold_crm.model.record_types import COMMON_FIELDS, RECORD_TYPES
+from threefold_crm.records import service as records
+from threefold_crm.sql import repository
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 ACCOUNTS = RECORD_TYPES["accounts"]

@@ -11,15 +11,15 @@ import pytest
 import pytest_asyncio
 
 from tests.support.crm.database import EMPLOYEE, Crm, crm, customer
-from threefold.crm.cases import cases
-from threefold.crm.model import file_names
-from threefold.crm.model.actor import SYSTEM, Actor, Role
-from threefold.crm.model.errors import Conflict, Forbidden, Invalid, Stale
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import attachments, batches, merge, views
-from threefold.crm.records import service as records
-from threefold.crm.request_context import Row
 from threefold.kernel.errors import NotFound
+from threefold_crm.cases import cases
+from threefold_crm.model import file_names
+from threefold_crm.model.actor import SYSTEM, Actor, Role
+from threefold_crm.model.errors import Conflict, Forbidden, Invalid, Stale
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import attachments, batches, merge, views
+from threefold_crm.records import service as records
+from threefold_crm.request_context import Row
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 CONTACTS, ACCOUNTS, QUERIES = RECORD_TYPES["contacts"], RECORD_TYPES["accounts"], RECORD_TYPES["queries"]

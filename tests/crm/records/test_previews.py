@@ -9,7 +9,7 @@ import pytest
 from PIL import Image, JpegImagePlugin, PngImagePlugin
 
 from tests.support.crm.sent_files import SCRIPT, SVG, picture
-from threefold.crm.records.previews import LARGE, SMALL, preview
+from threefold_crm.records.previews import LARGE, SMALL, preview
 
 
 def opened(data: bytes) -> Image.Image:

@@ -10,15 +10,15 @@ import pytest_asyncio
 
 from tests.support.crm.database import Crm, crm, customer
 from tests.support.waiting import HANG_S, until
-from threefold.crm.datalog.change_hub import EVERYTHING, ChangeHub
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.errors import Conflict, Stale
-from threefold.crm.model.list_query import Filter, ListQuery
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import service as records
-from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
+from threefold_crm.datalog.change_hub import EVERYTHING, ChangeHub
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.errors import Conflict, Stale
+from threefold_crm.model.list_query import Filter, ListQuery
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import service as records
+from threefold_crm.sql.database import Database
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

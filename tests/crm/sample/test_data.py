@@ -9,9 +9,9 @@ import psycopg
 import pytest
 
 from tests.support.crm.database import crm
-from threefold.crm.datalog import verification
-from threefold.crm.sample.company import SMALL, load_company
 from threefold.kernel.errors import Refused
+from threefold_crm.datalog import verification
+from threefold_crm.sample.company import SMALL, load_company
 
 NOW = datetime(2026, 11, 24, 12, tzinfo=UTC)
 

@@ -10,14 +10,14 @@ import pytest
 
 from tests.support.crm.database import Crm, crm
 from tests.support.waiting import HANG_S, Polls, forever, outlast, until
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.errors import Conflict, NotSaved
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import service as records
-from threefold.crm.sql import database
-from threefold.crm.sql.database import Database, conninfo_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.errors import Conflict, NotSaved
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import service as records
+from threefold_crm.sql import database
+from threefold_crm.sql.database import Database, conninfo_of
 
 TAGS = RECORD_TYPES["tags"]
 MISSING_STANDBY = {"synchronous_standby_names": "nobody_is_there"}

@@ -16,17 +16,17 @@ import pytest
 import pytest_asyncio
 
 from tests.support.crm.database import Crm, crm
-from threefold.crm.api import shapes
-from threefold.crm.api.bulk import all_or_nothing
-from threefold.crm.clocks import case_clocks
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.errors import Conflict, Stale
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import batches, merge
-from threefold.crm.records import service as records
-from threefold.crm.request_context import Tx
-from threefold.crm.sql import locks, repository
 from threefold.kernel.errors import NotFound
+from threefold_crm.api import shapes
+from threefold_crm.api.bulk import all_or_nothing
+from threefold_crm.clocks import case_clocks
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.errors import Conflict, Stale
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import batches, merge
+from threefold_crm.records import service as records
+from threefold_crm.request_context import Tx
+from threefold_crm.sql import locks, repository
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

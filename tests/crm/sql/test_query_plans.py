@@ -11,11 +11,11 @@ import pytest
 import pytest_asyncio
 
 from tests.support.crm.database import EMPLOYEE, Crm, crm
-from threefold.crm.cases import cases
-from threefold.crm.exchange import webhook_delivery, webhooks
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import attachments, merge
+from threefold_crm.cases import cases
+from threefold_crm.exchange import webhook_delivery, webhooks
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import attachments, merge
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

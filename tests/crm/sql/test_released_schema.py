@@ -13,12 +13,12 @@ from tests.support.crm.mail_sender import answer
 from tests.support.crm.statements import world
 from tests.support.postgres.cluster import cluster
 from tests.support.undo.site import records_site
-from threefold.crm.datalog import verification
-from threefold.crm.edge.app import edge_migrations
-from threefold.crm.records import attachments
-from threefold.crm.sql.database import Database
-from threefold.crm.sql.migrate import Migration, crm_set, migrate
 from threefold.kernel.clock import SystemClock
+from threefold_crm.datalog import verification
+from threefold_crm.edge.app import edge_migrations
+from threefold_crm.records import attachments
+from threefold_crm.sql.database import Database
+from threefold_crm.sql.migrate import Migration, crm_set, migrate
 
 # The last migration of the CRM and of the edge, and the digest of all files.
 RELEASED = {

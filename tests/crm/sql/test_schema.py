@@ -16,17 +16,17 @@ import pytest_asyncio
 
 from tests.support.crm.database import Crm, crm, customer
 from tests.support.postgres.cluster import BOTH, cluster
-from threefold.crm.datalog import feed, timeline
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.list_query import Filter, ListQuery
-from threefold.crm.model.record_types import RECORD_TYPES, FieldType
-from threefold.crm.model.validation import nullable
-from threefold.crm.records import search
-from threefold.crm.records import service as records
-from threefold.crm.sql import repository
-from threefold.crm.sql.migrate import Migration, crm_set, migrate
-from threefold.crm.sql.repository import Condition
 from threefold.kernel.errors import Refused
+from threefold_crm.datalog import feed, timeline
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.list_query import Filter, ListQuery
+from threefold_crm.model.record_types import RECORD_TYPES, FieldType
+from threefold_crm.model.validation import nullable
+from threefold_crm.records import search
+from threefold_crm.records import service as records
+from threefold_crm.sql import repository
+from threefold_crm.sql.migrate import Migration, crm_set, migrate
+from threefold_crm.sql.repository import Condition
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

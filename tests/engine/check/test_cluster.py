@@ -7,8 +7,6 @@ import pytest
 from tests.engine.check.test_rules import GOOD, SETTINGS
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
 from tests.support.waiting import until
-from threefold.assembly.local.administrator import Administrator
-from threefold.assembly.local.existing_primary import ExistingPrimary
 from threefold.engine.check.cluster_rules import judge_cluster, login_remedy, with_catch_up
 from threefold.engine.check.nodes import manager_at
 from threefold.engine.check.queries import Level, judge, query_primary
@@ -19,6 +17,8 @@ from threefold.engine.snapshot.server_record import record_server
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.postgres.sql import read_only_session
+from threefold.setup.administrator import Administrator
+from threefold.setup.existing_primary import ExistingPrimary
 
 OPERATOR_CONF = """
 cluster_name = 'db'

@@ -10,9 +10,6 @@ import pytest
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, cluster
 from tests.support.storage.files import keeping, memory_set, write_files
 from threefold.assembly.bootstrap.files_rows import coverage_of, references_by_database, row_source
-from threefold.assembly.bootstrap.status_left_out import read_applications
-from threefold.assembly.local.administrator import Administrator
-from threefold.assembly.local.existing_primary import ExistingPrimary
 from threefold.assembly.settings.files import FileSet
 from threefold.engine.files import row_queries
 from threefold.engine.files.agent import Agent
@@ -29,6 +26,9 @@ from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.operations.monitoring.left_out_watch import LeftOutWatch
 from threefold.operations.status.recent import RecentAnswers
+from threefold.setup.administrator import Administrator
+from threefold.setup.existing_primary import ExistingPrimary
+from threefold.workflows.status.left_out import read_applications
 
 PACE = Pace(first_s=0, second_look_s=0.123, poll_s=0.01)
 ROWS = RowSource("postgres", "SELECT name AS path FROM uploads")

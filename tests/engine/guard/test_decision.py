@@ -11,8 +11,8 @@ import pytest
 from tests.support.postgres.cluster import PASSWORD
 from tests.support.sites.guarded import declared, guard_is_ready, guarded
 from tests.support.waiting import Polls, until
-from threefold.assembly.bootstrap.guard import guard_pid
 from threefold.assembly.settings.sections import load
+from threefold.workflows.guard_process import guard_pid
 
 pytestmark = pytest.mark.long
 

@@ -10,7 +10,6 @@ from tests.console.test_overview import _overview
 from tests.engine.health.test_files_condition import WITHOUT_FILES, _text
 from tests.support.monitoring.simulation import Node, World, world
 from threefold.assembly.bootstrap.files_rows import coverage_of
-from threefold.assembly.bootstrap.status_left_out import read_applications
 from threefold.assembly.settings.files import FileSet
 from threefold.cli.status import check, view
 from threefold.engine.health.applications import Application, presets
@@ -23,6 +22,7 @@ from threefold.operations.status.json_form import systems_json
 from threefold.operations.status.recent import RecentAnswers
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.storage.files import object_keys
+from threefold.workflows.status.left_out import read_applications
 
 __all__ = ["world"]  # a fixture
 

@@ -41,7 +41,7 @@ SETTINGS = [
 
 async def _run(options: StatusOptions) -> None:
     """The command subtracts its processor time from its timeout. Here that is the time of all earlier tests."""
-    with patch("threefold.assembly.bootstrap.status._MIN_TIMEOUT_S", 3.0):
+    with patch("threefold.workflows.status.collector._MIN_TIMEOUT_S", 3.0):
         await status._status(options)
 
 

@@ -15,9 +15,6 @@ from tests.support.failover.samples import leader_status
 from tests.support.sites.protect_process import VERB, Process, Site, site, until
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import Polls
-from threefold.assembly.bootstrap import idle_leader
-from threefold.assembly.bootstrap.recovery import protected_server
-from threefold.assembly.bootstrap.status import read_protection
 from threefold.engine.health import wake_up
 from threefold.engine.health.beacon import (
     IDLE_PERIOD_S,
@@ -47,6 +44,9 @@ from threefold.operations.monitoring.condition import condition_of
 from threefold.operations.status.seen import leader_seen
 from threefold.storage.quorum import object_keys
 from threefold.storage.stores.store import Unknown
+from threefold.workflows import idle_leader
+from threefold.workflows.disaster.recovery import protected_server
+from threefold.workflows.status.collector import read_protection
 
 _NAMES = ("S1", "S2", "S3")
 _SEGMENT_BYTES = 16 << 20

@@ -13,21 +13,21 @@ import pytest_asyncio
 from tests.support.crm.database import EMPLOYEE, Crm
 from tests.support.processes import until
 from tests.support.undo.site import SILENT, counts, records_site, transaction_id
-from threefold.assembly.bootstrap.crm import crm_set, edge_migrations
-from threefold.crm.cases import cases
-from threefold.crm.datalog import verification
-from threefold.crm.erasing import erasure
-from threefold.crm.erasing.erasure_ledger import ErasureLedger
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import attachments, merge
-from threefold.crm.records import service as records
-from threefold.crm.records.search import search
-from threefold.crm.sql.database import Database
-from threefold.crm.sql.migrate import migrate
 from threefold.engine.undo.results import Author
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused
+from threefold_crm.cases import cases
+from threefold_crm.datalog import verification
+from threefold_crm.erasing import erasure
+from threefold_crm.erasing.erasure_ledger import ErasureLedger
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import attachments, merge
+from threefold_crm.records import service as records
+from threefold_crm.records.search import search
+from threefold_crm.sql.database import Database
+from threefold_crm.sql.migrate import migrate
+from threefold_crm.wiring.server import crm_set, edge_migrations
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
 CONTACTS, QUERIES = RECORD_TYPES["contacts"], RECORD_TYPES["queries"]

@@ -14,11 +14,11 @@ from tests.support.processes import until
 from tests.support.sites.calls import Host, kamailio, needs_kamailio, settings_with
 from tests.support.storage.stored_data import CLOCK
 from threefold.assembly.bootstrap.calls import connector_of
-from threefold.assembly.demo.sip import Call
-from threefold.assembly.demo.telephone import KamailioSystem
 from threefold.operations.calls.kamailio import Kamailio
 from threefold.operations.calls.log import CallLog
 from threefold.operations.calls.switch_record import CallRecord
+from threefold_crm.demo.sip import Call
+from threefold_crm.demo.telephone import KamailioSystem
 
 pytestmark = [needs_kamailio, pytest.mark.long]
 RING_S = 20.0  # on a busy machine

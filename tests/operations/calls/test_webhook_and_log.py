@@ -18,11 +18,11 @@ from tests.support.ports import free_port
 from tests.support.sites.calls import Host, settings_with
 from tests.support.storage.stored_data import CLOCK
 from tests.support.waiting import delay, outlast, until
-from threefold.assembly.demo.telephone import telephone_system
 from threefold.cli.shared.common import settings_for_disaster
 from threefold.cli.shared.options import KeyOptions
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.operations.calls import switch
+from threefold_crm.demo.telephone import telephone_system
 
 
 @dataclass

@@ -20,11 +20,11 @@ from tests.support.postgres.cluster import binaries
 from tests.support.sites.drill_plan import PLAN
 from tests.support.sites.drill_site import answer, command, configure, drill, psql, start
 from tests.support.sites.protect_process import site, until
-from threefold.assembly.bootstrap import crm
 from threefold.assembly.settings.sections import load_crm
 from threefold.operations.drill.sandbox import Sandbox
 from threefold.operations.offsite_plan.copies import Position
 from threefold.operations.offsite_plan.stored_plan import Reading, StoredPlan
+from threefold_crm.wiring import server as crm
 
 pytestmark = [pytest.mark.long, pytest.mark.postgres15]
 TCP = ("subscription", "foreign server", "dblink", "job", "program", "smtp", "webhook")

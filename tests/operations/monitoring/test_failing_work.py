@@ -11,10 +11,10 @@ from types import SimpleNamespace
 import pytest
 
 from tests.support.monitoring.simulation import KEYRING, NAMES, Link, Node, World, world
-from threefold.assembly.bootstrap.monitoring import Monitors
 from threefold.assembly.settings.sections import load
 from threefold.kernel.errors import BadInput
 from threefold.storage.stores.health import HealthBook
+from threefold.workflows.serving.monitoring import Monitors
 
 __all__ = ["world"]
 
@@ -67,7 +67,7 @@ class FailingProcess:
 
 @pytest.fixture(autouse=True)
 def simulated_time(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("threefold.assembly.bootstrap.monitoring.SystemClock", lambda: world.clock)
+    monkeypatch.setattr("threefold.workflows.serving.monitoring.SystemClock", lambda: world.clock)
 
 
 async def test_the_failing_server_and_a_sentinel_send_one_message(world: World, tmp_path: Path) -> None:

@@ -13,7 +13,6 @@ import pytest
 from tests.support.sites.incident_readings import IDS, Timelines, agent, at, by_person, done, reading, switch
 from tests.support.storage.documents import FailingStore, three_stores
 from tests.support.storage.stored_data import CLOCK, KEYRING
-from threefold.crm.readiness.incidents.measures import measure
 from threefold.engine.failover.switching.steps import Switch, Switches
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.wrapped_keys import Passphrase
@@ -29,6 +28,7 @@ from threefold.operations.offsite_plan.stored_plan import Saved, StoredPlan
 from threefold.operations.offsite_plan.timeline import Entry
 from threefold.operations.upkeep.unwrap import unwrap_from_stores
 from threefold.storage.quorum.documents import StoredDocuments
+from threefold_crm.readiness.incidents.measures import measure
 
 
 class Telephone:

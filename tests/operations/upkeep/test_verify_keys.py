@@ -88,7 +88,7 @@ import ctypes, sys
 from pathlib import Path
 from types import SimpleNamespace
 from threefold.assembly.bootstrap.keys import keyring_from
-from threefold.assembly.local.create import create_home
+from threefold.setup.create import create_home
 settings = SimpleNamespace(keys=SimpleNamespace(master=""), secret_bytes=lambda _: b"A" * 43 + b"=")
 {statement}
 print(ctypes.CDLL(None).prctl(3, 0, 0, 0, 0))

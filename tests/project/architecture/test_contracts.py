@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import graphlib
 import os
 import re
 import subprocess
@@ -13,12 +14,13 @@ import pytest
 
 from tests.support import ROOT
 
+PACKAGES = ("threefold", "threefold_crm")
 SOURCES = sorted((ROOT / "src").rglob("*.py"))
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 IMPURE = ("asyncio", "obstore", "psycopg", "random", "time", "threefold.kernel.clock")
 # Modules with I/O whose data classes and protocols pure modules import. The chain of imports ends there.
 WITH_TYPES = """
-    assembly.demo.questions crm.request_context engine.failover.agent_beacon engine.health.beacon
+    threefold_crm.demo.questions threefold_crm.request_context engine.failover.agent_beacon engine.health.beacon
     engine.recover.plan.log engine.health.files_beacon engine.standby.position engine.undo.alerts.beacon
     operations.drill.application operations.drill.new_machine operations.monitoring.faults storage.quorum.upgrade_notice
 """
@@ -44,14 +46,21 @@ def test_imports_follow_the_layers() -> None:
 
 def test_pure_modules_use_no_clock_random_numbers_network_or_database() -> None:
     """A module is pure if its docstring says so. The rule includes what it imports through other modules."""
-    graph = grimp.build_graph("threefold", include_external_packages=True, cache_dir=None)
+    graph = grimp.build_graph(*PACKAGES, include_external_packages=True, cache_dir=None)
     for module in WITH_TYPES.split():
-        graph.remove_module(f"threefold.{module}")
+        graph.remove_module(module if module.startswith(PACKAGES) else f"threefold.{module}")
     impure = set().union(*map(graph.find_downstream_modules, IMPURE))
     pure = {module_name(path) for path in SOURCES if re.search(r"\bPure\b", docstring(path))}
     assert len(pure) > 200
     chains = [graph.find_shortest_chain(module, each) for module in sorted(pure & impure) for each in IMPURE]
     assert [" -> ".join(chain) for chain in chains if chain] == []
+
+
+def test_no_modules_import_each_other() -> None:
+    """Imports inside functions count."""
+    graph = grimp.build_graph(*PACKAGES, cache_dir=None)
+    imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
+    graphlib.TopologicalSorter(imports).prepare()  # raises an error that names the cycle
 
 
 def test_every_package_says_what_belongs_there() -> None:
@@ -61,7 +70,11 @@ def test_every_package_says_what_belongs_there() -> None:
 def test_tests_mirror_the_source() -> None:
     folders = {path.parent.relative_to(ROOT / "tests") for path in (ROOT / "tests").rglob("test_*.py")}
     mirrored = [folder for folder in folders if folder.parts[:1] not in {("system",), ("project",)}]
-    assert [folder for folder in mirrored if not (ROOT / "src/threefold" / folder / "__init__.py").exists()] == []
+    packages = [
+        Path("threefold_crm", *each.parts[1:]) if each.parts[:1] == ("crm",) else "threefold" / each
+        for each in mirrored
+    ]
+    assert [each for each in packages if not (ROOT / "src" / each / "__init__.py").exists()] == []
 
 
 def test_modules_that_the_source_names_exist() -> None:
@@ -130,9 +143,10 @@ def test_the_sources_have_no_todo_marks() -> None:
 
 def test_every_command_names_itself_for_the_traffic_record() -> None:
     """Otherwise `threefold cost` does not count its requests."""
-    folder = ROOT / "src/threefold/cli"
+    folders = ROOT / "src/threefold/cli", ROOT / "src/threefold_crm/commands"
     calls = {
         f"{path.name}: {line.strip()}"
+        for folder in folders
         for path in folder.rglob("*.py")
         for line in path.read_text().splitlines()
         if "open_parts(" in line and "verb=" not in line

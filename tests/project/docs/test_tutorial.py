@@ -12,7 +12,7 @@ from tests.support.docs.terminal import UP, Terminal, terminal
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, cluster
 from tests.support.processes import until
-from threefold.assembly.local.home import Home
+from threefold.setup.home import Home
 
 PAGE = "docs/tutorial/first-evening.md"
 

@@ -8,7 +8,7 @@
     fails_with = "a regular expression"                           # in its report; shows that it fails for this fault
 
     [[fault.edit]]
-    file = "storage/stores/remote.py"                             # below src/threefold
+    file = "threefold/storage/stores/remote.py"                   # below src
     old = "text that occurs once"
     new = "its replacement"
 """
@@ -22,7 +22,7 @@ from pathlib import Path
 
 from tests.support import ROOT
 
-SOURCE = ROOT / "src/threefold"
+SOURCE = ROOT / "src"
 
 
 @dataclass(frozen=True)
@@ -58,10 +58,10 @@ class Fault:
         return texts
 
     def write_source(self, into: Path) -> None:
-        """Writes the package with this fault into a folder for PYTHONPATH."""
-        package = shutil.copytree(SOURCE, into / SOURCE.name)
+        """Writes the packages with this fault into a folder for PYTHONPATH."""
+        shutil.copytree(SOURCE, into, dirs_exist_ok=True)
         for file, text in self.faulty_files().items():
-            (package / file).write_text(text)
+            (into / file).write_text(text)
 
 
 def _read(path: Path) -> list[Fault]:

@@ -17,12 +17,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.storage.memory import MemoryStore
-from threefold.crm.edge.deferrable import Envelope, acceptance_time, choose_copy, deferrable, name_of, title_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.storage.quorum.intake import StoreIntake
 from threefold.storage.stores.store import Unknown
+from threefold_crm.edge.deferrable import Envelope, acceptance_time, choose_copy, deferrable, name_of, title_of
 
 NOW = datetime(2026, 11, 24, 20, tzinfo=UTC)
 NAMES = ("S1", "S2", "S3")

@@ -30,14 +30,14 @@ from tests.support.forked import Forked
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
 from tests.support.waiting import Polls, TimedOut, outlast, until
-from threefold.crm.datalog.change_hub import ChangeHub
-from threefold.crm.edge import invitations
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import service as records
-from threefold.crm.request_context import Row
-from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock
+from threefold_crm.datalog.change_hub import ChangeHub
+from threefold_crm.edge import invitations
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import service as records
+from threefold_crm.request_context import Row
+from threefold_crm.sql.database import Database
 
 PICTURES = ROOT / "build" / "pictures"
 AXE = Path(__file__).parent / "vendor" / "axe.min.js"

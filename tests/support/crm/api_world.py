@@ -26,16 +26,16 @@ from tests.support.forked import Forked
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, cluster
 from tests.support.waiting import Polls, TimedOut
-from threefold.crm.api import router
-from threefold.crm.datalog.change_hub import ChangeHub
-from threefold.crm.edge import erasure as edge_erasure
-from threefold.crm.edge import invitations
-from threefold.crm.edge.app import AppDeps, create_app, edge_migrations
-from threefold.crm.edge.components import Rates
-from threefold.crm.edge.limits import Rate
-from threefold.crm.sql.database import Database
-from threefold.crm.sql.migrate import crm_set, migrate
 from threefold.kernel.clock import SystemClock
+from threefold_crm.api import router
+from threefold_crm.datalog.change_hub import ChangeHub
+from threefold_crm.edge import erasure as edge_erasure
+from threefold_crm.edge import invitations
+from threefold_crm.edge.app import AppDeps, create_app, edge_migrations
+from threefold_crm.edge.components import Rates
+from threefold_crm.edge.limits import Rate
+from threefold_crm.sql.database import Database
+from threefold_crm.sql.migrate import crm_set, migrate
 
 PASSWORD = "correct horse battery"
 PEOPLE = ("administrator", "employee", "customer", "other")  # other: another customer

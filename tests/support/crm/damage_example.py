@@ -14,8 +14,8 @@ from uuid import UUID, uuid4
 import psycopg
 from psycopg import sql
 
-from threefold.crm.readiness.incidents import timeline
-from threefold.crm.request_context import Tx
+from threefold_crm.readiness.incidents import timeline
+from threefold_crm.request_context import Tx
 
 BEGAN = datetime(2025, 3, 10, 8, tzinfo=UTC)  # a Monday
 

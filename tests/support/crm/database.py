@@ -11,13 +11,13 @@ from uuid import UUID, uuid4
 import psycopg
 
 from tests.support.postgres.cluster import Cluster, cluster
-from threefold.crm.model.actor import SYSTEM, Actor, Role
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import service as records
-from threefold.crm.request_context import Row
-from threefold.crm.sql.database import Database
-from threefold.crm.sql.migrate import migrate
 from threefold.kernel.clock import SystemClock
+from threefold_crm.model.actor import SYSTEM, Actor, Role
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import service as records
+from threefold_crm.request_context import Row
+from threefold_crm.sql.database import Database
+from threefold_crm.sql.migrate import migrate
 
 EMPLOYEE = Actor(Role.EMPLOYEE, user=UUID(int=1), device=UUID(int=2), name="Emma")
 

@@ -32,14 +32,14 @@ from tests.support.postgres.cluster import folder
 from tests.support.postgres.pair import Pair, pair
 from tests.support.sites.protect_process import Storage
 from tests.support.waiting import Polls, TimedOut, next_poll
-from threefold.crm.edge import invitations
-from threefold.crm.edge.app import edge_migrations
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import service as records
-from threefold.crm.sql.database import Database
-from threefold.crm.sql.migrate import crm_set, migrate
 from threefold.kernel.clock import SystemClock
+from threefold_crm.edge import invitations
+from threefold_crm.edge.app import edge_migrations
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import service as records
+from threefold_crm.sql.database import Database
+from threefold_crm.sql.migrate import crm_set, migrate
 
 PASSWORD = "correct horse battery"
 NAMES = ("S1", "S2", "S3")

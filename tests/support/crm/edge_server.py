@@ -31,15 +31,15 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, cluster
 from tests.support.waiting import Polls, TimedOut, forever
 from threefold.assembly import telemetry
-from threefold.crm.edge import gate, invitations, passwords
-from threefold.crm.edge.app import AppDeps, Pages, create_app, edge_migrations
-from threefold.crm.edge.components import Rates
-from threefold.crm.edge.limits import Rate
-from threefold.crm.model.errors import Forbidden
-from threefold.crm.request_context import Change, CurrentContext, Reply, Tx
-from threefold.crm.sql.database import Database
-from threefold.crm.sql.migrate import crm_set, migrate
 from threefold.kernel.clock import SystemClock
+from threefold_crm.edge import gate, invitations, passwords
+from threefold_crm.edge.app import AppDeps, Pages, create_app, edge_migrations
+from threefold_crm.edge.components import Rates
+from threefold_crm.edge.limits import Rate
+from threefold_crm.model.errors import Forbidden
+from threefold_crm.request_context import Change, CurrentContext, Reply, Tx
+from threefold_crm.sql.database import Database
+from threefold_crm.sql.migrate import crm_set, migrate
 
 PASSWORD = "correct horse battery"
 router = APIRouter()

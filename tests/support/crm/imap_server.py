@@ -23,7 +23,7 @@ from tests.support.monitoring.receivers import tls_context
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import folder
 from tests.support.waiting import Polls, TimedOut
-from threefold.crm.mail_in.mailbox import Mailbox
+from threefold_crm.mail_in.mailbox import Mailbox
 
 PASSWORD = "imap-secret"
 # No process changes its user or its root folder, so an ordinary user can run this.

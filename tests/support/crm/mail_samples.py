@@ -12,10 +12,10 @@ from uuid import uuid4
 
 from PIL import Image
 
-from threefold.crm.mail_in import filing, parser
-from threefold.crm.mail_in.filing import Filed
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.sql.database import Database
+from threefold_crm.mail_in import filing, parser
+from threefold_crm.mail_in.filing import Filed
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.sql.database import Database
 
 OWN = "support@example.org"
 

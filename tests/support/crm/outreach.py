@@ -25,16 +25,16 @@ from tests.support.crm.database import Crm
 from tests.support.crm.mail_sender import IDENTITY, TIMING
 from tests.support.crm.statements import Answer, World, world
 from tests.support.waiting import until
-from threefold.crm.edge.background import BackgroundTask, running_tasks
-from threefold.crm.mail_out.journal import SentJournal
-from threefold.crm.mail_out.sender import MailSender
-from threefold.crm.mail_out.smtp import SmtpServer
-from threefold.crm.model.actor import SYSTEM, Actor, Role
-from threefold.crm.readiness.incidents import incidents
-from threefold.crm.readiness.outreach import waves
-from threefold.crm.request_context import Row
-from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock
+from threefold_crm.edge.background import BackgroundTask, running_tasks
+from threefold_crm.mail_out.journal import SentJournal
+from threefold_crm.mail_out.sender import MailSender
+from threefold_crm.mail_out.smtp import SmtpServer
+from threefold_crm.model.actor import SYSTEM, Actor, Role
+from threefold_crm.readiness.incidents import incidents
+from threefold_crm.readiness.outreach import waves
+from threefold_crm.request_context import Row
+from threefold_crm.sql.database import Database
 
 TEXT = {"subject": "Notice: {incident}", "body": "Dear {first_name}, we have a disruption.", "per_minute": "6000"}
 _FORM = {"content-type": "application/x-www-form-urlencoded"}

@@ -27,20 +27,20 @@ from fastapi import APIRouter, FastAPI
 from starlette.types import Message, Receive, Scope, Send
 
 from tests.support.crm.services import NO_EDGE, services
-from threefold.crm import api, pages
-from threefold.crm.datalog.change_hub import ChangeHub
-from threefold.crm.edge import idempotency
-from threefold.crm.edge.audit import AuditBuffer
-from threefold.crm.edge.authentication import Session
-from threefold.crm.edge.connection_limit import ConnectionLimit
-from threefold.crm.edge.dpop import Proof
-from threefold.crm.edge.intake import DeferredRequests
-from threefold.crm.edge.request_body import RequestBody
-from threefold.crm.edge.request_context import EdgeRequestContext, RequestInfo
-from threefold.crm.model.actor import Actor
-from threefold.crm.services import provide
-from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock
+from threefold_crm import api, pages
+from threefold_crm.datalog.change_hub import ChangeHub
+from threefold_crm.edge import idempotency
+from threefold_crm.edge.audit import AuditBuffer
+from threefold_crm.edge.authentication import Session
+from threefold_crm.edge.connection_limit import ConnectionLimit
+from threefold_crm.edge.dpop import Proof
+from threefold_crm.edge.intake import DeferredRequests
+from threefold_crm.edge.request_body import RequestBody
+from threefold_crm.edge.request_context import EdgeRequestContext, RequestInfo
+from threefold_crm.model.actor import Actor
+from threefold_crm.services import provide
+from threefold_crm.sql.database import Database
 
 
 @dataclass(frozen=True, slots=True)

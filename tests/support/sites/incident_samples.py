@@ -6,9 +6,9 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import uuid4
 
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.readiness.plan import entries, parts, scripts
-from threefold.crm.sql.database import Database
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.readiness.plan import entries, parts, scripts
+from threefold_crm.sql.database import Database
 
 _SCRIPTS = {
     "en": "Hello {first_name}, about {issue}: {incident}. We will tell {company} more at {next_update}.",

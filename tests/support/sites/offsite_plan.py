@@ -22,15 +22,15 @@ from tests.support.crm.plan_world import words
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import SUPERUSER, Cluster
 from tests.support.sites.protect_process import Process, Site, site, until
-from threefold.assembly.bootstrap.offsite_plan import link_of
-from threefold.crm.edge.app import edge_migrations
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.readiness.plan import entries, versions
-from threefold.crm.readiness.plan.parts import BOARD
-from threefold.crm.request_context import Tx
-from threefold.crm.sql.database import Database
-from threefold.crm.sql.migrate import crm_set, migrate
 from threefold.kernel.clock import SystemClock
+from threefold.workflows.offsite_plan import link_of
+from threefold_crm.edge.app import edge_migrations
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.readiness.plan import entries, versions
+from threefold_crm.readiness.plan.parts import BOARD
+from threefold_crm.request_context import Tx
+from threefold_crm.sql.database import Database
+from threefold_crm.sql.migrate import crm_set, migrate
 
 MEMBER = {"name": "Zoë <b>Quintero</b>", "role": "Incident lead", "phone": "+49 (0)30 2312-5101"}
 

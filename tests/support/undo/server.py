@@ -16,8 +16,8 @@ import psycopg
 
 from tests.support.sites.protect_process import HANG_S, Process, Site, site
 from tests.support.waiting import next_poll
-from threefold.crm.pages.admin.records_client import RecordsClient
 from threefold.ui.web.undo.backend import Json, RecordsBackend
+from threefold_crm.pages.admin.records_client import RecordsClient
 
 TOKEN = "the-token-of-the-tests"
 ADA = {"name": "Ada"}

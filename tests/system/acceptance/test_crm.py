@@ -20,7 +20,7 @@ import pytest
 from tests.support.command_line import last_line, place, threefold
 from tests.support.crm.edge_client import Client
 from tests.support.ports import free_port
-from threefold.assembly.local.home import Home
+from threefold.setup.home import Home
 
 __all__ = ["place"]  # the fixture
 PASSWORD = "a sentence to sign in with"

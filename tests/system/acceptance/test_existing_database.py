@@ -21,9 +21,9 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
 from tests.support.processes import VERB, Process
 from tests.support.waiting import until
-from threefold.assembly.bootstrap.guard import guard_pid
-from threefold.assembly.local.home import Home
 from threefold.postgres.server.process import Server
+from threefold.setup.home import Home
+from threefold.workflows.guard_process import guard_pid
 
 __all__ = ["place"]  # a fixture
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("quick_passphrases")]

@@ -31,9 +31,6 @@ from tests.support.sites.lost_site import (
 from tests.support.sites.upgrading import earlier_build
 from tests.support.storage import store_servers
 from tests.support.waiting import Polls
-from threefold.assembly.local.from_stores.given import given_stores
-from threefold.assembly.local.from_stores.successor import point_at_recovered
-from threefold.assembly.local.init_database.dialogue import Dialogue
 from threefold.assembly.settings.sections import load
 from threefold.cli.init import from_stores
 from threefold.cli.init.terminal import TerminalDialogue
@@ -41,6 +38,9 @@ from threefold.cli.shared.output import Output
 from threefold.kernel.wrapped_keys import Passphrase
 from threefold.postgres.server.process import Server
 from threefold.service.systemctl import systemd_runs
+from threefold.setup.from_stores.given import given_stores
+from threefold.setup.from_stores.successor import point_at_recovered
+from threefold.setup.init_database.dialogue import Dialogue
 
 __all__ = ["place"]  # a fixture
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("quick_passphrases")]

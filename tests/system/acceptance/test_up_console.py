@@ -24,8 +24,8 @@ from tests.support.command_line import last_line, place, threefold
 from tests.support.console import request
 from tests.support.ports import free_port
 from tests.support.waiting import HANG_S, Polls
-from threefold.assembly.local.create import create_home, ports_with
-from threefold.assembly.local.home import Home
+from threefold.setup.create import create_home, ports_with
+from threefold.setup.home import Home
 
 __all__ = ["place"]  # a fixture
 

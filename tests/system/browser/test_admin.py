@@ -14,7 +14,7 @@ from playwright.async_api import Browser, expect
 
 from tests.support.browser.world import CrmServer, Person, crm_server
 from tests.support.waiting import until
-from threefold.crm.pages.admin.webhook_pages import VERIFY
+from threefold_crm.pages.admin.webhook_pages import VERIFY
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -12,12 +12,12 @@ from playwright.async_api import Browser, expect
 from tests.support.browser.internals import expect_no_internals
 from tests.support.browser.world import CrmServer, Person
 from tests.support.crm.deployment import CrmDeployment, crm_deployment
-from threefold.crm.edge import invitations
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import service as records
-from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock
+from threefold_crm.edge import invitations
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import service as records
+from threefold_crm.sql.database import Database
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -13,12 +13,12 @@ import pytest_asyncio
 from playwright.async_api import Browser, Page, expect
 
 from tests.support.browser.world import CrmServer, Person
-from threefold.crm.cases import cases
-from threefold.crm.edge import invitations
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import service as records
-from threefold.crm.request_context import Row
+from threefold_crm.cases import cases
+from threefold_crm.edge import invitations
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import service as records
+from threefold_crm.request_context import Row
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

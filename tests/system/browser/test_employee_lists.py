@@ -10,9 +10,9 @@ import pytest_asyncio
 from playwright.async_api import Browser, expect
 
 from tests.support.browser.world import CrmServer, Person
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import service as records
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import service as records
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -29,9 +29,9 @@ from tests.support.ports import free_port
 from tests.support.sites.protect_process import Process, Site, site
 from tests.support.storage.files import write_files
 from tests.support.waiting import HANG_S, outlast, until
-from threefold.assembly.bootstrap.status import open_for_status, read_protection
 from threefold.assembly.settings.sections import load
 from threefold.console.systems import CURRENT_S
+from threefold.workflows.status.collector import open_for_status, read_protection
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -12,9 +12,9 @@ from playwright.async_api import Browser, expect
 
 from tests.support.browser.world import CrmServer, Person
 from tests.support.sites.incident_samples import entry, site_failure, write_plan
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.readiness.incidents import timeline
-from threefold.crm.readiness.plan import seats
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.readiness.incidents import timeline
+from threefold_crm.readiness.plan import seats
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 ACTIVE_SEATS = "SELECT count(*) FROM crm.plan_seats s JOIN crm.users u ON u.id = s.user_id WHERE u.active"

@@ -9,9 +9,9 @@ from playwright.async_api import expect
 from tests.support.crm.imap_server import imap_server
 from tests.support.crm.mail_samples import OWN, message
 from tests.support.processes import until
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import service as records
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import service as records
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 _HOLD_THE_NEXT_ANSWER = """region => region.addEventListener("htmx:beforeSend", ({ detail: { xhr } }) => {

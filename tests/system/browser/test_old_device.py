@@ -6,8 +6,8 @@ import pytest
 from playwright.async_api import Browser, Page
 
 from tests.support.browser.world import CrmServer
-from threefold.crm.edge import invitations
-from threefold.crm.model.actor import SYSTEM
+from threefold_crm.edge import invitations
+from threefold_crm.model.actor import SYSTEM
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -14,12 +14,12 @@ from playwright.async_api import Browser, expect
 from tests.support.browser.world import CrmServer, crm_server
 from tests.support.crm.smtp_server import smtp_server
 from tests.support.waiting import observe, outlast
-from threefold.crm.edge import invitations, read_only_state
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.readiness.incidents import closing, incidents
-from threefold.crm.readiness.outreach import messages
-from threefold.crm.records import service as records
+from threefold_crm.edge import invitations, read_only_state
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.readiness.incidents import closing, incidents
+from threefold_crm.readiness.outreach import messages
+from threefold_crm.records import service as records
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -17,13 +17,13 @@ from tests.support.browser.internals import INTERNALS, expect_no_internals
 from tests.support.browser.world import CrmServer, Person
 from tests.support.crm.set_aside import SET_ASIDE_SQL
 from tests.support.waiting import pass_midnight
-from threefold.crm.cases import saved_replies
-from threefold.crm.mail_in import filing
-from threefold.crm.model.actor import SYSTEM
-from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import service as records
-from threefold.crm.request_context import Change, Row
-from threefold.crm.sample.company import ADMINISTRATOR, load_company
+from threefold_crm.cases import saved_replies
+from threefold_crm.mail_in import filing
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.records import service as records
+from threefold_crm.request_context import Change, Row
+from threefold_crm.sample.company import ADMINISTRATOR, load_company
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -10,9 +10,9 @@ import pytest
 import yaml
 
 from tests.support.kubernetes import CHART, Object, example, render, run, template
-from threefold.assembly.local.schedule import JOBS
 from threefold.assembly.settings.sections import load
 from threefold.kernel.version import RELEASE
+from threefold.supervisor.schedule import JOBS
 
 pytestmark = pytest.mark.extra
 

@@ -1,1 +1,1 @@
-"""Makes the components from the settings: stores, keys, snapshots, the CRM, the agent of a site."""
+"""Builds the components from the settings: stores, keys, the files agent, a drill, the agent of a site."""

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 from psycopg.conninfo import make_conninfo
 
 from threefold.assembly.bootstrap.components import Components, journal_of
+from threefold.assembly.bootstrap.crm_plugin import installed_crm
 from threefold.assembly.bootstrap.drill_identity import system_id
 from threefold.assembly.bootstrap.keys import keyring_from
 from threefold.assembly.bootstrap.referenced_sets import referenced_sets
@@ -43,6 +44,7 @@ from threefold.operations.offsite_plan.timeline import merged
 from threefold.postgres.conninfo import database_name
 
 _OUTAGES: Final = ("site-lost", "database-down")  # scenarios of an incident
+_NO_CRM: Final = "The included CRM is not installed on this machine, so it was not started on the copy."
 _SHEET_LIMIT: Final = "The operator gave the passphrase and the stores' keys. Where they are kept was not checked."
 
 
@@ -68,6 +70,7 @@ def drill_setup(parts: Components, plan: DrillPlan, prices: Prices, *, from_stor
         if store.name in parts.stores
     }
     crm = _crm_part(parts, plan, sandbox)
+    missing_crm = [_NO_CRM] if settings.crm and not crm else []
     source = _source(settings, with_roles=plan.url is not None)
     database = crm.database if crm else source.database if source else database_name(settings.system.dsn)
     first, second = settings.sites()
@@ -98,7 +101,7 @@ def drill_setup(parts: Components, plan: DrillPlan, prices: Prices, *, from_stor
         ),
         crm=crm,
         promote_source=partial(_promote, source, parts.clock) if source else None,
-        not_checked=(_SHEET_LIMIT if from_stores else _kept_here(parts), *_local_stores(parts)),
+        not_checked=(_SHEET_LIMIT if from_stores else _kept_here(parts), *_local_stores(parts), *missing_crm),
         file_sets=sets,
     )
 
@@ -167,11 +170,8 @@ def _user() -> str:
 
 
 def _crm_part(parts: Components, plan: DrillPlan, sandbox: Sandbox) -> CrmPart | None:
-    if parts.settings.crm is None:
-        return None
-    from threefold.assembly.bootstrap.drill_crm import CrmChecks  # noqa: PLC0415 - the CRM is slow to import
-
-    return CrmChecks(parts, parts.settings.crm.dsn, sandbox, plan.timeout.total_seconds())
+    section, crm = parts.settings.crm, installed_crm()
+    return crm.drill_checks(parts, section.dsn, sandbox, plan.timeout.total_seconds()) if section and crm else None
 
 
 def _source(settings: Settings, *, with_roles: bool) -> SourceConfig | None:

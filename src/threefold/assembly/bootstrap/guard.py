@@ -1,31 +1,13 @@
-"""Builds the guard's plan from the settings, and starts, finds and stops a guard in the background."""
+"""Builds the guard's plan and finds its folder from the settings."""
 
 from __future__ import annotations
 
-import asyncio
-import os
-import subprocess
-import sys
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
 from threefold.assembly.settings.sections import Settings, read_tables
-from threefold.engine.guard import process_lock
-from threefold.engine.guard.folder import GuardFolder, hand_over
-from threefold.engine.guard.plan import DETACHED, GuardPlan
+from threefold.engine.guard.folder import GuardFolder
+from threefold.engine.guard.plan import GuardPlan
 from threefold.engine.health.active_site import slot_name
-from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput
-from threefold.kernel.threads import in_own_thread
-
-_MAX_LOG_BYTES: Final = 2**20
-_FROZEN_AFTER_S: Final = 15.0
-# They belong to the caller's service, or are a person's secrets, which a process that stays for months must not keep.
-_NOT_INHERITED: Final = frozenset(
-    {"NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID", "JOURNAL_STREAM", "THREEFOLD_PASSPHRASE"}
-)
 
 
 def guard_folder(settings: Settings) -> Path:
@@ -51,55 +33,3 @@ def plan_of(settings: Settings, config: Path) -> GuardPlan:
         tables=read_tables(config),
         password=settings.secret(system.password) if system.password else None,
     )
-
-
-def start_guard(settings: Settings, config: Path) -> int:
-    """Start a guard that survives this process and its terminal, and return its process id. Raises BadInput.
-
-    It replaces a running one. Without a limit in the settings, it ends when the protection is back.
-    """
-    files = guard_files(settings)
-    environment = {name: value for name, value in os.environ.items() if name not in _NOT_INHERITED} | {DETACHED: "1"}
-    try:
-        files.create()
-        with suppress(FileNotFoundError):
-            if files.log.stat().st_size > _MAX_LOG_BYTES:
-                files.log.replace(files.log.with_name(f"{files.log.name}.1"))
-        with files.log.open("ab") as log:
-            hand_over(files.log)
-            command = [sys.executable, "-m", "threefold", "guard", "--config", str(config.absolute())]
-            child = subprocess.Popen(
-                command,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                env=environment,
-                start_new_session=True,
-                cwd="/",
-            )
-    except OSError as error:
-        raise BadInput(
-            f"cannot start the guard in {files.path}: {(error.strerror or 'unknown reason').lower()}",
-            hint="run this as the user of Threefold's processes, or name another folder in [system] guard_dir",
-        ) from None
-    in_own_thread(child.wait)  # a caller that stays must not keep a zombie
-    return child.pid
-
-
-def guard_pid(settings: Settings) -> int | None:
-    return process_lock.running_pid(guard_files(settings))
-
-
-def guard_is_frozen(settings: Settings) -> bool:
-    """Whether a guard runs, but has not looked at the primary for a while."""
-    files = guard_files(settings)
-    with suppress(OSError):
-        silent_s = SystemClock().now().timestamp() - files.lock.stat().st_mtime
-        return silent_s > _FROZEN_AFTER_S and process_lock.is_running(files)
-    return False
-
-
-def stop_guard(settings: Settings) -> bool:
-    """Stop the guard, and return whether one has ended. It blocks, also in an event loop's thread."""
-    with ThreadPoolExecutor(1) as pool:
-        return pool.submit(asyncio.run, process_lock.stop_running(guard_files(settings), SystemClock())).result()

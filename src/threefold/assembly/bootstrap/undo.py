@@ -13,20 +13,25 @@ from typing import Final
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.assembly.bootstrap.components import Components, active_site_reader
-from threefold.assembly.bootstrap.crm_rules import INTERNAL_TABLES, rules_for
+from threefold.assembly.bootstrap.crm_plugin import INSTALL_HINT, installed_crm
 from threefold.assembly.bootstrap.referenced_sets import live_sets
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.undo.audit_trail import AuditTrail
 from threefold.engine.undo.past.provider import Past
 from threefold.engine.undo.role_login import RoleLogin
+from threefold.engine.undo.rules import ApplicationRules
 from threefold.engine.undo.service import RecordsService
-from threefold.engine.undo.session import LiveDatabase
+from threefold.engine.undo.session import LiveDatabase, Session
 from threefold.engine.undo.write.transaction import Timeouts
-from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.postgres.conninfo import checked_conninfo
 
 _ADDRESS: Final = {"host": "", "hostaddr": "", "port": "5432"}
 _LARGE_TEMP: Final = "/var/tmp"  # noqa: S108 - /tmp is often in memory; past/folder.py creates a private folder
+_NO_TABLES: Final = "SELECT 0::oid"
+_HAS_ERASURES: Final = """
+    SELECT true FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_proc p ON pronamespace = n.oid
+    WHERE nspname = 'crm' AND relname = 'erasures' AND proname = 'write_log'"""
 
 
 @asynccontextmanager
@@ -41,13 +46,33 @@ async def open_records(
         yield RecordsService(
             past,
             lambda other, typed: live_database(parts, other or database, typed or login),
-            partial(rules_for, settings.path(settings.crm.erasures) if settings.crm else None),
+            partial(_rules_for, settings),
             audit_trail(parts),
             Timeouts(own.lock_timeout, own.statement_timeout),
             partial(live_sets, parts),
         )
     finally:
         await past.release()
+
+
+async def _rules_for(settings: Settings, session: Session) -> ApplicationRules:
+    """Return the rules for the database of ``session``: those of the included CRM, or the general ones.
+
+    Raises Refused for the CRM's database if the CRM is not installed: without its rules, an undo could show or bring
+    back a customer who was erased.
+    """
+    if crm := installed_crm():
+        return await crm.undo_rules(settings, session)
+    if await session.value(_HAS_ERASURES):
+        raise Refused(
+            "this database belongs to the included CRM, whose rules for erased customers are not installed",
+            hint=INSTALL_HINT,
+        )
+    return ApplicationRules()
+
+
+def _internal_tables() -> str:
+    return crm.internal_tables() if (crm := installed_crm()) else _NO_TABLES
 
 
 def past_copies_folder(settings: Settings) -> Path:
@@ -76,7 +101,7 @@ async def live_database(parts: Components, database: str | None = None, login: R
             dsn = make_conninfo(dsn, **_address(active.primary.dsn))
     # With a login, the role of the settings only finds the primary, and may not be admitted to another database.
     conninfo = _conninfo(settings, dsn, password, None if login else database)
-    return LiveDatabase(conninfo, bool(database or own.dsn), INTERNAL_TABLES, login, database)
+    return LiveDatabase(conninfo, bool(database or own.dsn), _internal_tables(), login, database)
 
 
 async def _crm_database(settings: Settings, database: str | None) -> LiveDatabase | None:
@@ -91,7 +116,7 @@ async def _crm_database(settings: Settings, database: str | None) -> LiveDatabas
         return None
     try:
         live = LiveDatabase(
-            _conninfo(settings, settings.crm.dsn, settings.crm.password, None), bool(database), INTERNAL_TABLES
+            _conninfo(settings, settings.crm.dsn, settings.crm.password, None), bool(database), _internal_tables()
         )
         async with live.session():
             return live

@@ -101,7 +101,7 @@ def _status_table(found: CallStatus, settings: Settings) -> RenderableType:
 
 
 async def log(given: LogOptions) -> None:
-    output, settings, opener = given.output, settings_for_disaster(given, "plan"), given.opener
+    output, settings, opener = given.output, settings_for_disaster(given.config, given.output, "plan"), given.opener
     async with open_call_switch(settings, opener, ask_opener) as calls:
         try:
             _print_log(output, await calls.log(given.last))
@@ -147,7 +147,7 @@ def _sentence(text: str) -> str:
 
 
 def _settings(given: KeyOptions) -> Settings:
-    settings = settings_for_disaster(given, "plan")
+    settings = settings_for_disaster(given.config, given.output, "plan")
     if not settings.calls.configured:
         raise BadInput(
             "[calls] names no telephone system",

@@ -18,7 +18,6 @@ from threefold.assembly.bootstrap.calls import call_switch_of
 from threefold.assembly.bootstrap.components import Components, active_site_reader, open_parts, primary_of
 from threefold.assembly.bootstrap.failover import failover_readiness
 from threefold.assembly.bootstrap.files_rows import coverage_of
-from threefold.assembly.bootstrap.health import forecast_of
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.check.options import CheckOptions
 from threefold.cli.protect.run import spool_of
@@ -42,6 +41,7 @@ from threefold.storage.stores.lock_proof import probe_lock
 from threefold.storage.stores.probe import ProbeReport, probe
 from threefold.storage.stores.store import Page
 from threefold.storage.vault.chunk_store import Vault
+from threefold.workflows.status.health import forecast_of
 
 _LOCK_OFF: Final = "set lock = true for this store if it can lock objects (docs/howto/lock-the-copies.md)"
 _SHORT_LOCK: Final = timedelta(days=3)
@@ -155,7 +155,7 @@ async def _applications(parts: Components, dsn: str, known: list[Application]) -
 async def _files(parts: Components, dsn: str | None, site: str) -> list[PreflightFinding]:
     if not parts.settings.files:
         return []
-    from threefold.assembly.bootstrap.files_check import check_files  # noqa: PLC0415 - only with [[files]]
+    from threefold.workflows.files_check import check_files  # noqa: PLC0415 - only with [[files]]
 
     return await check_files(parts, dsn, site)
 

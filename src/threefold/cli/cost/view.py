@@ -9,7 +9,6 @@ from rich.markup import escape
 from rich.table import Table
 from rich.text import Text
 
-from threefold.assembly.bootstrap.cost_report import CONFIGURED, CostReport
 from threefold.cli.shared.words import table
 from threefold.kernel.words import duration, size
 from threefold.kernel.words import duration as short
@@ -17,6 +16,7 @@ from threefold.operations.cost.measurements import YEAR_S, Flow
 from threefold.operations.cost.model import lost_changes, requests_cost, total
 from threefold.operations.cost.objectives import PricedPlan, cheapest
 from threefold.operations.cost.prices import money
+from threefold.workflows.cost.report import CONFIGURED, CostReport
 
 NOTHING: Final = (
     "Nothing was measured yet. `threefold protect` (or `threefold up`) counts requests\n"

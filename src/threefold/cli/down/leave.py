@@ -14,11 +14,6 @@ from typing import Any, Final
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import primary_of
-from threefold.assembly.bootstrap.guard import stop_guard
-from threefold.assembly.local.administrator import Administrator
-from threefold.assembly.local.existing_primary import ExistingPrimary
-from threefold.assembly.local.home import Home
-from threefold.assembly.local.primary_steps import released_names
 from threefold.cli.down.options import DownOptions
 from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
@@ -28,6 +23,11 @@ from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.words import plural
 from threefold.service.sudo import as_root
 from threefold.service.unit_folder import SYSTEM_UNITS, installed_units, units_of
+from threefold.setup.administrator import Administrator
+from threefold.setup.existing_primary import ExistingPrimary
+from threefold.setup.home import Home
+from threefold.setup.primary_steps import released_names
+from threefold.workflows.guard_process import stop_guard
 
 _ACTIVE_SITE_TIMEOUT_S: Final = 5.0  # commits may be waiting, because the stores are away
 

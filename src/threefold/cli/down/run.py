@@ -8,8 +8,6 @@ from typing import Any
 
 from rich.markup import escape
 
-from threefold.assembly.local.shutdown import servers, stop, stop_copies, stop_up
-from threefold.assembly.local.up_lock import is_free, read_holder
 from threefold.assembly.settings import IF_LOST
 from threefold.cli.down.options import DownOptions
 from threefold.cli.shared.common import execute
@@ -17,6 +15,8 @@ from threefold.cli.shared.output import Output
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.service.unit_folder import units_of
+from threefold.supervisor.shutdown import servers, stop, stop_copies, stop_up
+from threefold.supervisor.up_lock import is_free, read_holder
 
 
 def down(given: DownOptions) -> None:
@@ -87,14 +87,14 @@ def _copy_folders(home: Path) -> list[Path]:
 
 def _commits(folder: Path, output: Output) -> tuple[dict[str, Any], list[str]]:
     """For an existing database: whether its commits wait now."""
-    from threefold.assembly.local.home import Home  # noqa: PLC0415 - after the servers have stopped
+    from threefold.setup.home import Home  # noqa: PLC0415 - after the servers have stopped
 
     try:
         home = Home.at(folder)
     except ThreefoldError:
         return {}, []
     if home.owns_primary:
-        from threefold.assembly.bootstrap.guard import stop_guard  # noqa: PLC0415
+        from threefold.workflows.guard_process import stop_guard  # noqa: PLC0415
 
         if not units_of(folder):
             stop_guard(home.settings)  # that of a killed `up`: its PostgreSQL has stopped

@@ -9,7 +9,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from threefold.assembly.local.from_stores.given import given_stores, serving_disks
 from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.toml_tables import dotted
 from threefold.cli.drill.options import RunOptions
@@ -18,6 +17,7 @@ from threefold.cli.init.terminal import dialogue_of_process
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.majority import QUORUM
+from threefold.setup.from_stores.given import given_stores, serving_disks
 
 _MEMORY = "/dev/shm"  # noqa: S108 - only the parent of a private folder
 _SETTING = re.compile(r"THREEFOLD_(\w+__\w+|CONFIG|STORE|FILES)", re.IGNORECASE)

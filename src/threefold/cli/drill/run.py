@@ -14,7 +14,6 @@ from rich.markup import escape
 from rich.table import Table
 
 from threefold.assembly.bootstrap.components import Components, open_parts
-from threefold.assembly.bootstrap.cost import prices_of
 from threefold.assembly.bootstrap.drill import drill_setup, plan_named
 from threefold.assembly.bootstrap.drill_identity import system_id
 from threefold.assembly.bootstrap.reports import archive_of
@@ -36,6 +35,7 @@ from threefold.operations.drill.result_words import needs
 from threefold.operations.drill.runner import Drill
 from threefold.operations.drill.setup import DrillSetup
 from threefold.operations.drill.workspace import already_running
+from threefold.workflows.cost.measuring import prices_of
 
 _SIGNALS: Final = {signal.SIGINT: "Ctrl-C", signal.SIGTERM: "SIGTERM", signal.SIGHUP: "SIGHUP"}
 _COLOURS: Final = {"passed": "green", "failed": "red", "stopped": "yellow", "skipped": "yellow"}

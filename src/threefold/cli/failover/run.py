@@ -15,7 +15,6 @@ from threefold.assembly.bootstrap.failover import (
     switch_operations,
 )
 from threefold.assembly.bootstrap.site_files import site_files_of
-from threefold.assembly.bootstrap.switch_request import cluster_warning, dry_run, read_request
 from threefold.assembly.settings.sections import Site
 from threefold.cli.failover.options import FailoverOptions
 from threefold.cli.failover.switch_waits import WaitNotes
@@ -29,6 +28,7 @@ from threefold.engine.failover.switching.switch import AbandonedError
 from threefold.engine.failover.switching.switch_request import check_request, order_facts
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.report import log_event
+from threefold.workflows.disaster.switch_request import cluster_warning, dry_run, read_request
 
 _POLL_S = 0.1
 

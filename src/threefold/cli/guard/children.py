@@ -32,8 +32,8 @@ def print_plan(config: Path) -> None:
 
 async def record() -> None:
     """Read the plan and then orders from stdin, until it ends."""
-    from threefold.assembly.bootstrap.guard_recorder import GuardRecorder  # noqa: PLC0415 - a slow import
     from threefold.cli.shared.common import on_signal  # noqa: PLC0415
+    from threefold.workflows.serving.guard_recorder import GuardRecorder  # noqa: PLC0415 - a slow import
 
     lines, stop = asyncio.StreamReader(limit=2**24), on_signal()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)

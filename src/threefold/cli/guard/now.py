@@ -11,10 +11,7 @@ from rich.markup import escape
 
 from threefold.assembly.bootstrap.alerts import receivers_of
 from threefold.assembly.bootstrap.components import primary_of
-from threefold.assembly.bootstrap.guard import guard_files, guard_is_frozen, guard_pid, start_guard
-from threefold.assembly.bootstrap.guard_recorder import read_standing
-from threefold.assembly.bootstrap.health import setup_of
-from threefold.assembly.bootstrap.status import open_for_status, read_holds
+from threefold.assembly.bootstrap.guard import guard_files
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.guard.options import GuardOptions
 from threefold.engine.guard.folder import GuardFolder
@@ -26,6 +23,10 @@ from threefold.engine.health.active_site import GUARD_SESSION
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.tasks import cancel_and_wait
+from threefold.workflows.guard_process import guard_is_frozen, guard_pid, start_guard
+from threefold.workflows.serving.guard_recorder import read_standing
+from threefold.workflows.status.collector import open_for_status, read_holds
+from threefold.workflows.status.health import setup_of
 
 _TIMEOUT_S: Final = 40.0
 _POLL_S: Final = 0.2

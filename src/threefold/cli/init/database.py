@@ -12,21 +12,6 @@ from typing import Any, Final
 from psycopg.conninfo import conninfo_to_dict
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.recovery_sheet import (
-    COMPOSE_UP,
-    IN_COMPOSE_HOWTO,
-    ServerFacts,
-    facts_of_primary,
-    in_image,
-    write_sheet,
-)
-from threefold.assembly.local.create import checked_passphrase, refuse_unless_new, store_ports
-from threefold.assembly.local.home import REPLICATION_USER
-from threefold.assembly.local.init_database.files import FileChoice, Part, name_from
-from threefold.assembly.local.init_database.folder import Choices, create_folder
-from threefold.assembly.local.init_database.login import Login, login_of
-from threefold.assembly.local.init_database.stores import Bucket, Disk, limits_of, stores_of
-from threefold.assembly.local.unattended import Unattended, completed
 from threefold.assembly.settings.sections import load
 from threefold.cli.init.alerts import tried_choices
 from threefold.cli.init.options import InitOptions
@@ -39,6 +24,21 @@ from threefold.engine.health.manager_advice import HOOK
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.postgres import hosts
+from threefold.setup.create import checked_passphrase, refuse_unless_new, store_ports
+from threefold.setup.home import REPLICATION_USER
+from threefold.setup.init_database.files import FileChoice, Part, name_from
+from threefold.setup.init_database.folder import Choices, create_folder
+from threefold.setup.init_database.login import Login, login_of
+from threefold.setup.init_database.stores import Bucket, Disk, limits_of, stores_of
+from threefold.setup.unattended import Unattended, completed
+from threefold.workflows.disaster.recovery_sheet import (
+    COMPOSE_UP,
+    IN_COMPOSE_HOWTO,
+    ServerFacts,
+    facts_of_primary,
+    in_image,
+    write_sheet,
+)
 
 _EVIDENCE: Final = {"run": "the preset is tested with it", "read": "the preset was read from its source, not run"}
 

@@ -12,22 +12,8 @@ from typing import Any
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.find_systems import NAME
 from threefold.assembly.bootstrap.keys import PASSPHRASE, opener_of_environment
-from threefold.assembly.bootstrap.lone_store import lone_store_refusal
 from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET, how_to_give, lacks_credentials
-from threefold.assembly.bootstrap.recovery_sheet import later_commands, write_sheet
-from threefold.assembly.local.create import refuse_unless_new
-from threefold.assembly.local.from_stores.credentials import add_credentials, waits_for_credentials
-from threefold.assembly.local.from_stores.disks import located
-from threefold.assembly.local.from_stores.folder import draft_of, write_folder
-from threefold.assembly.local.from_stores.given import GivenStore, given_stores, serving_disks
-from threefold.assembly.local.from_stores.members import Member, members_of, voters_among
-from threefold.assembly.local.from_stores.reading import Reading, read_system, with_last_switch
-from threefold.assembly.local.from_stores.review import Held
-from threefold.assembly.local.from_stores.successor import has_own_database
-from threefold.assembly.local.from_stores.system_choice import choose_system
-from threefold.assembly.local.init_database.dialogue import Dialogue
 from threefold.assembly.settings.sections import Settings, load
 from threefold.assembly.settings.toml_tables import OFF, dotted
 from threefold.cli.init.options import InitOptions
@@ -41,7 +27,21 @@ from threefold.kernel.majority import QUORUM
 from threefold.kernel.wrapped_keys import Opener, WrongOpener
 from threefold.operations.upkeep.hidden.signs import naming_hidden_systems
 from threefold.service.systemctl import systemd_runs
+from threefold.setup.create import refuse_unless_new
+from threefold.setup.from_stores.credentials import add_credentials, waits_for_credentials
+from threefold.setup.from_stores.disks import located
+from threefold.setup.from_stores.folder import draft_of, write_folder
+from threefold.setup.from_stores.given import GivenStore, given_stores, serving_disks
+from threefold.setup.from_stores.members import Member, members_of, voters_among
+from threefold.setup.from_stores.reading import Reading, read_system, with_last_switch
+from threefold.setup.from_stores.review import Held
+from threefold.setup.from_stores.successor import has_own_database
+from threefold.setup.from_stores.system_choice import choose_system
+from threefold.setup.init_database.dialogue import Dialogue
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE
+from threefold.workflows.disaster.find_systems import NAME
+from threefold.workflows.disaster.lone_store import lone_store_refusal
+from threefold.workflows.disaster.recovery_sheet import later_commands, write_sheet
 
 _FOR_NEW_SYSTEMS = ("database", "files", "application", "role", "max_wait")
 _FOR_ALERTS = ("alert_webhook", "alert_email", "smtp_server", "smtp_user", "heartbeat")

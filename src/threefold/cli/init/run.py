@@ -7,16 +7,17 @@ import shlex
 
 from rich.markup import escape
 
+from threefold.assembly.bootstrap.crm_plugin import required_crm
 from threefold.assembly.bootstrap.keys import new_passphrase_from, passphrase_of_environment
-from threefold.assembly.bootstrap.recovery_sheet import ServerFacts, write_sheet
-from threefold.assembly.local.create import checked_passphrase, create_home, ports_with, refuse_unless_new
-from threefold.assembly.local.unattended import Unattended, completed, from_options
 from threefold.assembly.settings.sections import load
 from threefold.cli.init.alerts import tried_choices
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.terminal import dialogue_of_process
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
+from threefold.setup.create import checked_passphrase, create_home, ports_with, refuse_unless_new
+from threefold.setup.unattended import Unattended, completed, from_options
+from threefold.workflows.disaster.recovery_sheet import ServerFacts, write_sheet
 
 
 def init(given: InitOptions) -> None:
@@ -44,6 +45,7 @@ def init(given: InitOptions) -> None:
                 hint="add --database postgresql://USER@HOST/DATABASE; to bring back a system that the stores hold, add "
                 "--from-stores instead",
             )
+    required_crm("`threefold init` without --database", "add --database postgresql://USER@HOST/DATABASE")
     checked_passphrase(passphrase)  # before the questions
     refuse_unless_new(given.folder)
     ports = None if given.port is None else ports_with(given.port)

@@ -10,7 +10,6 @@ import typer
 from threefold.assembly.bootstrap import keys
 from threefold.assembly.bootstrap.components import open_parts
 from threefold.assembly.bootstrap.keys import key_file, replace_wrapped
-from threefold.assembly.local.create import check_passphrase, new_passphrase
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.keys.options import ExportOptions, RotateOptions, SplitOptions, VerifyOptions
 from threefold.cli.shared.common import ask_passphrase, ask_shares
@@ -24,6 +23,7 @@ from threefold.operations.upkeep import rewrap
 from threefold.operations.upkeep.rewrap import Split
 from threefold.operations.upkeep.verify_keys import Proofs, prove
 from threefold.operations.upkeep.wrapped import copies
+from threefold.setup.create import check_passphrase, new_passphrase
 
 
 async def export(given: ExportOptions) -> None:

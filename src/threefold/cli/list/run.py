@@ -10,7 +10,6 @@ from rich.markup import escape
 from rich.table import Table
 
 from threefold.assembly.bootstrap.components import Components
-from threefold.assembly.bootstrap.recovery import recovery_points_of
 from threefold.cli.list.options import ListOptions
 from threefold.cli.shared.words import moment, table
 from threefold.engine.recover.plan.replay_plan import segment_begin
@@ -25,6 +24,7 @@ from threefold.storage.vault import page_damage
 from threefold.storage.vault.chunk_store import Catalogue
 from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.revisions import original
+from threefold.workflows.disaster.recovery import recovery_points_of
 
 
 async def list_points(given: ListOptions) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import Components, open_parts
-from threefold.assembly.bootstrap.offsite_plan import link_of, open_crm, site_of
+from threefold.assembly.bootstrap.crm_plugin import required_crm
 from threefold.cli.plan import view as plan_view
 from threefold.cli.plan.options import LinkOptions, ListOptions, PdfOptions, SaveOptions, ShowOptions
 from threefold.cli.shared.common import ask_opener, settings_for_disaster
@@ -24,6 +24,7 @@ from threefold.operations.offsite_plan.mirror import outdated_error
 from threefold.operations.offsite_plan.overview import NEEDS_CRM, Measured, Overview
 from threefold.operations.offsite_plan.stored_plan import Saved, StoredPlan
 from threefold.ui.printing.document import Document
+from threefold.workflows.offsite_plan import link_of, open_crm, site_of
 
 _SAVE_ATTEMPTS = 3  # `threefold plan serve` may save at the same time
 
@@ -97,7 +98,9 @@ async def link(given: LinkOptions) -> None:
 
 def _parts(given: KeyOptions) -> AbstractAsyncContextManager[Components]:
     """The requests count as those of `threefold list`: the verb "plan" is that of the permanent server."""
-    return open_parts(settings_for_disaster(given, "calls"), opener=given.opener, ask=ask_opener, verb="list")
+    return open_parts(
+        settings_for_disaster(given.config, given.output, "calls"), opener=given.opener, ask=ask_opener, verb="list"
+    )
 
 
 async def _read(given: ShowOptions | PdfOptions) -> tuple[Overview, PlanCopy | None, Measured]:
@@ -139,6 +142,7 @@ async def _copy_or_warning(given: KeyOptions, stored: StoredPlan, name: str) -> 
 async def _save(given: SaveOptions) -> tuple[Saved, StoredPlan]:
     async with _parts(given) as parts, open_crm(parts) as crm:
         if crm is None:
+            required_crm("`threefold plan save`")
             raise BadInput("the settings name no CRM", hint=NEEDS_CRM)
         stored = StoredPlan(parts.stores, parts.keyring, parts.clock)
         for attempt in range(1, _SAVE_ATTEMPTS + 1):

@@ -21,7 +21,7 @@ def serve(given: ServeOptions) -> None:
 
 
 async def _serve(given: ServeOptions) -> None:
-    settings = settings_for_disaster(given)
+    settings = settings_for_disaster(given.config, given.output)
     own = settings.plan
     certificate = certificate_of(own, settings.folder)
     if settings.crm is None:

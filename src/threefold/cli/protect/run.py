@@ -20,13 +20,7 @@ from threefold.assembly.bootstrap.components import (
     write_requests,
 )
 from threefold.assembly.bootstrap.failover import overdue_of
-from threefold.assembly.bootstrap.guard_upkeep import GuardUpkeep
 from threefold.assembly.bootstrap.keys import wrapped_key_if_needed
-from threefold.assembly.bootstrap.last_alert import LastAlert
-from threefold.assembly.bootstrap.log_bound import LogBound
-from threefold.assembly.bootstrap.log_bound_access import SnapshotAccess
-from threefold.assembly.bootstrap.monitoring import Monitors
-from threefold.assembly.bootstrap.settings_keeper import SettingsKeeper
 from threefold.assembly.bootstrap.upkeep import renewal_of
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.protect.options import ProtectOptions
@@ -46,6 +40,12 @@ from threefold.kernel.malloc import return_large_blocks
 from threefold.kernel.report import log_event
 from threefold.operations.upkeep.renew import keep_locked
 from threefold.storage.quorum.membership import StoreReplacedError
+from threefold.workflows.serving.guard_upkeep import GuardUpkeep
+from threefold.workflows.serving.last_alert import LastAlert
+from threefold.workflows.serving.log_bound import LogBound
+from threefold.workflows.serving.log_bound_access import SnapshotAccess
+from threefold.workflows.serving.monitoring import Monitors
+from threefold.workflows.serving.settings_keeper import SettingsKeeper
 
 
 def protect(given: ProtectOptions) -> None:

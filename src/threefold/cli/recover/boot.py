@@ -11,8 +11,6 @@ from typing import Any, Final
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.switch_host import why_no_primary_here
-from threefold.assembly.local.own_folders import own_parent
 from threefold.cli.recover.options import RecoverOptions
 from threefold.engine.health.manager import Tool
 from threefold.engine.recover.conf_files.managed_files import tool_of
@@ -31,6 +29,8 @@ from threefold.service.database_starters import Starter, find_starters, rivals
 from threefold.service.sudo import command_as_root
 from threefold.service.systemctl import systemd_runs
 from threefold.service.unit_folder import SYSTEM_UNITS
+from threefold.setup.own_folders import own_parent
+from threefold.workflows.disaster.switch_host import why_no_primary_here
 
 _NOTHING: Final = "Nothing starts this PostgreSQL after a reboot"
 _BY_THREEFOLD: Final = {

@@ -14,9 +14,6 @@ from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.bootstrap.files_secrets import all_excluded
-from threefold.assembly.bootstrap.recovery_sheet import COMPOSE_UP, IN_COMPOSE_HOWTO, in_image
-from threefold.assembly.local.home import Home
-from threefold.assembly.local.up_lock import is_free
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.recover.later import reading_outlines
 from threefold.cli.shared.words import moment
@@ -30,8 +27,11 @@ from threefold.kernel.errors import NotFound, Refused, ThreefoldError
 from threefold.kernel.progress import Progress
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.kernel.words import plural, size
+from threefold.setup.home import Home
 from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.files.version import time_of
+from threefold.supervisor.up_lock import is_free
+from threefold.workflows.disaster.recovery_sheet import COMPOSE_UP, IN_COMPOSE_HOWTO, in_image
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,11 +7,11 @@ from pathlib import Path
 
 from rich.markup import escape
 
-from threefold.assembly.local.home import Home
-from threefold.assembly.local.up_lock import is_free
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.recover.files import FilesOutcome, is_folder_of_up, up_step
 from threefold.engine.health.commit_rules import wanted_standby_names
+from threefold.setup.home import Home
+from threefold.supervisor.up_lock import is_free
 
 
 def protection_steps(settings: Settings, config: Path, files: FilesOutcome) -> list[str]:

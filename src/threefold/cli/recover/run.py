@@ -12,9 +12,6 @@ from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.bootstrap.drill_identity import system_id
-from threefold.assembly.bootstrap.recovery import protected_server
-from threefold.assembly.bootstrap.takeover_checks import refuse_during_switch, refuse_unless_lost
-from threefold.assembly.local.from_stores.successor import is_recovered, point_at_recovered
 from threefold.cli.recover import managed
 from threefold.cli.recover.admission import why_closed
 from threefold.cli.recover.boot import Boot, check_place, present_boot, start_at_boot, start_of_copy
@@ -37,6 +34,9 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.malloc import keep_large_blocks
 from threefold.kernel.progress import Progress
+from threefold.setup.from_stores.successor import is_recovered, point_at_recovered
+from threefold.workflows.disaster.recovery import protected_server
+from threefold.workflows.disaster.takeover_checks import refuse_during_switch, refuse_unless_lost
 
 _UNCONFIRMED = (
     "an upload whose commit was still waiting at the end of the log can have a row without its file, or with an "

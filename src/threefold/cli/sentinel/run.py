@@ -9,7 +9,6 @@ from functools import partial
 from pathlib import Path
 
 from threefold.assembly.bootstrap.components import calm_gate, conninfo_of, open_parts
-from threefold.assembly.bootstrap.monitoring import Monitors
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.sentinel.options import SentinelOptions
 from threefold.cli.shared.common import seconds_of
@@ -19,6 +18,7 @@ from threefold.engine.failover.detection.monitor_report import REPORT_INTERVAL_S
 from threefold.engine.failover.detection.sentinel import run_sentinel
 from threefold.kernel.errors import BadInput
 from threefold.kernel.report import log_event
+from threefold.workflows.serving.monitoring import Monitors
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,62}")
 

@@ -8,10 +8,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from threefold.assembly.local.file_agents import NONE, agent_names, local_agents
-from threefold.assembly.local.home import Home
-from threefold.assembly.local.shutdown import servers
-from threefold.assembly.local.stack import PROTECT
 from threefold.assembly.settings import IF_LOST
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.service.install import install_services
@@ -26,6 +22,10 @@ from threefold.service.system_services import is_of_plain_init, system_services
 from threefold.service.system_settings import SystemSettings, read_folder
 from threefold.service.take_over import up_runs
 from threefold.service.unit_folder import SYSTEM_UNITS, installed_units
+from threefold.setup.home import Home
+from threefold.supervisor.file_agents import NONE, agent_names, local_agents
+from threefold.supervisor.shutdown import servers
+from threefold.supervisor.stack import PROTECT
 
 
 def folder_named(text: str) -> Path | str:

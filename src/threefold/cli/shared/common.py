@@ -20,7 +20,6 @@ from threefold.assembly.bootstrap.no_credentials import credential_warnings
 from threefold.assembly.settings.sections import Settings, load_without_invalid
 from threefold.assembly.settings.values import duration
 from threefold.cli.shared.find_settings import refuse_if_system_not_named
-from threefold.cli.shared.options import SystemOptions
 from threefold.cli.shared.output import STARTER, Output
 from threefold.kernel import shares
 from threefold.kernel.errors import BadInput, Unavailable
@@ -53,7 +52,7 @@ def settings(config: Path, output: Output, unused: tuple[str, ...] = ()) -> Sett
 
 
 def _starter(found: Settings) -> str:
-    from threefold.assembly.bootstrap.health import setup_of  # noqa: PLC0415 - a slow import, which few messages need
+    from threefold.workflows.status.health import setup_of  # noqa: PLC0415 - a slow import, which few messages need
 
     command = setup_of(found).protect
     return command and (
@@ -61,9 +60,9 @@ def _starter(found: Settings) -> str:
     )
 
 
-def settings_for_disaster(given: SystemOptions, *unused: str) -> Settings:
-    """For the plan and the calls: an error in a section that they do not use is a warning. Raises BadInput."""
-    return settings(given.config, given.output, ("alerts", "cost", "drill", "records", "retention", *unused))
+def settings_for_disaster(config: Path, output: Output, *unused: str) -> Settings:
+    """Read the settings for the plan or the calls. An error in a section that they do not use is only a warning."""
+    return settings(config, output, ("alerts", "cost", "drill", "records", "retention", *unused))
 
 
 @contextmanager
@@ -72,8 +71,8 @@ def naming_stopped_stores(found: Settings) -> Iterator[None]:
     try:
         yield
     except Unavailable as error:
-        from threefold.assembly.local.home import Home  # noqa: PLC0415 - a slow import
-        from threefold.assembly.local.up_lock import is_free  # noqa: PLC0415
+        from threefold.setup.home import Home  # noqa: PLC0415 - a slow import
+        from threefold.supervisor.up_lock import is_free  # noqa: PLC0415
 
         home = Home(found.folder, found)
         unreachable = any(f"{store.name} cannot be reached" in error.message for store in home.local_stores)

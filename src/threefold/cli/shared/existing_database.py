@@ -13,12 +13,7 @@ from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import active_site_reader, open_parts, primary_of
 from threefold.assembly.bootstrap.drill_identity import system_id
-from threefold.assembly.bootstrap.guard import guard_files, guard_pid
-from threefold.assembly.local.administrator import Administrator
-from threefold.assembly.local.existing_primary import ExistingPrimary
-from threefold.assembly.local.home import Home
-from threefold.assembly.local.primary_steps import release_refusal, released_names
-from threefold.assembly.local.processes import accepts_connections
+from threefold.assembly.bootstrap.guard import guard_files
 from threefold.cli.shared.common import ask_passphrase
 from threefold.cli.shared.output import Output
 from threefold.engine.guard import process_lock
@@ -28,6 +23,12 @@ from threefold.kernel import words
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM, STORES
+from threefold.setup.administrator import Administrator
+from threefold.setup.existing_primary import ExistingPrimary
+from threefold.setup.home import Home
+from threefold.setup.primary_steps import release_refusal, released_names
+from threefold.supervisor.processes import accepts_connections
+from threefold.workflows.guard_process import guard_pid
 
 
 def configured_primary(home: Home) -> ExistingPrimary:

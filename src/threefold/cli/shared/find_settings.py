@@ -40,7 +40,7 @@ def all_systems(*, with_crm_only: bool = False) -> dict[str, Path]:
 
     ``with_crm_only``: also the files that describe only a CRM, and so nothing to protect.
     """
-    from threefold.assembly.bootstrap.systems import is_valid_crm_only  # noqa: PLC0415 - only with --all
+    from threefold.assembly.settings.system_files import is_valid_crm_only  # noqa: PLC0415 - only with --all
 
     files = {name: file for name, file in system_files().items() if with_crm_only or not is_valid_crm_only(file)}
     if not files:

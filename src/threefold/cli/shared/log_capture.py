@@ -18,7 +18,6 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 from threefold.assembly import telemetry
-from threefold.cli.shared.log_mode import LOG_MODE
 from threefold.kernel.report import log_event
 
 _DRAIN_TIMEOUT_S: Final = 0.5  # a child process that outlives this one keeps the pipe open
@@ -27,11 +26,10 @@ _MAX_LINE_BYTES: Final = 16384
 
 @contextmanager
 def capture_output() -> Iterator[None]:
-    """Enter log mode for the rest of the process. The end of the block logs what is still in the pipe."""
+    """Send all output to the log for the rest of the process. The end of the block logs what is still in the pipe."""
     original = os.dup(2)
     sys.stderr = _unbuffered(original)
     sys.stdout = _unbuffered(1)
-    LOG_MODE.set(True)
     telemetry.configure()
     logging.captureWarnings(True)
     sys.excepthook = lambda *error: log_event("uncaught exception", level="error", exc_info=error)

@@ -44,7 +44,10 @@ def log_mode(arguments: Sequence[str]) -> AbstractContextManager[None]:
         wanted = telemetry.is_journal(sys.stderr) and telemetry.is_journal(sys.stdout)
     else:
         wanted = not sys.stderr.isatty() or os.environ.get("THREEFOLD_LOG") in telemetry.FORMATS
-    return capture_output() if wanted else nullcontext()
+    if not wanted:
+        return nullcontext()
+    LOG_MODE.set(True)
+    return capture_output()
 
 
 def stdout_is_log() -> bool:

@@ -11,7 +11,6 @@ from typing import Final
 from starlette.types import ASGIApp
 
 from threefold.assembly.bootstrap.components import open_parts, store_configs
-from threefold.assembly.bootstrap.offsite_plan import open_service
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.shared.settings_reload import SettingsReload
 from threefold.kernel.clock import SystemClock
@@ -22,6 +21,7 @@ from threefold.operations.monitoring.endpoint import serve_metrics
 from threefold.operations.offsite_plan.service import PlanService
 from threefold.operations.offsite_plan.web.app import create_app
 from threefold.ui.web.access import Exposure
+from threefold.workflows.offsite_plan import open_service
 
 _REOPEN_PAUSE_S: Final = 10.0
 

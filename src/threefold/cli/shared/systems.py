@@ -10,14 +10,14 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from threefold.assembly.bootstrap.monitoring import Monitors, monitoring
-from threefold.assembly.bootstrap.systems import Supervisor
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.shared.common import execute, on_signal, with_hangup
 from threefold.cli.shared.find_settings import all_systems
 from threefold.cli.shared.options import ServerOptions
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.open_files import raise_open_file_limit
+from threefold.workflows.serving.monitoring import Monitors, monitoring
+from threefold.workflows.serving.systems import Supervisor
 
 MonitoredWork = Callable[["Monitors", "Settings", Path, "asyncio.Event"], Awaitable[None]]
 

@@ -7,7 +7,6 @@ from functools import partial
 
 from threefold.assembly.bootstrap.components import open_parts, site_of, store_configs
 from threefold.assembly.bootstrap.failover import agent_of, data_dir_of, lock_data_dir
-from threefold.assembly.bootstrap.monitoring import Monitors, monitoring
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.cli.shared.common import execute, on_signal
 from threefold.cli.shared.settings_reload import SettingsReload
@@ -19,6 +18,7 @@ from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.metrics import Sample
 from threefold.kernel.report import log_event
 from threefold.operations.monitoring.system_metrics import STANDBY_READY
+from threefold.workflows.serving.monitoring import Monitors, monitoring
 
 
 def standby(given: StandbyOptions) -> None:

@@ -8,8 +8,6 @@ from contextlib import redirect_stderr
 
 import typer
 
-from threefold.assembly.bootstrap.status import open_for_status, read_protection, read_status, read_systems
-from threefold.assembly.local.up_lock import is_free
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.shared.common import ask_opener, execute
 from threefold.cli.shared.find_settings import all_systems
@@ -22,6 +20,8 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.open_files import raise_open_file_limit
 from threefold.operations.status.json_form import status_json, systems_json
 from threefold.operations.status.system_status import ProtectionStatus
+from threefold.supervisor.up_lock import is_free
+from threefold.workflows.status.collector import open_for_status, read_protection, read_status, read_systems
 
 
 def status(given: StatusOptions) -> None:

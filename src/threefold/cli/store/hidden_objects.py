@@ -7,11 +7,11 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from threefold.assembly.bootstrap.components import store_configs
-from threefold.assembly.local.from_stores.successor import is_new
 from threefold.cli.shared.options import CONFIG, KeyOptions
 from threefold.kernel.errors import Damaged, NotFound, ThreefoldError, Unavailable
 from threefold.kernel.wrapped_keys import WrongOpener
 from threefold.operations.upkeep.hidden.signs import hiding_sentence, hiding_stores, name_hidden_objects
+from threefold.setup.from_stores.successor import is_new
 
 
 async def watching_for_hidden_objects(work: Callable[[KeyOptions], Awaitable[None]], given: KeyOptions) -> None:

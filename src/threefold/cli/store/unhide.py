@@ -13,9 +13,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from threefold.assembly.bootstrap.components import store_configs
-from threefold.assembly.bootstrap.find_systems import NAME
 from threefold.assembly.bootstrap.keys import OPENER_HINT, keyring_from, opener_of_environment
-from threefold.assembly.local.from_stores.given import given_stores
 from threefold.cli.init.terminal import dialogue_of_process
 from threefold.cli.shared.common import ask_opener, execute
 from threefold.cli.shared.words import table
@@ -30,7 +28,9 @@ from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.upkeep.hidden.key_repair import StoreOutcome
 from threefold.operations.upkeep.hidden.run import Unhide
 from threefold.operations.upkeep.hidden.signs import of_system, systems_in
+from threefold.setup.from_stores.given import given_stores
 from threefold.storage.stores.address import StoreConfig
+from threefold.workflows.disaster.find_systems import NAME
 
 _MAX_SHOWN: Final = 5
 

@@ -7,16 +7,16 @@ from contextlib import suppress
 from typing import Final
 
 from threefold.assembly.bootstrap.web import console_folder_of
-from threefold.assembly.local.create import free_ports
-from threefold.assembly.local.ports import port_problem
-from threefold.assembly.local.restarts import RestartCallbacks
-from threefold.assembly.local.stack import CONSOLE, Stack
 from threefold.cli.shared.output import Output
 from threefold.console.folder import LOCK, last_url, note_url
 from threefold.console.links import Links, Role
 from threefold.engine.protect.agent_process import is_locked
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
+from threefold.setup.create import free_ports
+from threefold.setup.ports import port_problem
+from threefold.supervisor.restarts import RestartCallbacks
+from threefold.supervisor.stack import CONSOLE, Stack
 
 _START_TIMEOUT_S: Final = 60.0
 _POLL_S: Final = 0.1

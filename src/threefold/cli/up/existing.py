@@ -19,26 +19,14 @@ from urllib.parse import urlsplit
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import primary_of
+from threefold.assembly.bootstrap.crm_plugin import runs_crm
 from threefold.assembly.bootstrap.files_rows import references_by_database
-from threefold.assembly.bootstrap.lone_store import lone_store_refusal
-from threefold.assembly.bootstrap.setup_list import SetupItem, setup_list
-from threefold.assembly.bootstrap.status import open_for_status, read_status
-from threefold.assembly.local import hand_over, slot_limit
-from threefold.assembly.local.administrator import Administrator
-from threefold.assembly.local.existing_primary import Access
-from threefold.assembly.local.from_stores import successor
-from threefold.assembly.local.from_stores.first_login import first_login
-from threefold.assembly.local.home import Home
-from threefold.assembly.local.primary_steps import setting_statements, wait_settings
-from threefold.assembly.local.restarts import RestartCallbacks, with_hint
-from threefold.assembly.local.schedule import Schedule
-from threefold.assembly.local.stack import CRM, PROTECT, SOURCE, Stack
 from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
 from threefold.cli.status import view
 from threefold.cli.up import existing_text as text
 from threefold.cli.up.console import UpConsole
-from threefold.cli.up.foreground import begin_store, renew_sheet, run, run_job, snapshots_and_timeline, start_agents
+from threefold.cli.up.foreground import renew_sheet, run
 from threefold.cli.up.options import UpOptions
 from threefold.cli.up.services import Installer, missing_lines
 from threefold.engine.check.cluster_rules import SLOT
@@ -48,12 +36,26 @@ from threefold.engine.health.recognition import recognise
 from threefold.engine.recover.folder.running_mark import is_present
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
-from threefold.kernel.tasks import cancel_and_wait
 from threefold.operations.status.json_form import status_json
 from threefold.operations.status.system_status import SystemStatus
 from threefold.service.folder_services import user_for
 from threefold.service.systemctl import systemd_runs
+from threefold.setup import slot_limit
+from threefold.setup.administrator import Administrator
+from threefold.setup.existing_primary import Access
+from threefold.setup.from_stores import successor
+from threefold.setup.from_stores.first_login import first_login
+from threefold.setup.home import Home
+from threefold.setup.primary_steps import setting_statements, wait_settings
 from threefold.storage.server.serve import create_bucket
+from threefold.supervisor import hand_over
+from threefold.supervisor.flow import bring_up, snapshots_and_timeline, start_agents
+from threefold.supervisor.restarts import RestartCallbacks, with_hint
+from threefold.supervisor.schedule import Schedule
+from threefold.supervisor.stack import CRM, PROTECT, SOURCE, Stack
+from threefold.workflows.disaster.lone_store import lone_store_refusal
+from threefold.workflows.status.collector import open_for_status, read_status
+from threefold.workflows.status.setup_list import SetupItem, setup_list
 
 _LAST_STEP: Final = frozenset({"synchronous_standby_names", "synchronous_commit", "standby"})  # findings of `check`
 _OF_A_SWITCH: Final = ("recovery site", "recovery address")
@@ -69,8 +71,15 @@ _POLL_S: Final = 0.5
 def protect(home: Home, given: UpOptions, installer: Installer) -> None:
     output = given.output
     administrator = database.administrator(given.admin, home, output) if given.admin else None
-    protection = _Protection(home, given, administrator)
-    work = run(home, output, partial(protection.run, installer=installer), with_guard=not given.stores_only)
+    protection = ExistingPrimarySteps(home, given, administrator)
+    flow = partial(
+        bring_up,
+        primary=protection,
+        reports=protection.reports,
+        new_store=given.new_store,
+        offer_services=installer.offer,
+    )
+    work = run(home, output, flow, with_guard=not given.stores_only)
     execute(work, output, logs=given.stores_only)  # which is also a service
     if hand_over.is_complete(home.folder):
         return
@@ -84,7 +93,7 @@ def beside_services(home: Home, given: UpOptions, services: Sequence[str]) -> No
     if given.new_store is not None:
         _create_store(home, given.new_store)
     administrator = database.administrator(given.admin, home, given.output) if given.admin else None
-    execute(_Protection(home, given, administrator).complete(services), given.output)
+    execute(ExistingPrimarySteps(home, given, administrator).complete(services), given.output)
 
 
 def _create_store(home: Home, name: str) -> None:
@@ -98,7 +107,9 @@ def _create_store(home: Home, name: str) -> None:
             os.lchown(path, user.pw_uid, user.pw_gid)
 
 
-class _Protection:
+class ExistingPrimarySteps:
+    """The steps of supervisor/flow.py for a primary that Threefold does not run."""
+
     def __init__(self, home: Home, given: UpOptions, administrator: Administrator | None) -> None:
         self.primary = database.configured_primary(home)
         self.began = False
@@ -107,24 +118,29 @@ class _Protection:
         self._output = given.output
         self._administrator = administrator
         self._clock = SystemClock()
-        self._reports = RestartCallbacks(given.output.warn, given.output.note)
+        self.reports = RestartCallbacks(given.output.warn, given.output.note)
 
-    async def run(self, stack: Stack, installer: Installer) -> None:
-        await self._start_stores(stack)
+    def announce_stores(self, stack: Stack) -> None:
+        home = stack.home
+        for store in home.local_stores:
+            if store.name != self._given.new_store and not home.has_storage(store.name):
+                self._output.warn(text.lost_store(home, store.name))
+        if home.local_stores:
+            self._output.note("starting the local storage servers")
+
+    async def reach(self, stack: Stack) -> None:
+        """Wait for the primary, and prepare its role. With --stores-only, `up` stays in this step."""
         if self._given.stores_only:
-            facts = {
-                "stores": {
-                    store.name: store.endpoint for store in self._home.local_stores if store.name in stack.children
-                }
-            }
-            self._output.result(facts, *text.stores_only(self._home, self.primary, list(stack.children)))
+            stores = {store.name: store.endpoint for store in self._home.local_stores if store.name in stack.children}
+            self._output.result({"stores": stores}, *text.stores_only(self._home, self.primary, list(stack.children)))
             await asyncio.Event().wait()
         if successor.is_new(self._home.settings):  # before anything is changed
             await self._refuse_lone_store()
         await self._prepare(await self._reach_primary(stack))
         stack.home = self._home
-        if self._given.new_store is not None:  # only now: a recovery must not read an empty store
-            await begin_store(stack, self._given.new_store, self._reports)
+
+    async def protect(self, stack: Stack) -> None:
+        """Check the system and start its servers. A failed check refuses only the first start."""
         slot = primary_of(self._home.settings).slot
         is_first = not (self.began or await self.primary.waits_for_us() or await self.primary.has_slot(slot))
         if is_first:
@@ -134,19 +150,15 @@ class _Protection:
         if not is_first:
             await self._check(stack, refuse=False)
         await self.primary.until_confirming([APPLICATION_NAME], self._clock, self._output.note)
-        schedule = Schedule(
-            self._home.folder / "schedule.json", self._home.settings.system.name, self._clock, self._reports
-        )
-        await self._first_snapshot(stack, schedule)
-        jobs = asyncio.create_task(schedule.run(lambda job: run_job(stack, job)))
-        try:
-            await installer.offer(await self._show(stack, schedule.due, await self._last_step()))
-            await jobs
-        finally:
-            await cancel_and_wait(jobs)
+
+    async def finish(self, stack: Stack, due: dict[str, datetime]) -> list[SetupItem]:
+        return await self._show(stack, due, await self._last_step())
+
+    async def watch(self, stack: Stack) -> None:  # noqa: ARG002 - every server is restarted, so nothing ends `up`
+        await asyncio.Event().wait()
 
     async def complete(self, services: Sequence[str]) -> None:
-        """Take the steps of `run` that need no server of its own. Without --admin, it waits for none of them."""
+        """Take the steps of `bring_up` that need no server of its own. Without --admin, it waits for none of them."""
         stack = Stack(self._home, self._clock, lambda *_: None)
         last = text.LastStep()
         if self._administrator is not None:
@@ -155,7 +167,7 @@ class _Protection:
         if self._administrator is not None:
             await self._prepare(await self.primary.access())
             await self.primary.until_confirming([APPLICATION_NAME], self._clock, self._output.note)
-            await self._first_snapshot(stack, None)
+            await self.take_first_snapshot(stack, None)
             last = await self._last_step()
         await self._show(stack, {}, last, services)
 
@@ -163,16 +175,6 @@ class _Protection:
         settings = self._home.settings
         if refusal := await lone_store_refusal(settings, may_release=successor.has_own_database(settings)):
             raise refusal
-
-    async def _start_stores(self, stack: Stack) -> None:
-        home, new = self._home, self._given.new_store
-        for store in home.local_stores:
-            if store.name != new and not home.has_storage(store.name):
-                self._output.warn(text.lost_store(home, store.name))
-        if home.local_stores:
-            self._output.note("starting the local storage servers")
-        await stack.start_stores(but=new)
-        stack.restart_stores(self._reports)
 
     async def _reach_primary(self, stack: Stack) -> Access:
         """Wait until the active site's primary answers. Until then the stores can serve a recovery.
@@ -295,16 +297,16 @@ class _Protection:
         settings = self._home.settings
         self._output.note("starting the DRaaS server")
         self.began = True
-        await stack.keep(PROTECT, [PROTECT, "--wait"], self._reports)
-        await start_agents(stack, self._given.agent or (), self._reports)
+        await stack.keep(PROTECT, [PROTECT, "--wait"], self.reports)
+        await start_agents(stack, self._given.agent or (), self.reports)
         if settings.source is not None:
-            await stack.keep(SOURCE, [SOURCE, "run"], self._reports)
-        if settings.crm is not None:
-            await stack.keep(CRM, [CRM, "serve"], self._reports)
-        await stack.start_alerts(self._reports)
+            await stack.keep(SOURCE, [SOURCE, "run"], self.reports)
+        if runs_crm(settings):
+            await stack.keep(CRM, [CRM, "serve"], self.reports)
+        await stack.start_alerts(self.reports)
         await UpConsole(stack, self._output).start()
 
-    async def _first_snapshot(self, stack: Stack, schedule: Schedule | None) -> None:
+    async def take_first_snapshot(self, stack: Stack, schedule: Schedule | None) -> None:
         """Take a snapshot unless this timeline has one: a recovery then need not replay an earlier timeline."""
         try:
             snapshots, timeline = await snapshots_and_timeline(stack)

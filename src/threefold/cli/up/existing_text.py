@@ -11,19 +11,19 @@ from typing import Any
 
 from rich.markup import escape
 
-from threefold.assembly.local import slot_limit
-from threefold.assembly.local.existing_primary import Access, ExistingPrimary
-from threefold.assembly.local.home import Home
-from threefold.assembly.local.init_database.stores import Disk, limits_of
-from threefold.assembly.local.primary_steps import Rights, role_statements, setting_statements
-from threefold.assembly.local.schedule import shown
-from threefold.cli.up.foreground import quoted
+from threefold.cli.up.own_primary import quoted
 from threefold.engine.health import manager_advice as advice
 from threefold.engine.health.manager import Manager
 from threefold.kernel import words
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.sql_text import identifier
 from threefold.postgres.hosts import has_several
+from threefold.setup import slot_limit
+from threefold.setup.existing_primary import Access, ExistingPrimary
+from threefold.setup.home import Home
+from threefold.setup.init_database.stores import Disk, limits_of
+from threefold.setup.primary_steps import Rights, role_statements, setting_statements
+from threefold.supervisor.schedule import shown
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.no_credentials import credential_warnings
-from threefold.assembly.local import hand_over
-from threefold.assembly.local.home import Home
-from threefold.assembly.local.preflight import refusal
-from threefold.assembly.local.survey import obstacles, standby_folder
-from threefold.assembly.local.up_lock import AS_SERVICE, hold_up_lock
 from threefold.cli.shared.common import execute
 from threefold.cli.up.options import UpOptions
 from threefold.kernel.errors import BadInput, Refused
 from threefold.service.folder_services import running_services, stopped_services
 from threefold.service.sudo import as_root
+from threefold.setup.home import Home
+from threefold.supervisor import hand_over
+from threefold.supervisor.preflight import refusal
+from threefold.supervisor.survey import obstacles, standby_folder
+from threefold.supervisor.up_lock import AS_SERVICE, hold_up_lock
 
 if TYPE_CHECKING:
     from threefold.cli.up.services import Installer
@@ -48,19 +48,20 @@ def up(given: UpOptions) -> None:
 
 def _run_servers(home: Home, given: UpOptions) -> Installer:
     from threefold.cli.up import existing, foreground  # noqa: PLC0415 - takes a second, which a refusal does not need
+    from threefold.cli.up.own_primary import OwnPrimary  # noqa: PLC0415
     from threefold.cli.up.services import Installer  # noqa: PLC0415
+    from threefold.supervisor.flow import bring_up  # noqa: PLC0415
 
     output = given.output
     installer = Installer(home, output, requested=given.service)
     if home.owns_primary:
+        primary = OwnPrimary(output, given.recover, given.agent or (), _stays(given, home))
         work = partial(
-            foreground.run_with_own_primary,
-            output=output,
-            recover=given.recover,
+            bring_up,
+            primary=primary,
+            reports=primary.reports,
             new_store=given.new_store,
-            agents=given.agent or (),
-            stays=_stays(given, home),
-            installer=installer,
+            offer_services=installer.offer,
         )
         execute(foreground.run(home, output, work), output)
     else:
@@ -122,7 +123,7 @@ def _stays(given: UpOptions, home: Home) -> bool:
 def _check_options(given: UpOptions, home: Home) -> None:
     """Raises BadInput."""
     if given.agent:
-        from threefold.assembly.local.file_agents import local_agents  # noqa: PLC0415 - a slow import
+        from threefold.supervisor.file_agents import local_agents  # noqa: PLC0415 - a slow import
 
         local_agents(home.settings, given.agent)
     if given.stores_only and (given.admin or given.new_store or given.agent or given.service):

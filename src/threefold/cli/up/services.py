@@ -14,16 +14,14 @@ from typing import Final
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.setup_list import SetupItem
-from threefold.assembly.local import hand_over
-from threefold.assembly.local.home import Home
-from threefold.assembly.local.restarts import with_hint
-from threefold.assembly.local.stack import Stack
 from threefold.cli.shared.output import Output
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.service.sudo import as_root, is_in_foreground
 from threefold.service.systemctl import systemd_runs
+from threefold.setup.home import Home
+from threefold.supervisor.restarts import with_hint
+from threefold.workflows.status.setup_list import SetupItem
 
 _POLL_S: Final = 0.5
 _QUESTION: Final = "Install the services now, so that Threefold survives a reboot? [Y/n] "
@@ -37,17 +35,6 @@ def missing_lines(items: Sequence[SetupItem]) -> Iterator[str]:
         yield from map(escape, textwrap.wrap(item.text, 80, initial_indent="- ", subsequent_indent="  "))
         yield from [f"    {escape(item.command)}"] if item.command else []
     yield from [""] if missing else []
-
-
-async def give_up_servers(home: Home, stack: Stack) -> None:
-    """Stop each server that `threefold service install` asks for, until cancelled."""
-    clock = SystemClock()
-    while True:
-        for name in hand_over.requested(home.folder):
-            if name in stack.children:
-                await stack.stop_process(name)
-                del stack.children[name]
-        await clock.sleep(_POLL_S)
 
 
 class Installer:

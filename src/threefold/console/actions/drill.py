@@ -6,7 +6,6 @@ import asyncio
 from contextlib import suppress
 from pathlib import Path
 
-from threefold.assembly.bootstrap.cost import prices_of
 from threefold.assembly.bootstrap.drill import drill_setup, plan_named
 from threefold.assembly.bootstrap.drill_identity import system_id
 from threefold.assembly.settings.drill import DEFAULT_PLAN
@@ -21,6 +20,7 @@ from threefold.operations.drill.result import Check
 from threefold.operations.drill.result_words import needs
 from threefold.operations.drill.runner import Drill
 from threefold.operations.drill.workspace import Workspace, already_running
+from threefold.workflows.cost.measuring import prices_of
 
 
 async def _prepare(visit: Visit, fields: Fields) -> Preview:

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from threefold.assembly.bootstrap.alerts import receivers_of
-from threefold.assembly.bootstrap.health import setup_of
 from threefold.assembly.settings.sections import Settings
 from threefold.console.actions.action import Action, Fields, Preview
 from threefold.console.next_action import GO_ON
@@ -17,6 +16,7 @@ from threefold.console.visit import Visit
 from threefold.kernel.errors import Refused
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.storage.quorum.constants import QUORUM
+from threefold.workflows.status.health import setup_of
 
 _SEE_OVERVIEW = "the overview shows the state"
 

@@ -12,9 +12,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from threefold.assembly.local.home import Home
-from threefold.assembly.local.own_folders import own_parent
-from threefold.assembly.local.service_state import production_dir, service_state_dir
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.console.visit import Visit
 from threefold.engine.recover.folder.destination import existing_parent, read_marker
@@ -22,6 +19,9 @@ from threefold.engine.recover.folder.lasting_place import parent_among, temporar
 from threefold.engine.recover.machine.first_checks import inaccessible_parent
 from threefold.kernel.errors import BadInput
 from threefold.postgres.binaries import account
+from threefold.setup.home import Home
+from threefold.setup.own_folders import own_parent
+from threefold.setup.service_state import production_dir, service_state_dir
 
 _SYSTEM_FOLDERS: Final = ("/bin", "/boot", "/etc", "/lib", "/lib64", "/proc", "/sbin", "/sys", "/usr", "/var/spool")
 _DEBIAN: Final = Path("/var/lib/postgresql")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from threefold.assembly.bootstrap.recovery import protected_server
 from threefold.console.actions.action import Action, Fields, Preview
 from threefold.console.copies import HOST, Copy, copy_for, free_port
 from threefold.console.jobs.record import Job
@@ -18,6 +17,7 @@ from threefold.kernel.words import duration, size
 from threefold.operations.status.wording import headline
 from threefold.postgres.binaries import account
 from threefold.storage.vault.chunk_store import Vault
+from threefold.workflows.disaster.recovery import protected_server
 
 _TITLE = "Recover a copy"
 _SNAPSHOT_BYTES_PER_S = 50e6

@@ -9,9 +9,6 @@ import asyncio
 from pathlib import Path
 
 from threefold.assembly.bootstrap.components import Components, journal_of
-from threefold.assembly.bootstrap.recovery import protected_server
-from threefold.assembly.bootstrap.switch_host import why_no_primary_here
-from threefold.assembly.bootstrap.takeover_checks import refuse_during_switch
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.console.actions.action import Action, Fields, Preview
 from threefold.console.actions.production_folder import choose_folder, folder_warnings
@@ -29,6 +26,9 @@ from threefold.engine.recover.point.protected_server import FRESH
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.loopback import is_loopback
 from threefold.postgres.binaries import account
+from threefold.workflows.disaster.recovery import protected_server
+from threefold.workflows.disaster.switch_host import why_no_primary_here
+from threefold.workflows.disaster.takeover_checks import refuse_during_switch
 
 _NAME = "recover-application"
 _TITLE = "Recover the application"

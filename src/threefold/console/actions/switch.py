@@ -15,9 +15,6 @@ from dataclasses import replace
 from typing import Final
 
 from threefold.assembly.bootstrap.components import Components, journal_of, site_of
-from threefold.assembly.bootstrap.health import setup_of
-from threefold.assembly.bootstrap.switch_host import is_carried_out_here, why_not_here
-from threefold.assembly.bootstrap.switch_request import cluster_warning, dry_run, read_request
 from threefold.console.actions.action import Action, Fields, Preview
 from threefold.console.visit import Visit
 from threefold.console.words import STEP_WORDS
@@ -27,6 +24,9 @@ from threefold.engine.failover.switching.switch_words import differences_text, r
 from threefold.kernel.errors import Refused
 from threefold.kernel.words import sentence, size
 from threefold.operations.status.site_words import rebuild_command
+from threefold.workflows.disaster.switch_host import is_carried_out_here, why_not_here
+from threefold.workflows.disaster.switch_request import cluster_warning, dry_run, read_request
+from threefold.workflows.status.health import setup_of
 
 _REASON: Final = "--reason=a person ordered it in the console"
 _UNTIL_SERVING: Final = "--until=serving"

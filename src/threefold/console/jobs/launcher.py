@@ -9,11 +9,13 @@ import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Final
 from urllib.parse import quote
 
-from threefold.console.jobs import runner
-from threefold.console.jobs.record import CANCEL, ID, LOG, Job, load_job
+from threefold.console.jobs.record import CANCEL, ID, LOG, SETTLE, Job, load_job
 from threefold.kernel.errors import NotFound, Refused, Unavailable
+
+_RUNNER: Final = "threefold.console.jobs.runner"  # it runs as a process, and imports the actions
 
 
 class Jobs:
@@ -87,7 +89,7 @@ class Jobs:
                 lock = _lock(job.folder)
                 try:
                     if job.end() is None:
-                        self._start_runner(job, lock, runner.SETTLE)
+                        self._start_runner(job, lock, SETTLE)
                 finally:
                     os.close(lock)
         return job
@@ -95,7 +97,7 @@ class Jobs:
     def _start_runner(self, job: Job, lock: int, *arguments: str) -> None:
         with (job.folder / LOG).open("ab") as log:
             started = subprocess.Popen(
-                [sys.executable, "-m", runner.__name__, str(job.folder), *arguments],
+                [sys.executable, "-m", _RUNNER, str(job.folder), *arguments],
                 stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=log,

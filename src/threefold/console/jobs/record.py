@@ -22,6 +22,7 @@ from threefold.kernel.errors import ThreefoldError
 ID: Final = re.compile(r"[0-9a-f]{12}")
 OUTPUT: Final = "output.jsonl"
 LOG: Final = "log"
+SETTLE: Final = "settle"  # the argument of a runner that replaces a killed one
 CANCEL: Final = "cancel"
 _JOB: Final = "job.json"
 _END: Final = "end.json"

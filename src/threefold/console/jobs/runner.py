@@ -18,11 +18,10 @@ from typing import Final
 
 import psutil
 
-from threefold.console.jobs.record import LOG, OUTPUT, End, Job, State, command_line, load_job
+from threefold.console.jobs.record import LOG, OUTPUT, SETTLE, End, Job, State, command_line, load_job
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.words import first_line
 
-SETTLE: Final = "settle"
 _POLL_S: Final = 0.2
 _STOP_TIMEOUT_S: Final = 60.0
 _PID: Final = "pid"

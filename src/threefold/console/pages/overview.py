@@ -9,7 +9,6 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
-from threefold.assembly.bootstrap.setup_list import SetupItem, setup_list
 from threefold.console.next_action import offers_for, seems_lost
 from threefold.console.pages import overview_facts as facts
 from threefold.console.pages.overview_charts import charts_of
@@ -22,6 +21,7 @@ from threefold.operations.monitoring.stored_facts import Snapshots
 from threefold.operations.status import site_words, wording
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.operations.status.watcher import Watcher, watcher_of
+from threefold.workflows.status.setup_list import SetupItem, setup_list
 
 _PAGE_WAIT_S: Final = 0.75  # then the page appears without the state, and console.js asks for it
 _DETAILS_WAIT_S: Final = 0.1

@@ -10,7 +10,6 @@ from urllib.parse import urlencode
 from starlette.responses import Response
 
 from threefold.assembly.bootstrap.components import Components, journal_of
-from threefold.assembly.bootstrap.recovery import points_of_all_parts
 from threefold.console.copies import copies_of
 from threefold.console.pages.points_axis import RANGES, Axis, Event
 from threefold.console.visit import SYSTEM, Visit, route
@@ -22,6 +21,7 @@ from threefold.kernel.words import size
 from threefold.operations.status.log_activity import Activity, ActivityReader
 from threefold.operations.status.periods import periods_of
 from threefold.operations.status.recovery_points import RecoveryPoints
+from threefold.workflows.disaster.recovery import points_of_all_parts
 
 _AROUND_A_CHANGE = timedelta(minutes=1)
 

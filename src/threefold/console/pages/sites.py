@@ -7,7 +7,6 @@ from typing import Any
 
 from starlette.responses import Response
 
-from threefold.assembly.bootstrap.switch_host import is_carried_out_here
 from threefold.assembly.settings.sections import Settings
 from threefold.console.next_action import ready_standby, seems_lost
 from threefold.console.visit import SYSTEM, Visit, route
@@ -21,6 +20,7 @@ from threefold.kernel.words import duration, size
 from threefold.operations.status import site_words
 from threefold.operations.status.system_status import ProtectionStatus, Sites
 from threefold.operations.status.wording import Line
+from threefold.workflows.disaster.switch_host import is_carried_out_here
 
 
 @dataclass(frozen=True, slots=True)

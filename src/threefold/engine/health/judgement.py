@@ -1,8 +1,8 @@
 """Judges the health of a system: its state, and the reasons in their order. Pure.
 
 `threefold status`, its ``--check``, the metrics, the alerts, the console and the CRM's indicator all show this result.
-Their collectors only observe: assembly/bootstrap/status.py asks once, and operations/monitoring/system_monitor.py keeps
-what a running process has seen. The rules for one subject are in protection.py, files_condition.py, left_out.py,
+Their collectors only observe: workflows/status/collector.py asks once, and operations/monitoring/system_monitor.py
+keeps what a running process has seen. The rules for one subject are in protection.py, files_condition.py, left_out.py,
 loss.py and forecast.py; this module combines them.
 """
 

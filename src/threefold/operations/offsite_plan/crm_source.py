@@ -1,4 +1,4 @@
-"""What `threefold plan` needs from the CRM's database. bootstrap/offsite_plan.py implements it."""
+"""What `threefold plan` needs from the CRM's database. workflows/offsite_plan.py implements it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
 """The status of a system as typed values and as JSON, for the command line and for a web console.
 
-bootstrap/status.py collects it; this package derives it from the answers.
+status/collector.py collects it; this package derives it from the answers.
 """

@@ -2,7 +2,7 @@
 
 The pages are below a random path, which only the link contains. A cookie would be weaker: browsers send it to every
 port of the host, also to a server of another local user. The path is also the CSRF token. The Host check prevents DNS
-rebinding. The CRM has sessions instead, and its own checks (crm/edge/gate.py).
+rebinding. The CRM has sessions instead, and its own checks (threefold_crm/edge/gate.py).
 """
 
 from __future__ import annotations

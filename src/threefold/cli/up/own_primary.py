@@ -1,0 +1,208 @@
+"""The steps of `threefold up` for a PostgreSQL that runs in the folder, and their report (supervisor/flow.py)."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shlex
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from rich.markup import escape
+
+from threefold.assembly.bootstrap.crm_plugin import runs_crm
+from threefold.cli.shared.output import Output
+from threefold.cli.up.console import UpConsole
+from threefold.cli.up.foreground import renew_sheet
+from threefold.cli.up.services import missing_lines
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.operations.status.system_status import ProtectionStatus
+from threefold.service.notify import notify_ready
+from threefold.setup.existing_primary import ExistingPrimary
+from threefold.setup.home import Home
+from threefold.supervisor.flow import snapshots_and_timeline, start_agents
+from threefold.supervisor.lifetime import STOPPED_HINT
+from threefold.supervisor.lost_primary import FolderContents, check_primary_folder
+from threefold.supervisor.primary import places_of
+from threefold.supervisor.primary_watch import watch_primary
+from threefold.supervisor.restarts import RestartCallbacks
+from threefold.supervisor.schedule import Schedule
+from threefold.supervisor.stack import Stack
+from threefold.supervisor.up_lock import AS_SERVICE
+from threefold.workflows.status.collector import open_for_status, read_status
+from threefold.workflows.status.setup_list import SetupItem, setup_list
+
+
+@dataclass(frozen=True, slots=True)
+class OwnPrimary:
+    """Starts the folder's own PostgreSQL, and the CRM on it."""
+
+    output: Output
+    recover: bool = False  # recover the database if its folder is lost
+    agents: Sequence[str] = ()  # the values of --agent
+    stays: bool = True  # keep running when PostgreSQL, the DRaaS server or the CRM ends
+    lists_setup: bool = True  # end the report with what the system still needs
+    prepare: Callable[[Stack], Awaitable[None]] | None = None  # a last step before the report
+
+    @property
+    def reports(self) -> RestartCallbacks:
+        return RestartCallbacks(self.output.warn, self.output.note)
+
+    def announce_stores(self, stack: Stack) -> None:  # noqa: ARG002 - this folder always has three
+        self.output.note("starting three storage servers")
+
+    async def reach(self, stack: Stack) -> None:
+        await stack.recover_primary(self.recover, self.output.note)
+
+    async def protect(self, stack: Stack) -> None:
+        note = self.output.note
+        is_new = check_primary_folder(stack.primary.place.folder) is FolderContents.NOTHING
+        note("starting PostgreSQL" + (" (first start: creating the database)" if is_new else ""))
+        await stack.start_primary()
+        note("starting the DRaaS server")
+        await stack.start_standby()
+        await stack.start_protect()
+        if started := await start_agents(stack, self.agents, self.reports):
+            awaited = [name for name in started if name in stack.home.settings.files_standbys]
+            await ExistingPrimary(stack.primary.conninfo()).until_confirming(awaited, SystemClock(), note)
+            await stack.primary.make_synchronous()
+
+    async def take_first_snapshot(self, stack: Stack, schedule: Schedule | None) -> None:
+        snapshots, _ = await snapshots_and_timeline(stack)
+        if not snapshots:
+            self.output.note("taking the first snapshot")
+            await stack.run("snapshot")
+            if schedule:
+                schedule.done("snapshot")
+
+    async def finish(self, stack: Stack, due: dict[str, datetime]) -> list[SetupItem]:  # noqa: ARG002 - not shown
+        home, output = stack.home, self.output
+        console = UpConsole(stack, output)
+        await console.start()
+        people = await _start_crm(stack, output)
+        await stack.start_alerts(self.reports)
+        if self.prepare is not None:
+            await self.prepare(stack)
+        links = await console.facts()
+        port = stack.primary.place.port
+        crm = home.settings.crm if runs_crm(home.settings) else None
+        setup = setup_list(home.settings, await _protection(home)) if self.lists_setup else []
+        facts = {
+            "primary": {"port": port, "user": "postgres", "password_file": home.folder / "secrets/postgres.password"},
+            "stores": {store.name: store.endpoint for store in home.settings.store},
+            "processes": {name: child.pid for name, child in stack.children.items()},
+            "crm": {"url": crm.public_url, **people} if crm else None,
+            "plan": {"url": home.settings.plan.url()} if home.serves_plan else None,
+            "console": links,
+            "sheet": await renew_sheet(home, stack.primary.conninfo(), output),
+            "setup": [item.record() for item in setup],
+        }
+        notify_ready()
+        output.result(
+            facts,
+            "",
+            "[bold green]Everything is running.[/]",
+            *map(escape, console.lines(links)),
+            *_crm_lines(home, people),
+            *_plan_lines(home),
+            *_command_lines(home, port),
+            "",
+            *missing_lines(setup),
+        )
+        return setup
+
+    async def watch(self, stack: Stack) -> None:
+        if self.stays:
+            await watch_primary(stack, SystemClock(), self.reports, partial(_after_the_primary, stack))
+        raise Unavailable(await stack.wait_for_failure(), hint=STOPPED_HINT)
+
+
+def _command_lines(home: Home, port: int) -> list[str]:
+    password = quoted(home.folder / "secrets/postgres.password")
+    return [
+        f"To connect to PostgreSQL, on port {port}:",
+        f"  PGPASSWORD=$(cat {password}) psql -h 127.0.0.1 -p {port} -U postgres",
+        "To see the status, in another terminal:",
+        f"  threefold status --config {quoted(home.config)}",
+        "To stop everything: Ctrl-C, or in another terminal:",
+        f"  threefold down {quoted(home.folder)}",
+    ]
+
+
+async def _protection(home: Home) -> ProtectionStatus | None:
+    with suppress(ThreefoldError):
+        async with open_for_status(home.settings, None) as parts:
+            return (await read_status(parts, used_s=0)).protection
+    return None
+
+
+def _after_the_primary(stack: Stack) -> str:
+    home, place = stack.home, stack.primary.place
+    folder, config = shlex.quote(str(home.folder)), shlex.quote(str(home.config))
+    lines = [
+        "The stores, the console and the other servers keep running.",
+        f"  To start PostgreSQL again: Ctrl-C, then: threefold up {folder}",
+    ]
+    if not stack.primary.failed_over:
+        lines += [f"  If {place.folder} is lost, add --recover."]
+        if len(places_of(home)) > 1:
+            lines += [f"  Or fail over, in the console or with: threefold failover --here --config {config}"]
+    return "\n".join(lines)
+
+
+async def _start_crm(stack: Stack, output: Output) -> dict[str, Any]:
+    """Start the CRM, with a sample company if it is empty. Returns new links that enrol devices, and their users."""
+    home = stack.home
+    if not runs_crm(home.settings):
+        return {}
+    if await asyncio.to_thread(stack.primary.crm_is_empty):
+        output.note("creating the CRM's tables and a sample company")
+        people = await stack.run("crm sample")
+        output.note("starting the CRM")
+        await stack.start_crm()
+        return {} if AS_SERVICE in os.environ else people  # the links would stay in the journal
+    output.note("starting the CRM")
+    await stack.start_crm()
+    try:
+        return {} if AS_SERVICE in os.environ else await stack.run("crm links")
+    except ThreefoldError as error:  # the CRM works without them
+        output.warn(f"cannot create new links for the CRM: {error.message}")
+        return {}
+
+
+def quoted(path: Path) -> str:
+    """Quote a path for the shell, and escape it for Rich's markup."""
+    return escape(shlex.quote(str(path)))
+
+
+def _crm_lines(home: Home, people: dict[str, Any]) -> list[str]:
+    crm = home.settings.crm
+    if crm is None or not runs_crm(home.settings):
+        return []
+    links = people.get("links", {})
+    if not links:
+        invite = f"threefold crm invite YOUR@ADDRESS --again --config {quoted(home.config)}"
+        return [f"The CRM is at [bold]{crm.public_url}[/]. To enrol a device: {invite}"]
+    lines = [
+        f"The CRM is at [bold]{crm.public_url}[/].",
+        "Each link enrols one device, within three days:",
+    ]
+    for role, link in links.items():
+        lines += [f"  {people['people'][role]}, {role}:", f"    {link}"]
+    return lines
+
+
+def _plan_lines(home: Home) -> list[str]:
+    """The link itself is not shown: it never expires, and this output may go to a log."""
+    if not home.serves_plan:
+        return []
+    return [
+        f"The disaster plan is at [bold]{escape(home.settings.plan.url())}[/]. To get its secret link:",
+        f"  threefold plan link --config {quoted(home.config)}",
+    ]

@@ -1,0 +1,301 @@
+"""Chooses the [[files]] tables: from ``--files``, from the presets' usual places, and from answers.
+
+Only a path that exists and can be read becomes a table. A usual place is proposed only if the rows do not contradict
+it. Whatever an application needs and no table covers is reported as not protected. The proof is the drill's
+lookup for a sample of the rows, and a folder without that proof has a warning.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from threefold.assembly.settings.files import FileSet
+from threefold.engine.files.references import Reference
+from threefold.engine.health.acceptance import quoted
+from threefold.engine.health.applications import Application, PresetFiles
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError
+from threefold.kernel.words import plural
+from threefold.setup.init_database import samples
+from threefold.setup.init_database.dialogue import Dialogue
+from threefold.setup.init_database.login import Login
+from threefold.setup.init_database.lookup import MAX_FOLLOWED, Lookup, compare
+from threefold.setup.init_database.stores import overlap
+from threefold.storage.files.version import shown
+
+EXAMPLE_QUERY: Final = "SELECT file_name AS path FROM documents"
+_MAX_NAMED: Final = 3
+
+
+@dataclass(slots=True)
+class Part:
+    """A folder or file of an application, or another one that the user names."""
+
+    name: str
+    database: str
+    application: Application | None = None
+    preset: PresetFiles | None = None
+    path: Path | None = None
+    references: str = ""
+    sample: list[Reference] | None = None  # some rows; None: unknown
+    finding: str = ""  # how the rows and the folder compare
+    doubtful: bool = False  # the finding needs the user's attention
+    is_refuted: bool = False  # the folder has none of the sample's files
+    follow: tuple[str, ...] = ()
+    links_out: list[str] = field(default_factory=list)  # the other links that lead out of the folder
+    elsewhere: dict[str, int] = field(default_factory=dict)  # the rows whose files are in no folder, by place
+
+    @property
+    def title(self) -> str:
+        return (
+            f"{self.application.preset.name}'s {self.preset.holds}" if self.application and self.preset else self.name
+        )
+
+    @property
+    def is_missing(self) -> bool:
+        return self.path is None and self.preset is not None and (not self.preset.optional or bool(self.sample))
+
+    @property
+    def is_unprotected(self) -> bool:
+        """Whether it is known that rows have files which the settings do not protect."""
+        return self.is_missing or self.is_refuted or bool(self.elsewhere)
+
+    @property
+    def has_rows(self) -> bool:
+        """Whether it is a folder to whose files rows can refer."""
+        return self.path is not None and self.path.is_dir() and not (self.preset and self.preset.keys)
+
+    @property
+    def followed(self) -> list[str]:
+        """Where each link of ``follow`` leads now."""
+        targets = {each: os.path.realpath(self.path / each) for each in self.follow} if self.path else {}
+        return [f"follows the link {link} to {shown(os.fsencode(target))}" for link, target in targets.items()]
+
+    @property
+    def example(self) -> list[str]:
+        """The settings that the user can adapt, if a folder has no query."""
+        lines = [f"database = {quoted(self.database)}", f"references = {quoted(EXAMPLE_QUERY)}"]
+        return lines if self.has_rows and not self.references else []
+
+    @property
+    def gaps(self) -> list[str]:
+        """A warning for each kind of files that are outside the folder."""
+        found = []
+        if self.elsewhere:
+            places = ", ".join(
+                f"{plural(rows, 'row')} at {shown(place.encode())}" for place, rows in self.elsewhere.items()
+            )
+            found.append(
+                f"Not protected: {self.title} that are in a bucket or at another provider ({places}). Add a [[files]] "
+                "table with the bucket as its path: docs/howto/protect-files.md"
+            )
+        if named := self.links_out[:_MAX_NAMED]:
+            more = ", ..." * (len(self.links_out) > len(named))
+            found.append(
+                f"Not protected: the targets of {plural(len(self.links_out), 'link')} out of {self.name} "
+                f"({', '.join(named)}{more}). If the application needs them, set follow = "
+                f"[{', '.join(map(quoted, (*self.follow, *named)))}] in its table."
+            )
+        return found
+
+    @property
+    def table(self) -> FileSet:
+        query = {"database": self.database, "references": self.references} if self.references else {}
+        exclude = {"exclude": self.preset.exclude} if self.preset and self.preset.exclude else {}
+        return FileSet.model_validate(
+            {"name": self.name, "path": str(self.path), "follow": self.follow, **exclude, **query}
+        )
+
+
+@dataclass(slots=True)
+class FileChoice:
+    """``own``: Threefold's folder and its stores. A set that contained one would store what it has just stored."""
+
+    login: Login
+    own: Sequence[Path]
+    dialogue: Dialogue
+    parts: list[Part] = field(default_factory=list)
+
+    def choose(self, applications: Sequence[Application], given: Sequence[str]) -> list[Part]:
+        """Raises BadInput for a value of ``given`` that cannot be protected."""
+        for number, application in enumerate(applications):
+            for preset in application.files:
+                name = self._unique(f"{preset.name}-{application.database}" if number else preset.name)
+                self.parts.append(Part(name, application.database, application, preset, references=preset.references))
+                self._sample(self.parts[-1])
+                self._count_elsewhere(self.parts[-1], preset)
+        for text in sorted(given, key=lambda each: not _split(each)[0]):  # those with a name first
+            self._add(text)
+        for part in self.parts:
+            if part.preset and part.path is None and (self.dialogue.interactive or not given):
+                self._propose(part, part.preset)
+        if not applications and not given:
+            self._ask_for_others()
+        for part in self.parts:
+            if part.path is not None and part.path.is_dir():
+                self._prove(part, Lookup(part.path, self.own))
+        return self.parts
+
+    def _unique(self, text: str) -> str:
+        base, taken = name_from(text, "files"), {each.name for each in self.parts}
+        return next(name for number in range(1, 1000) if (name := f"{base}-{number}".removesuffix("-1")) not in taken)
+
+    def _add(self, text: str) -> None:
+        name, rest = _split(text)
+        path = self._checked(rest)
+        part = next((each for each in self.parts if each.name == name), None) if name else self._part_for(path)
+        if part is None:
+            self.parts.append(part := Part(self._unique(name or path.name), self.login.database))
+        elif part.path is not None:
+            raise BadInput(f"--files has the name {name} twice", hint="give each path its own name")
+        part.path = path
+
+    def _part_for(self, path: Path) -> Part | None:
+        """The part whose usual place it is. Otherwise a folder holds attachments, and a single file holds keys."""
+        free = [(each, each.preset) for each in self.parts if each.path is None and each.preset]
+        usual = [part for part, preset in free if str(path) in preset.paths]
+        alike = [part for part, preset in free if preset.keys != path.is_dir()]
+        matching = [part for part in alike if Lookup(path, self.own).count_present(part.sample or [])]
+        return next(iter(usual + matching + alike), None)
+
+    def _checked(self, text: str) -> Path:
+        if "://" in text:
+            raise BadInput("--files takes no bucket", hint="add its [[files]] table later: docs/howto/protect-files.md")
+        path = Path(os.path.abspath(os.path.expanduser(text)))  # noqa: PTH100, PTH111 - a link stays a link
+        if not text or not str(path).isprintable():
+            raise BadInput(f"invalid path for --files: {text!r}", hint="name a link to it, with a printable name")
+        try:
+            (os.scandir(path) if path.is_dir() else open(path, "rb", opener=_without_waiting)).close()  # noqa: SIM115
+        except OSError as error:
+            spelling = "" if isinstance(error, PermissionError) else "check its spelling; "
+            raise BadInput(
+                f"cannot read {path}: {(error.strerror or 'unknown reason').lower()}",
+                hint=f"{spelling}run `threefold init` on the host that has the files, as a user who may read them",
+            ) from None
+        if not (path.is_dir() or path.is_file()):
+            raise BadInput(f"{path} is neither a folder nor a regular file")
+        if other := next((each for each in self.own if overlap(path.resolve(), each)), None):
+            raise BadInput(f"{path} overlaps {other}", hint="keep Threefold's folders apart from the application's")
+        return path
+
+    def _propose(self, part: Part, preset: PresetFiles) -> None:
+        part.path = next(filter(None, (self._if_plausible(part, each) for each in preset.paths)), None)
+        if not self.dialogue.interactive or (part.path is None and not part.is_missing):
+            return
+        self.dialogue.say(f"{part.title}: {preset.where}")
+        while answer := self.dialogue.ask(f"Path, or - for none [{part.path or '-'}]"):
+            try:
+                part.path = None if answer == "-" else self._checked(answer)
+            except BadInput as error:
+                self.dialogue.say(error.message)
+            else:
+                return
+
+    def _if_plausible(self, part: Part, text: str) -> Path | None:
+        try:
+            path = self._checked(text)
+        except BadInput:
+            return None
+        return None if part.sample and not Lookup(path, self.own).count_present(part.sample) else path
+
+    def _ask_for_others(self) -> None:
+        self.dialogue.say("Does the application keep attachments or keys outside the database?")
+        while answer := self.dialogue.ask("A folder or file to protect [done]"):
+            try:
+                self._add(answer)
+            except BadInput as error:
+                self.dialogue.say(error.message)
+
+    def _sample(self, part: Part) -> None:
+        if not part.references or self.login.reader is None:
+            return
+        try:
+            part.sample = asyncio.run(samples.references(self.login.reader, part.database, part.name, part.references))
+        except Refused as error:
+            part.references, part.doubtful = "", True
+            part.finding = f"the preset's query does not fit this version, so drills cannot check it ({error.message})"
+        except ThreefoldError:
+            part.sample = None  # the login may not read the table; a drill may
+
+    def _count_elsewhere(self, part: Part, preset: PresetFiles) -> None:
+        if preset.elsewhere and self.login.reader is not None:
+            with suppress(ThreefoldError):  # then `references`, which reads the same table, has its finding
+                part.elsewhere = asyncio.run(samples.rows_elsewhere(self.login.reader, part.database, preset.elsewhere))
+
+    def _prove(self, part: Part, lookup: Lookup) -> None:
+        """Compare the rows with the folder, and choose the links to follow."""
+        exclude = tuple(part.preset.exclude) if part.preset else ()
+        if part.has_rows and not part.finding:
+            found = "" if part.references else self._find_columns(part, lookup)
+            self._sample_behind(part, lookup.survey(exclude).links_out[:MAX_FOLLOWED])
+            compared = self._compare(part, lookup) if part.references else ""
+            part.finding = "; ".join(filter(None, [found, compared if part.doubtful or not found else ""]))
+        others = [each.path for each in self.parts if each.path is not None and each is not part]
+        survey = lookup.survey(exclude, part.follow, others)
+        part.links_out = sorted(map(shown, survey.links_out))
+        if survey.complete and not survey.files and not survey.unreadable.count:
+            part.doubtful = True
+            part.finding = "; ".join(
+                filter(None, [part.finding, "the folder is empty, so check its path and its volume"])
+            )
+
+    def _sample_behind(self, part: Part, links: Sequence[bytes]) -> None:
+        """Add rows whose files are behind these links, because the sample may have none of them."""
+        if part.sample and links and (dsn := self.login.reader):
+            with suppress(ThreefoldError):  # then these links have a warning
+                more = asyncio.run(samples.references(dsn, part.database, part.name, part.references, links))
+                part.sample = list(dict.fromkeys([*part.sample, *more]))
+
+    def _compare(self, part: Part, lookup: Lookup) -> str:
+        if not part.sample:
+            part.doubtful = True
+            why = (
+                "no row refers to a file in it"
+                if part.sample == []
+                else "the query was not tried with this login, or took too long"
+            )
+            return f"{why}, so nothing proves that {part.path} is the right folder"
+        folder = lookup.folder_for(part.sample)
+        found = compare(folder, part.sample)
+        present = found.references - found.faults.total()
+        part.follow, part.doubtful, part.is_refuted = (
+            folder.follow,
+            bool(found.faults),
+            not lookup.count_present(part.sample),
+        )
+        text = f"has {present} of the {plural(found.references, 'file')} in a sample of the rows"
+        faults = ", ".join(f"{number:,} {fault}" for fault, number in found.faults.most_common())
+        return f"{text} ({faults}); a drill fails on each of the others" if faults else text
+
+    def _find_columns(self, part: Part, lookup: Lookup) -> str:
+        try:
+            dsn = self.login.reader
+            columns = asyncio.run(samples.file_columns(dsn, part.database, lookup)) if dsn else []
+        except ThreefoldError:
+            columns = []
+        part.references, part.doubtful = samples.query_of(columns), not columns
+        self._sample(part)
+        if not part.references:
+            return "found no column that names its files, so drills cannot check them"
+        return f"its files are named in {', '.join(f'{table}.{column}' for table, column in columns)}"
+
+
+def _split(text: str) -> tuple[str, str]:
+    """NAME=PATH, or PATH."""
+    found = re.fullmatch(r"([a-z0-9][a-z0-9-]{0,50})=(.*)", text, re.DOTALL)
+    return (found[1], found[2]) if found else ("", text)
+
+
+def _without_waiting(path: str, flags: int) -> int:
+    return os.open(path, flags | os.O_NONBLOCK)  # opening a FIFO would wait for a writer
+
+
+def name_from(text: str, default: str) -> str:
+    """A valid name of a system or a set."""
+    return re.sub(r"[^a-z0-9]+", "-", text.lower())[:52].strip("-") or default

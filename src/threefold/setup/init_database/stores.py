@@ -1,0 +1,197 @@
+"""Reads the values of ``--store``: a bucket's URL with the keys of [[store]] as its query, or a folder."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+from urllib.parse import unquote, urlsplit
+
+from pydantic import ValidationError
+
+from threefold.assembly.settings.sections import Store
+from threefold.kernel import text_file
+from threefold.kernel.errors import BadInput
+from threefold.setup.create import STORES
+from threefold.setup.init_database.dialogue import Dialogue
+from threefold.storage.stores.address import StoreConfig, location_of, shares_objects
+
+_PROVIDERS: Final = {"s3": "aws", "gs": "google", "az": "azure"}
+_CREDENTIALS: Final = {"access_key_id": "key", "secret_access_key": "secret"}  # and the ending of their files
+_OPTIONS: Final = ("endpoint", "region", "provider", "ca_file", "allow_http", *_CREDENTIALS)
+_QUESTIONS: Final = {
+    "s3": {"access_key_id": "access key id", "secret_access_key": "secret access key"},
+    "az": {"access_key_id": "storage account", "secret_access_key": "account key"},
+    "gs": {"secret_access_key": "file with the service account's key"},
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Bucket:
+    """A store elsewhere. ``secrets``: the files to write into secrets/, by name."""
+
+    store: Store
+    secrets: dict[str, str] = field(repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Disk:
+    """A store that `threefold up` serves. ``folder``: None for the default, storage/NAME."""
+
+    name: str
+    folder: Path | None = None
+
+
+def stores_of(given: Sequence[str], home: Path, dialogue: Dialogue) -> list[Bucket | Disk]:
+    """Three stores. Raises BadInput."""
+    if len(given) > len(STORES) or (0 < len(given) < len(STORES) and not dialogue.interactive):
+        raise BadInput(
+            f"three stores are needed, not {len(given)}",
+            hint="give --store three times, or omit it for three storage servers on this machine",
+        )
+    if len(given) < len(STORES):
+        dialogue.say("A store is s3://BUCKET/PREFIX, gs://..., az://... or a folder on this machine.")
+    found: list[Bucket | Disk] = []
+    for number, name in enumerate(STORES):
+        if number >= len(given):
+            found.append(_asked(name, found, home, dialogue))
+        elif given[number].strip():
+            found.append(_store(name, given[number], found, home, dialogue))
+        else:
+            raise BadInput(f"store {name} is empty", hint="give a bucket's URL or a folder")
+    return found
+
+
+def _asked(name: str, earlier: Sequence[Bucket | Disk], home: Path, dialogue: Dialogue) -> Bucket | Disk:
+    """Asks until the answer is usable. The default always is."""
+    while True:
+        try:
+            return _store(name, dialogue.ask(f"Store {name} [{home / 'storage' / name}]"), earlier, home, dialogue)
+        except BadInput as error:
+            dialogue.say("; ".join(filter(None, (error.message, error.hint))))
+
+
+def _store(name: str, text: str, earlier: Sequence[Bucket | Disk], home: Path, dialogue: Dialogue) -> Bucket | Disk:
+    store = bucket_of(name, text.strip(), dialogue) if "://" in text else _disk(name, text, home)
+    for other in earlier:
+        _refuse_shared(other, store)
+    return store
+
+
+def _disk(name: str, text: str, home: Path) -> Disk:
+    if not text:
+        return Disk(name)
+    if text.partition(":")[0].lower() in _PROVIDERS:
+        raise BadInput(f"invalid URL of store {name}", hint="write s3://BUCKET/PREFIX, gs://... or az://...")
+    folder = Path(text).expanduser().resolve()
+    if overlap(folder, home):
+        raise BadInput(f"the folder of store {name} overlaps {home}", hint="name a folder outside of it")
+    try:
+        used = folder.exists() and any(each.name != "lost+found" for each in folder.iterdir())
+    except OSError as error:
+        raise text_file.cannot_read(folder, error, "a store needs a new or empty folder") from None
+    if used:
+        raise BadInput(f"{folder} is not empty", hint=f"store {name} needs a new or empty folder")
+    parent = next(each for each in (folder, *folder.parents) if os.path.lexists(each))
+    if not parent.is_dir() or not os.access(parent, os.W_OK | os.X_OK):
+        reason = "cannot be written" if parent.is_dir() else "is not a folder"
+        hint = "choose a folder where you may write"
+        raise BadInput(f"cannot create a store in {folder}: {parent} {reason}", hint=hint)
+    return Disk(name, folder)
+
+
+def overlap(one: Path, other: Path) -> bool:
+    """Whether one of two resolved paths is the other or contains it."""
+    return one.is_relative_to(other) or other.is_relative_to(one)
+
+
+def bucket_of(name: str, text: str, dialogue: Dialogue) -> Bucket:
+    """Read a bucket's URL and its credentials. No error quotes the URL, which can contain a secret."""
+    url, _, query = text.partition("?")
+    scheme = url.partition(":")[0]
+    keep_secret = f"set {name}_KEY and {name}_SECRET, or add secret_access_key=file:PATH or env:NAME to its query"
+    if scheme not in _PROVIDERS:
+        hint = "write s3://BUCKET/PREFIX, gs://... or az://...; for another server add ?endpoint=https://HOST"
+        raise BadInput(f"invalid URL of store {name}", hint=hint)
+    values = {key: unquote(value) for key, _, value in (each.partition("=") for each in query.split("&") if each)}
+    if values.keys() - set(_OPTIONS):
+        raise BadInput(f"the URL of store {name} has an unknown key", hint=f"valid keys: {', '.join(_OPTIONS)}")
+    if "@" in url + values.get("endpoint", "") or not _is_reference(values.get("secret_access_key", "env:")):
+        raise BadInput(f"the URL of store {name} contains a secret", hint=keep_secret)
+    if scheme == "s3" and not values.keys() & {"endpoint", "region"}:
+        values["endpoint"] = dialogue.ask(f"{name}: endpoint, such as https://HOST [AWS]")
+        values["region"] = dialogue.ask(f"{name}: region [us-east-1]")
+    secrets = _credentials(name, scheme, values, dialogue)
+    if values.get("ca_file"):
+        values["ca_file"] = str(Path(values["ca_file"]).expanduser().absolute())
+    try:
+        store = Store.model_validate({"name": name, "url": url} | {key: each for key, each in values.items() if each})
+    except ValidationError as error:
+        problem = error.errors(include_input=False)[0]
+        what = ": ".join([*map(str, problem["loc"]), problem["msg"].removeprefix("Value error, ")])
+        raise BadInput(f"invalid store {name}: {what}", hint="" if problem["loc"] else keep_secret) from None
+    location_of(_config(store))
+    provider = store.provider or urlsplit(store.endpoint or "").hostname or _PROVIDERS[scheme]
+    return Bucket(store.model_copy(update={"provider": provider}), secrets)
+
+
+def _credentials(name: str, scheme: str, values: dict[str, str], dialogue: Dialogue) -> dict[str, str]:
+    """Make the credentials in ``values`` references, and return the new files that these name."""
+    secrets = {}
+    for key, question in _QUESTIONS[scheme].items():
+        ending = _CREDENTIALS[key]
+        value = values.get(key, "")
+        if _is_reference(value):
+            values[key] = f"file:{Path(value[5:]).expanduser().absolute()}" if value.startswith("file:") else value
+            continue
+        value = value or os.environ.get(f"{name}_{ending}".upper().replace("-", "_"), "")
+        if not value and scheme == "gs":
+            file = dialogue.ask(f"{name}: {question} [this machine's identity]")
+            value = file and text_file.read_text(Path(file).expanduser())
+        elif not value and key == "access_key_id":
+            value = dialogue.ask(f"{name}: {question} [this machine's identity]")
+        elif not value and values.get("access_key_id"):
+            value = dialogue.ask(f"{name}: {question}", secret=True)
+        if value:
+            secrets[f"{name}.{ending}"], values[key] = value.strip(), f"file:secrets/{name}.{ending}"
+    return secrets
+
+
+def _is_reference(text: str) -> bool:
+    return text.startswith(("env:", "file:"))
+
+
+def _config(store: Store) -> StoreConfig:
+    return StoreConfig(name=store.name, url=store.url, endpoint=store.endpoint, region=store.region)
+
+
+def _refuse_shared(one: Bucket | Disk, other: Bucket | Disk) -> None:
+    if isinstance(one, Bucket) and isinstance(other, Bucket):
+        a, b = _config(one.store), _config(other.store)
+        # At Azure, the account is a part of the location, and it is known only by reference.
+        names, shared = (a.name, b.name), not a.url.startswith("az:") and shares_objects(a, b)
+    elif isinstance(one, Disk) and isinstance(other, Disk) and one.folder and other.folder:
+        names, shared = (one.name, other.name), overlap(one.folder, other.folder)
+    else:
+        return
+    if shared:
+        raise BadInput(
+            f"stores {' and '.join(names)} have the same location, which would hold both copies",
+            hint="give each store its own bucket or disk",
+        )
+
+
+def limits_of(stores: Sequence[Bucket | Disk], home: Path) -> str:
+    """What the stores on this machine do not survive; "" if there is none. Call it when their folders exist."""
+    disks = [each.name for each in stores if isinstance(each, Disk)]
+    if len(disks) < 2:
+        return f"{disks[0]} is on this machine: if the machine is lost, both other stores are needed." if disks else ""
+    devices = [(home / "storage" / name).stat().st_dev for name in disks]
+    disk = ", or of the disk that they share" if len(set(devices)) < len(devices) else ""
+    return (
+        f"{'All three' if len(disks) == len(STORES) else 'Two'} stores are on this machine. They survive a mistake or "
+        f"the loss of the database, but not the loss of this machine (fire, theft, an attacker){disk}. "
+        "For that, replace two of them by buckets elsewhere: docs/howto/replace-a-store.md"
+    )

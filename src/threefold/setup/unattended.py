@@ -1,0 +1,129 @@
+"""The choices of `threefold init` that matter when nobody watches: the limit on the wait, and where alerts go."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, Final
+
+from pydantic import ValidationError
+
+from threefold.assembly.settings.alerts import REFERENCE_PREFIXES, Alerts
+from threefold.assembly.settings.values import wait_limit
+from threefold.kernel.errors import BadInput
+from threefold.kernel.loopback import is_loopback
+from threefold.kernel.text_file import plain_blanks
+from threefold.setup.init_database.dialogue import Dialogue
+
+_PROPOSED: Final = "30s"
+_OPTIONS: Final = {
+    "webhook": "--alert-webhook",
+    "email": "--alert-email",
+    "smtp_server": "--smtp-server",
+    "heartbeat": "--heartbeat",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Unattended:
+    """``max_wait``: as the user wrote it; None: not chosen, which means "forever". The rest is for [alerts]."""
+
+    max_wait: str | None = None
+    webhook: str | None = None
+    email: Sequence[str] = ()
+    smtp_server: str | None = None
+    smtp_user: str | None = None
+    smtp_password: str | None = field(default=None, repr=False)
+    heartbeat: str | None = None
+
+    def system_line(self) -> str:
+        """The line for [system], if there is a choice."""
+        return "" if self.max_wait is None else f"max_wait = {json.dumps(plain_blanks(self.max_wait).strip())}\n"
+
+    def alerts_table(self) -> str:
+        """The section [alerts], if there is a receiver. It refers to the files of `secrets`."""
+        values = self._alerts() | {key: f"file:secrets/alerts.{key}" for key in self._secret_values()}
+        lines = "".join(f"{key} = {json.dumps(value, ensure_ascii=False)}\n" for key, value in values.items())
+        return f"\n[alerts]\n{lines}" if lines else ""
+
+    def secrets(self) -> dict[str, str]:
+        """By the name of their file. The URL of a webhook or a heartbeat is a secret too."""
+        return {f"alerts.{key}": value for key, value in self._secret_values().items()}
+
+    def check(self) -> None:
+        """Raises BadInput with the name of the option."""
+        try:
+            wait_limit(self.max_wait)
+            Alerts(**self._alerts() | ({"smtp_password": "env:X"} if self.smtp_password else {}))
+        except ValidationError as error:
+            problem = error.errors(include_url=False, include_input=False)[0]
+            option = _OPTIONS.get(str(problem["loc"][0]), "") if problem["loc"] else ""
+            reason = problem["msg"].removeprefix("Value error, ")
+            hint = "e-mail needs --alert-email and --smtp-server; a login also --smtp-user and SMTP_PASSWORD"
+            raise BadInput(f"invalid {option or 'alerts'}: {reason}", hint="" if option else hint) from None
+        except ValueError as error:
+            raise BadInput(f"invalid --max-wait: {error}", hint="for example: --max-wait 30s") from None
+
+    def _alerts(self) -> dict[str, Any]:
+        plain = self.smtp_server and not self.smtp_user and is_loopback(self.smtp_server)
+        values = {
+            "webhook": self.webhook,
+            "email": list(self.email),
+            "smtp_server": self.smtp_server,
+            "smtp_tls": "none" if plain else None,  # a relay on this machine rarely has a valid certificate
+            "smtp_user": self.smtp_user,
+            "heartbeat": self.heartbeat,
+        }
+        return {key: value for key, value in values.items() if value}
+
+    def _secret_values(self) -> dict[str, str]:
+        urls = {key: url for key, url in (("webhook", self.webhook), ("heartbeat", self.heartbeat)) if url}
+        found = {key: plain_blanks(url).strip() for key, url in urls.items() if not url.startswith(REFERENCE_PREFIXES)}
+        return found | ({"smtp_password": self.smtp_password} if self.smtp_password else {})
+
+
+def from_options(given: Unattended) -> Unattended:
+    """Add the mail server's password from the environment, and check all. Raises BadInput."""
+    given = replace(given, smtp_password=os.environ.get("SMTP_PASSWORD") if given.smtp_user else None)
+    given.check()
+    return given
+
+
+def completed(given: Unattended, dialogue: Dialogue, *, may_limit: bool = True) -> Unattended:
+    """Ask on a terminal for what the options have left open. ``may_limit``: false where a limit is not advisable."""
+    if not dialogue.interactive:
+        return given
+    if given.max_wait is None and may_limit:
+        dialogue.say(
+            "While the stores cannot be reached, every save in the application waits. After a limit, work goes on "
+            "unprotected and an alert is sent; a loss of this site in that time would lose that work."
+        )
+        question = f'How long may a save wait? A duration, or "forever" [{_PROPOSED}]'
+        given = _until_valid(dialogue, lambda: replace(given, max_wait=dialogue.ask(question) or _PROPOSED))
+    if not (given.webhook or given.email):
+        given = _until_valid(dialogue, lambda: _with_receiver(given, dialogue))
+    return given
+
+
+def _with_receiver(given: Unattended, dialogue: Dialogue) -> Unattended:
+    answer = dialogue.ask("Where do alerts go? An e-mail address, or a webhook's URL [nowhere]")
+    if "://" in answer or "@" not in answer:
+        return replace(given, webhook=answer or None)
+    server = dialogue.ask("The mail server, as HOST:PORT")
+    user = dialogue.ask("Its user [no login]") or None
+    password = dialogue.ask("Its password", secret=True) if user else None
+    addresses = answer.replace(",", " ").replace(";", " ").split()
+    server = f"{server}:587" if server and ":" not in server else server
+    return replace(given, email=addresses, smtp_server=server, smtp_user=user, smtp_password=password)
+
+
+def _until_valid(dialogue: Dialogue, ask: Callable[[], Unattended]) -> Unattended:
+    while True:
+        try:
+            (answer := ask()).check()
+        except BadInput as error:
+            dialogue.say(error.message.partition(": ")[2])
+        else:
+            return answer

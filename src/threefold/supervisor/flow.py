@@ -1,0 +1,150 @@
+"""The steps of `threefold up` in their order, for a PostgreSQL in the folder and for an existing one.
+
+`bring_up` is the only flow. What differs between the two kinds of primary is behind `PrimarySteps`, which
+cli/up/own_primary.py and cli/up/existing.py implement, because they also tell the user about it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
+from datetime import datetime
+from functools import partial
+from typing import Any, Protocol
+
+from threefold.assembly.bootstrap.crm_plugin import INSTALL_HINT, runs_crm
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import NotFound
+from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.words import first_line
+from threefold.supervisor.file_agents import agent_names, local_agents, local_paths, unasked_agents
+from threefold.supervisor.restarts import RestartCallbacks, report
+from threefold.supervisor.schedule import Job, Schedule
+from threefold.supervisor.stack import Stack
+from threefold.supervisor.up_lock import AS_SERVICE
+from threefold.workflows.status.setup_list import SetupItem
+
+
+class PrimarySteps(Protocol):
+    """The steps of `bring_up` that depend on the kind of primary."""
+
+    def announce_stores(self, stack: Stack) -> None:
+        """Say which storage servers start now."""
+
+    async def reach(self, stack: Stack) -> None:
+        """Make the primary usable: recover a lost one, or wait for an existing one and prepare its role."""
+
+    async def protect(self, stack: Stack) -> None:
+        """Start the DRaaS server and the files agents, and return when the DRaaS server receives the WAL."""
+
+    async def take_first_snapshot(self, stack: Stack, schedule: Schedule | None) -> None:
+        """Take a snapshot if a recovery would have none to begin with."""
+
+    async def finish(self, stack: Stack, due: dict[str, datetime]) -> list[SetupItem]:
+        """Take the last steps and print the state. Returns what the system needs before it can be left alone."""
+
+    async def watch(self, stack: Stack) -> None:
+        """Run until cancelled, or raise Unavailable when `up` has to end."""
+
+
+async def bring_up(
+    stack: Stack,
+    primary: PrimarySteps,
+    reports: RestartCallbacks,
+    *,
+    new_store: str | None,
+    offer_services: Callable[[list[SetupItem]], Coroutine[Any, Any, None]] | None = None,
+) -> None:
+    """Start all servers of a folder, and then run the regular jobs until this is cancelled.
+
+    ``new_store`` names a local store that has lost its disk.
+    """
+    primary.announce_stores(stack)
+    await stack.start_stores(but=new_store)
+    stack.restart_stores(reports)
+    await primary.reach(stack)
+    if new_store is not None:  # only now: a recovery must not read an empty store
+        await _begin_store(stack, new_store, reports)
+    settings = stack.home.settings
+    if settings.crm is not None and not runs_crm(settings):
+        reports.warn(
+            f"the settings have [crm], but the CRM is not installed, so it is not started (hint: {INSTALL_HINT})"
+        )
+    await primary.protect(stack)
+    schedule = None
+    if not (AS_SERVICE in os.environ and stack.home.owns_primary):  # the services have timers
+        schedule = Schedule(stack.home.folder / "schedule.json", settings.system.name, SystemClock(), reports)
+    await primary.take_first_snapshot(stack, schedule)
+    background = []
+    try:
+        if schedule:
+            background.append(_beside(schedule.run(partial(_run_job, stack)), "the regular jobs", reports))
+        missing = await primary.finish(stack, schedule.due if schedule else {})
+        if offer_services:
+            background.append(_beside(offer_services(missing), "the installation of the services", reports))
+        await primary.watch(stack)
+    finally:
+        await cancel_and_wait(*background)
+
+
+def _beside(work: Coroutine[Any, Any, None], name: str, reports: RestartCallbacks) -> asyncio.Task[None]:
+    """Run ``work`` as a task whose failure is a warning, because commits may be waiting for the servers."""
+
+    def warn_of_failure(task: asyncio.Task[None]) -> None:
+        if not task.cancelled() and isinstance(error := task.exception(), Exception):
+            report(reports.warn, f"an unexpected error has ended {name}: {first_line(error)}")
+
+    task = asyncio.create_task(work)
+    task.add_done_callback(warn_of_failure)
+    return task
+
+
+async def snapshots_and_timeline(stack: Stack) -> tuple[list[dict[str, Any]], int | None]:
+    """List the snapshots, and find the current timeline. `list` waits for stores that are too slow for `status`."""
+    status = await stack.run("status")
+    if status["trouble"]:
+        with suppress(NotFound):  # neither a log nor a snapshot
+            status |= await stack.run("list")
+    # A beacon can be outdated, and the log can lack its first entry on a new timeline.
+    timelines = [each["timeline"] for each in (status["leader"], status["log"]) if each]
+    return status["snapshots"], max(timelines, default=None)
+
+
+async def _run_job(stack: Stack, job: Job) -> str:
+    result = await stack.run(job.verb, *job.options)
+    return "not due" if result.get("due") is False else "done"
+
+
+async def _begin_store(stack: Stack, name: str, reports: RestartCallbacks) -> None:
+    is_empty = await stack.begin_store(name)
+    stack.restart_stores(reports)
+    reports.note(
+        f"{name} is empty: it is filled from the other stores, and then votes again (see threefold status)"
+        if is_empty
+        else f"{name} still has its objects: nothing was changed"
+    )
+
+
+async def start_agents(stack: Stack, chosen: Sequence[str], reports: RestartCallbacks) -> list[str]:
+    """Start the files agents of this host, and return their standby names. ``chosen``: the values of --agent."""
+    settings = stack.home.settings
+    here = local_agents(settings, chosen)
+    for name in agent_names(settings):
+        paths = ", ".join(map(str, local_paths(settings, name)))
+        if name in here:
+            reports.note(f"starting the files agent {name}")
+        elif not chosen and name in unasked_agents(settings):
+            reports.warn(
+                f"the files agent {name} is not started here until one of its paths exists: {paths}. "
+                f"If another host has them, run there: threefold files run --standby {name}"
+            )
+            stack.start_agent_later(name, reports)
+        else:
+            reports.warn(
+                f"the files agent {name} is not started here. On the host that has {paths or 'its bucket'}, run: "
+                f"threefold files run --standby {name}. If that is this host, start `up` with --agent {name}"
+            )
+    await stack.start_agents(here, reports)
+    return here

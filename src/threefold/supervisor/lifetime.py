@@ -1,0 +1,88 @@
+"""Runs the work of `threefold up` until a signal or a failure ends it, and then stops its servers."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
+
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import Unavailable
+from threefold.kernel.tasks import cancel_and_wait
+from threefold.setup.home import Home
+from threefold.supervisor import hand_over
+from threefold.supervisor.guard import GuardKeeper
+from threefold.supervisor.restarts import RestartCallbacks
+from threefold.supervisor.stack import Stack
+
+STOPPED_HINT: Final = "all other servers were stopped; start them again with `threefold up`"
+_POLL_S: Final = 0.5
+
+
+async def run_until_stopped(
+    home: Home,
+    stack: Stack,
+    work: Callable[[Stack], Coroutine[Any, Any, None]],
+    reports: RestartCallbacks,
+    guard: GuardKeeper | None,
+) -> None:
+    """Run ``work``, which starts the servers, until it fails or a signal arrives. Then stop them.
+
+    Raises Unavailable if PostgreSQL had ended before the signal.
+    """
+    stop = asyncio.Event()
+    _handle_signals(stop)
+    beside = [asyncio.create_task(_give_up_servers(home, stack))]
+    if guard:
+        guard.start()  # first: commits may be waiting already, and the stores may be away
+        beside.append(asyncio.create_task(guard.keep_running()))
+    stop_requested = asyncio.create_task(stop.wait())
+    servers = asyncio.create_task(work(stack))
+    try:
+        await asyncio.wait({stop_requested, servers}, return_when=asyncio.FIRST_COMPLETED)
+        if servers.done():
+            await servers
+    finally:
+        for task in (stop_requested, servers):
+            task.cancel()
+        await asyncio.gather(stop_requested, servers, return_exceptions=True)
+        await cancel_and_wait(*beside)
+        try:
+            if stack.started:
+                reports.note(f"stopping: {', '.join(stack.started)}")
+        finally:  # the note raises an error if the terminal is closed
+            await stack.stop()
+            if guard and home.owns_primary:  # its PostgreSQL has stopped too
+                guard.stop()
+    if stack.failure:
+        raise Unavailable(stack.failure, hint=STOPPED_HINT)
+
+
+async def _give_up_servers(home: Home, stack: Stack) -> None:
+    """Stop each server that `threefold service install` asks for, until cancelled."""
+    clock = SystemClock()
+    while True:
+        for name in hand_over.requested(home.folder):
+            if name in stack.children:
+                await stack.stop_process(name)
+                del stack.children[name]
+        await clock.sleep(_POLL_S)
+
+
+def _handle_signals(stop: asyncio.Event) -> None:
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, stop.set)
+    terminals = [file for file in (1, 2) if os.isatty(file)]
+
+    def stop_without_terminal() -> None:
+        """Send the output to /dev/null, because writing to a closed terminal fails, and would disturb the shutdown."""
+        devnull = os.open(os.devnull, os.O_WRONLY)
+        for file in terminals:
+            os.dup2(devnull, file)
+        stop.set()
+
+    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # nohup sets this, to run without a terminal
+        loop.add_signal_handler(signal.SIGHUP, stop_without_terminal)

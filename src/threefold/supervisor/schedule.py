@@ -1,0 +1,125 @@
+"""The regular jobs of a system, and their schedule in `threefold up`. The timers of systemd have the same times.
+
+``schedule.json`` in the folder has the time at which each job is due, so a job that was missed runs after the next
+start. Each job has its own task: a scrub of several days delays no snapshot.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import zlib
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import Final
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import ThreefoldError
+from threefold.supervisor.restarts import RestartCallbacks, report, with_hint
+
+_MAX_SLEEP_S: Final = 60.0  # the wall clock may be set, or the machine suspended
+
+
+@dataclass(frozen=True, slots=True)
+class Job:
+    """It starts within ``spread`` after ``hour``, local time, daily or on the first of the month.
+
+    ``retry``: the pause after a failure. None: until the next regular time.
+    """
+
+    verb: str
+    options: tuple[str, ...]
+    hour: int
+    spread: timedelta
+    retry: timedelta | None
+    monthly: bool = False
+
+    @property
+    def command(self) -> str:
+        return " ".join((self.verb, *self.options))
+
+    def next_after(self, moment: datetime, system: str) -> datetime:
+        """The first regular time after ``moment``. Each system has its own, which is always the same."""
+        offset = timedelta(minutes=zlib.crc32(f"{system} {self.verb}".encode()) % (self.spread // timedelta(minutes=1)))
+        day = moment.astimezone().replace(hour=self.hour, minute=0, second=0, microsecond=0, tzinfo=None)
+        days = (day + timedelta(days=number) for number in range(-2, 34))
+        times = ((each + offset).astimezone() for each in days if each.day == 1 or not self.monthly)
+        return next(each for each in times if each > moment)
+
+
+JOBS: Final = {
+    "snapshot": Job("snapshot", (), 0, timedelta(hours=4), timedelta(minutes=15)),
+    "prune": Job("prune", (), 5, timedelta(hours=2), timedelta(hours=1)),
+    "scrub": Job("store scrub", ("--rate", "20MB/s"), 8, timedelta(days=1), timedelta(days=1), monthly=True),
+    # The command decides whether a drill is due, and when a failed one is repeated.
+    "drill": Job("drill run", ("--if-due",), 1, timedelta(hours=3), None),
+}
+
+
+class Schedule:
+    """``due``: when each job runs next."""
+
+    def __init__(self, file: Path, system: str, clock: Clock, reports: RestartCallbacks) -> None:
+        self._file = file
+        self._system = system
+        self._clock = clock
+        self._reports = reports
+        regular = {name: job.next_after(clock.now(), system) for name, job in JOBS.items()}
+        saved = _read(file)
+        # A saved time after the next regular one comes from a clock that was wrong.
+        self.due = {name: min(saved.get(name, time), time) for name, time in regular.items()}
+        self._save()
+
+    async def run(self, execute: Callable[[Job], Awaitable[str]]) -> None:
+        """Run the jobs until cancelled. ``execute`` returns what to report, and raises the job's error."""
+        async with asyncio.TaskGroup() as tasks:
+            for name in JOBS:
+                tasks.create_task(self._repeat(name, execute))
+
+    def done(self, name: str) -> None:
+        """Record that the job has succeeded now."""
+        self.due[name] = JOBS[name].next_after(self._clock.now(), self._system)
+        self._save()
+
+    async def _repeat(self, name: str, execute: Callable[[Job], Awaitable[str]]) -> None:
+        job = JOBS[name]
+        while True:
+            while (left := (self.due[name] - self._clock.now()).total_seconds()) > 0:
+                await self._clock.sleep(min(left, _MAX_SLEEP_S))
+            try:
+                outcome = await execute(job)
+            except (ThreefoldError, OSError) as error:
+                self.failed(name, error)
+            else:
+                self.done(name)
+                report(self._reports.note, f"{name}: {outcome}; next run {shown(self.due[name])}")
+
+    def failed(self, name: str, error: ThreefoldError | OSError) -> None:
+        """Report the error, and set the time of the next attempt."""
+        job, now = JOBS[name], self._clock.now()
+        regular = job.next_after(now, self._system)
+        self.due[name] = min(now + job.retry, regular) if job.retry else regular
+        self._save()
+        report(self._reports.warn, f"{with_hint(error)}; next attempt {shown(self.due[name])}")
+
+    def _save(self) -> None:
+        draft = self._file.with_suffix(".new")
+        try:
+            draft.write_text(json.dumps({name: time.isoformat() for name, time in self.due.items()}, indent=2) + "\n")
+            draft.replace(self._file)
+        except OSError as error:
+            report(self._reports.warn, f"cannot write {self._file}: {error.strerror}")
+
+
+def shown(time: datetime) -> str:
+    return f"{time.astimezone():%Y-%m-%d %H:%M %Z}"
+
+
+def _read(file: Path) -> dict[str, datetime]:
+    """Empty for a missing or damaged file."""
+    with suppress(OSError, ValueError, TypeError, AttributeError):
+        return {name: datetime.fromisoformat(text).astimezone() for name, text in json.loads(file.read_text()).items()}
+    return {}

@@ -1,0 +1,106 @@
+"""Ensures that only one `threefold up` runs for a folder, and that its servers end with it.
+
+``up.lock`` is locked while `up` runs, and contains its process id. A watcher, which is a small separate process, holds
+the same lock. When `up` is killed, the watcher stops the servers, and only then releases the lock.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from threefold.kernel.errors import BadInput, Refused
+
+LOCK: Final = "up.lock"
+AS_SERVICE: Final = "THREEFOLD_UP_IS_SERVICE"  # set in the unit that runs `up`
+OWN_GUARD: Final = "THREEFOLD_UP_GUARD"  # "0": a service or a container runs the guard, so `up` starts none
+STOPPED: Final = b"stopped"  # sent to the watcher when all servers have ended
+
+
+@dataclass(frozen=True, slots=True)
+class LockHolder:
+    """The contents of the lock file."""
+
+    pid: int | None = None
+    standby: Path | None = None  # data folder of the PostgreSQL that keeps running when the standby's agent ends
+
+
+@contextmanager
+def hold_up_lock(folder: Path, standby: Path | None) -> Iterator[None]:
+    """Hold the lock. Raises Refused if another `up` runs, BadInput if the folder is not writable."""
+    try:
+        lock = os.open(folder / LOCK, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o644)
+    except OSError as error:
+        raise BadInput(
+            f"cannot write to {folder}: {(error.strerror or 'unknown reason').lower()}",
+            hint="`threefold up` keeps its data there: check the owner and the permissions of the folder",
+        ) from None
+    try:
+        if not _lock(lock):
+            pid = read_holder(folder).pid
+            raise Refused(
+                f"`threefold up` is already running for {folder}" + (f", as process {pid}" if pid else ""),
+                hint=f"to stop it: threefold down {shlex.quote(str(folder))}",
+            )
+        os.ftruncate(lock, 0)
+        os.write(lock, json.dumps({"pid": os.getpid(), "standby": str(standby) if standby else None}).encode())
+        with _watched(folder, lock):
+            yield
+        os.ftruncate(lock, 0)
+    finally:
+        os.close(lock)
+
+
+@contextmanager
+def _watched(folder: Path, lock: int) -> Iterator[None]:
+    watcher = subprocess.Popen(
+        [sys.executable, "-m", "threefold.supervisor.watcher", str(folder)],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        start_new_session=True,
+        pass_fds=(lock,),
+        cwd="/",
+    )
+    try:
+        yield
+    finally:
+        with suppress(subprocess.TimeoutExpired):
+            watcher.communicate(STOPPED, timeout=10)
+
+
+def read_holder(folder: Path) -> LockHolder:
+    """Read the lock file. The result is empty if `up` ended cleanly or never ran."""
+    with suppress(OSError, ValueError, TypeError, KeyError):
+        found = json.loads((folder / LOCK).read_text())
+        return LockHolder(int(found["pid"]), Path(found["standby"]) if found["standby"] else None)
+    return LockHolder()
+
+
+def is_free(folder: Path) -> bool:
+    """Whether neither `threefold up` nor its watcher runs."""
+    try:
+        lock = os.open(folder / LOCK, os.O_RDONLY | os.O_CLOEXEC)
+    except OSError:
+        return True
+    try:
+        return _lock(lock)
+    finally:
+        os.close(lock)
+
+
+def _lock(file: int) -> bool:
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True

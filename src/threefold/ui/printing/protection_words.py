@@ -1,0 +1,89 @@
+"""Says how well a system is protected, in words for the readers of the plan and the CRM's users. Pure.
+
+The plan's findings about the protection and the last drill are made here for each reader, and are never stored.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from enum import StrEnum
+from typing import Final
+
+from threefold.kernel.words import sentence
+
+
+class Level(StrEnum):
+    """The states of `threefold status`."""
+
+    PROTECTED = "protected"
+    DEGRADED = "degraded"
+    UNPROTECTED = "unprotected"
+    UNKNOWN = "unknown"
+
+
+@dataclass(frozen=True, slots=True)
+class Fault:
+    """A reason that `threefold status` gives, in its words. Only administrators see it."""
+
+    text: str
+    hint: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Drills:
+    """``passed_at``: when the newest passed drill began; None: none has passed. ``faults``: failed, or overdue."""
+
+    passed_at: datetime | None = None
+    faults: tuple[Fault, ...] = ()
+
+
+WORDS: Final = {
+    Level.PROTECTED: "Protected",
+    Level.DEGRADED: "Protection reduced",
+    Level.UNPROTECTED: "Not protected",
+    Level.UNKNOWN: "Protection unknown",
+}
+
+
+EXPLANATIONS: Final = {
+    Level.PROTECTED: "Every saved change is in the backup, and survives the loss of this site.",
+    Level.DEGRADED: "The backup is running, but it has a fault or a limit.",
+    Level.UNPROTECTED: "New changes may not reach the backup.",
+    Level.UNKNOWN: "The state of the backup cannot be measured now.",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class MeasuredFinding:
+    """``text``: for all readers of the plan. ``remedy``: the cause and the command, for administrators."""
+
+    text: str
+    remedy: str = ""
+
+
+def measured_findings(level: Level, faults: Sequence[Fault], drills: Drills | None) -> list[MeasuredFinding]:
+    """List what is wrong with the protection and the drills. ``faults`` has the most severe first."""
+    return [*_protection(level, faults), *_drills(drills)]
+
+
+def _protection(level: Level, faults: Sequence[Fault]) -> Iterator[MeasuredFinding]:
+    if level is not Level.PROTECTED:
+        cause = faults[0] if faults else Fault("", "threefold status")
+        yield MeasuredFinding(
+            f"{WORDS[level]}. {EXPLANATIONS[level]}", f"{sentence(cause.text)} {_hint(cause)}".strip()
+        )
+
+
+def _drills(drills: Drills | None) -> Iterator[MeasuredFinding]:
+    if drills is None:
+        yield MeasuredFinding("The result of the last drill is unknown.")
+    elif drills.faults:
+        yield from (MeasuredFinding(sentence(each.text), _hint(each)) for each in drills.faults)
+    elif drills.passed_at is None:
+        yield MeasuredFinding("No drill has passed yet.", "To prove the recovery: threefold drill run")
+
+
+def _hint(fault: Fault) -> str:
+    return fault.hint and f"Hint: {fault.hint}"

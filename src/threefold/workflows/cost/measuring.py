@@ -1,0 +1,153 @@
+"""Reads the price table, and measures the traffic and the contents of the stores for the cost report."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from dataclasses import replace
+from datetime import datetime
+from importlib.resources import files
+from pathlib import Path
+from typing import Final
+
+from threefold.assembly.bootstrap.components import Components, journal_of
+from threefold.assembly.settings.sections import Settings
+from threefold.engine.failover.switching.steps import StepKind
+from threefold.kernel.errors import Unavailable
+from threefold.kernel.text_file import read_text
+from threefold.operations.cost.measurements import (
+    DAY_S,
+    Flow,
+    Measurements,
+    StoreContents,
+    bandwidth,
+    growth,
+    last_recovery,
+    yearly,
+)
+from threefold.operations.cost.objectives import Objectives
+from threefold.operations.cost.prices import Prices, Provider, parse_prices
+from threefold.operations.cost.traffic import FILES
+from threefold.operations.cost.traffic_recorder import read_traffic
+from threefold.operations.upkeep.listing import holdings, union
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.revisions import original
+from threefold.workflows.cost.report import CostReport, report_of
+
+_SHIPPED: Final = "prices.toml"
+
+
+def prices_of(settings: Settings, path: Path | None = None) -> Prices:
+    """The table at ``path``, else the one in the settings, else the shipped one. Raises BadInput."""
+    path = path or (settings.path(settings.cost.prices) if settings.cost.prices else None)
+    if path is None:
+        return parse_prices(shipped_prices(), "the shipped price table")
+    return parse_prices(read_text(path, hint="to create one: threefold cost --write-prices FILE"), str(path))
+
+
+def shipped_prices() -> str:
+    return (files("threefold.operations.cost") / _SHIPPED).read_text()
+
+
+def providers_of(settings: Settings, prices: Prices) -> dict[str, Provider]:
+    """The provider of each store in the settings. Raises BadInput if the table lacks one."""
+    return {each.name: prices.provider_of(each.provider, each.url, each.endpoint) for each in settings.store}
+
+
+async def measure_cost(parts: Components, prices: Prices, objectives: Objectives) -> CostReport | None:
+    """None if no traffic was counted yet. Lists most objects of the stores. Raises BadInput."""
+    providers = providers_of(parts.settings, prices)
+    priced = priced_stores(tuple(parts.stores), tuple(providers))
+    notes: list[str] = []
+    measured = await _measure(parts, priced, notes)
+    if not measured.flows:
+        return None
+    notes += [
+        f"{name} has no measurements yet: estimated from the other stores"
+        for name in priced
+        if name not in measured.flows
+    ]
+    return report_of(parts.settings, measured, {name: providers[name] for name in priced}, prices, objectives, notes)
+
+
+def priced_stores(voters: tuple[str, ...], named: tuple[str, ...]) -> tuple[str, ...]:
+    """The names of the three stores that the report prices: the voting stores that the settings name, then others.
+
+    Another store is included if it replaces a voting store that the settings no longer name.
+    """
+    return (*voters, *(name for name in named if name not in voters))[:3]
+
+
+async def _measure(parts: Components, priced: tuple[str, ...], notes: list[str]) -> Measurements:
+    records, stored, database_bytes, failover_s = await asyncio.gather(
+        read_traffic(parts.stores, parts.keyring),
+        _stored(parts, notes),
+        _database_bytes(parts),
+        _last_failover_s(parts, notes),
+    )
+    now = parts.clock.now()
+    seconds, flows = yearly(records, now)
+    flows = {name: flows[name] for name in priced if name in flows}
+    first_store: Mapping[str, Flow] = next(iter(flows.values()), {})
+    recovery = last_recovery(records.values())
+    return Measurements(
+        seconds=seconds,
+        flows=flows,
+        growth=growth(replace(stored, days=seconds / DAY_S), first_store),
+        entries=first_store.get("log entries", Flow()).put,
+        database_bytes=database_bytes,
+        read_bytes_s=bandwidth(records.values()),
+        recovered_s=recovery.seconds if recovery else None,
+        switched_s=failover_s,
+    )
+
+
+async def _stored(parts: Components, notes: list[str]) -> StoreContents:
+    """The objects that a complete store holds.
+
+    A store that was unavailable may lack some. So packs and snapshots are collected from all stores, and the size of
+    other objects is the largest that a store has.
+    """
+    unreadable: dict[str, str] = {}
+    packs = {seen.key: max(seen.sizes.values()) async for seen in union(parts.stores, "packs", parts.clock, unreadable)}
+    manifests = {original(seen.key) async for seen in union(parts.stores, "snapshots", parts.clock, unreadable)}
+    largest = {
+        prefix: max(each.bytes for each in (await holdings(parts.stores, prefix, parts.clock, unreadable)).values())
+        for prefix in ("snapshots", "log", "bundles", FILES)
+    }
+    notes += [f"{name} could not be listed completely: {why}" for name, why in unreadable.items()]
+    timed_packs = [(_time_in(key), size) for key, size in packs.items()]
+    snapshot_times = [at for key in sorted(manifests) if (at := _time_in(key)) is not None]
+    return StoreContents(
+        packs=[(at, size) for at, size in timed_packs if at is not None],
+        snapshots=snapshot_times,
+        other=sum(largest.values()) - largest[FILES],
+        files=largest[FILES],
+    )
+
+
+def _time_in(key: str) -> datetime | None:
+    """The time in the name of a snapshot or pack, None if there is none. It is precise enough for an estimate."""
+    try:
+        return datetime.strptime(key.rpartition("/")[2].partition("-")[0], "%Y%m%dT%H%M%S%z")
+    except ValueError:
+        return None
+
+
+async def _database_bytes(parts: Components) -> float:
+    try:
+        catalogue = await Vault(parts.stores, parts.keyring, parts.clock).catalogue()
+    except Unavailable:
+        return 0.0
+    return float(catalogue.summaries[-1].size) if catalogue.summaries else 0.0
+
+
+async def _last_failover_s(parts: Components, notes: list[str]) -> float | None:
+    """The seconds from the request of the last unplanned switch until the new site accepted writes, or None."""
+    try:
+        switches = await journal_of(parts).read()
+    except Unavailable as error:
+        notes.append(f"the journal of switches cannot be read now: {error.message}")
+        return None
+    serving_steps = [each.step(StepKind.SERVING) for each in switches.all if not each.planned]
+    return next((step.seconds for step in reversed(serving_steps) if step is not None), None)

@@ -1,0 +1,130 @@
+"""Reads the state that an operator's switch is checked against, for `threefold failover` and the console."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from dataclasses import replace
+from datetime import datetime
+from typing import Any, Final
+
+from threefold.assembly.bootstrap.components import Components, conninfo_of, site_of
+from threefold.assembly.settings.sections import Settings
+from threefold.engine.check.nodes import managed_nodes
+from threefold.engine.failover.agent_beacon import wait_for_agent
+from threefold.engine.failover.switching.copy_id import is_promoted_copy
+from threefold.engine.failover.switching.expected_time import Expected, expected_time
+from threefold.engine.failover.switching.journal import SwitchJournal
+from threefold.engine.failover.switching.steps import Active
+from threefold.engine.failover.switching.switch_request import SwitchRequest, check_site, describe
+from threefold.engine.health.beacon import PERIOD_S, SILENCE_S, LeaderStatus, read_leader
+from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
+from threefold.kernel.words import duration
+from threefold.operations.drill.reports.schedule import day_of
+from threefold.operations.drill.reports.stored import StoredReports
+from threefold.postgres.hosts import has_several
+from threefold.storage.quorum.declarations import Declared, list_declarations
+from threefold.storage.quorum.period_keys import PERIODS
+from threefold.storage.quorum.upgrade_notice import read_notice
+from threefold.workflows.idle_leader import awake_leader
+
+_DRILL_TIMEOUT_S: Final = 3.0
+
+
+async def read_request(
+    parts: Components,
+    journal: SwitchJournal,
+    *,
+    to: str | None = None,
+    planned: bool = False,
+    here: bool = False,
+    without_files: bool = False,
+) -> SwitchRequest:
+    """Raises BadInput for an unknown site, Refused during an upgrade, Unavailable."""
+    active = await journal.active()
+    site = site_of(parts.settings, to or _default_target(parts.settings, active, here=here))
+    stores, keyring, clock = parts.stores, parts.keyring, parts.clock
+    target, source, (leader, silent), declared = await asyncio.gather(
+        wait_for_agent(stores, site.name, keyring, clock),
+        wait_for_agent(stores, active.site, keyring, clock) if planned else _no_agent(),
+        _read_leader(parts),
+        list_declarations(stores, keyring),
+    )
+    has_copy = bool(active.switch and site.data_dir and is_promoted_copy(site.data_dir, active.switch))
+    request = SwitchRequest(
+        site.name, active, planned, target, source, leader, here, without_files, leader_silent=silent, has_copy=has_copy
+    )
+    if request.running is None and (notice := await read_notice(stores, keyring)).in_progress:
+        raise Refused(
+            f"cannot switch while {notice.sentence}",
+            hint="run `threefold upgrade finish` first; with --force if the primary is lost",
+        )
+    return request if request.running else await _with_guard(request, await declared.completed())
+
+
+async def _with_guard(request: SwitchRequest, declared: Declared) -> SwitchRequest:
+    if not declared.complete:
+        raise Unavailable("too few stores answer to know whether commits would be lost", hint="threefold store status")
+    leader = request.leader
+    found = await declared.sentences(leader.system_identifier, leader.timeline) if leader else {}
+    periods = tuple(text for key, text in found.items() if key.startswith(PERIODS))
+    return replace(request, periods=periods, limited=declared.limited)
+
+
+async def dry_run(
+    parts: Components, journal: SwitchJournal, request: SwitchRequest, *, forced: bool, accepts_loss: bool = False
+) -> dict[str, Any]:
+    """The facts of `threefold failover --dry-run`. Raises Refused if the target is active already."""
+    check_site(request)
+    drill = None if request.warm else await _drill_time(parts)
+    expected = expected_time((await journal.read()).all, warm=request.warm, planned=request.planned, drill=drill)
+    return describe(request, parts.clock.now(), forced=forced, expected=expected, accepts_loss=accepts_loss)
+
+
+async def cluster_warning(settings: Settings, request: SwitchRequest) -> str:
+    """Empty unless the active site is a cluster whose manager still runs."""
+    dsn = request.active.dsn or next((each.dsn for each in settings.sites() if each.name == request.active.site), "")
+    if request.running or not dsn or not has_several(dsn):
+        return ""
+    if not (alive := await managed_nodes(conninfo_of(settings, dsn))):
+        return ""
+    manager = next(iter(alive.values()))
+    return (
+        f"the {manager} still answers at {', '.join(alive)}, and has its own fail-over. "
+        f"After a switch it cannot confirm commits: stop {manager.tool} on every node"
+    )
+
+
+def _default_target(settings: Settings, active: Active, *, here: bool) -> str:
+    """That of a switch under way, or of one that was interrupted on this machine; else the site that is not active."""
+    switch = active.switch
+    if switch is not None and not switch.concluded:
+        folders = [site.data_dir for site in settings.sites() if site.name == switch.target and site.data_dir]
+        if switch.under_way or (here and any((folder / "PG_VERSION").exists() for folder in folders)):
+            return switch.target
+    return next(site.name for site in reversed(settings.sites()) if site.name != active.site)
+
+
+async def _no_agent() -> None:
+    return None
+
+
+async def _read_leader(parts: Components) -> tuple[LeaderStatus | None, bool]:
+    """The leader's beacon, and whether it is silent. An old one is read twice, because the clocks may differ."""
+    first = await awake_leader(parts)
+    if first is None or (parts.clock.now() - datetime.fromisoformat(first.at)).total_seconds() < SILENCE_S:
+        return first, False
+    await parts.clock.sleep(1.25 * PERIOD_S)
+    second = await read_leader(parts.stores, parts.keyring) or first
+    return second, (second.epoch, second.beat) == (first.epoch, first.beat)
+
+
+async def _drill_time(parts: Components) -> Expected | None:
+    with suppress(ThreefoldError, TimeoutError):
+        async with asyncio.timeout(_DRILL_TIMEOUT_S):
+            passed = (await StoredReports(parts.stores, parts.keyring, parts.clock).history()).passed
+        if passed is not None and passed.recovery_seconds:
+            took = f"recovered in {duration(passed.recovery_seconds)} on {passed.machine}"
+            return Expected(passed.recovery_seconds, f"Drill {passed.number} of {day_of(passed.began)} {took}.")
+        return None
+    return Expected(None, "The reports of the drills cannot be read.")

@@ -1,0 +1,81 @@
+"""Puts `threefold plan` together from the stores, the status, the switch of calls and the CRM's database."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+
+from threefold.assembly.bootstrap.calls import call_switch_of
+from threefold.assembly.bootstrap.components import Components, journal_of
+from threefold.assembly.bootstrap.crm_plugin import installed_crm
+from threefold.kernel.report import Report
+from threefold.operations.offsite_plan.crm_source import CrmSource
+from threefold.operations.offsite_plan.link import StoredLink
+from threefold.operations.offsite_plan.measuring import Measuring
+from threefold.operations.offsite_plan.overview import Measured
+from threefold.operations.offsite_plan.service import PlanService
+from threefold.operations.offsite_plan.site import PlanSite, SiteDeps
+from threefold.operations.offsite_plan.site_watch import SiteWatch
+from threefold.operations.offsite_plan.stored_plan import StoredPlan
+from threefold.operations.status.system_status import ProtectionStatus
+from threefold.ui.printing.protection_words import Drills, Fault, Level, measured_findings
+from threefold.workflows.status.collector import read_protection
+
+_Status = Callable[[], Awaitable[ProtectionStatus]]
+
+
+def site_of(parts: Components, report: Report, crm: CrmSource | None = None, status: _Status | None = None) -> PlanSite:
+    """Without ``crm``, the plan comes only from the stores. ``status``: replaces the site's own measurement."""
+    name, has_crm, calls = parts.settings.system.name, parts.settings.crm is not None, call_switch_of(parts)
+    measure = partial(_measure, status or partial(read_protection, parts))
+    findings = Measuring(measure, _texts(Level.UNKNOWN, None), parts.clock, report)
+    return PlanSite(SiteDeps(name, parts.stores, parts.keyring, parts.clock, report, findings, has_crm, crm, calls))
+
+
+async def _measure(read: _Status) -> Measured:
+    """Measure the findings about the protection and the last drill, in the words that the CRM's page also uses."""
+    status = await read()
+    found = status.drills
+    drills = Drills(found.history.passed_at, tuple(Fault(each.text) for each in found.faults)) if found else None
+    return Measured(_texts(Level(status.assessment.protection), drills), status.at)
+
+
+def _texts(level: Level, drills: Drills | None) -> tuple[str, ...]:
+    return tuple(each.text for each in measured_findings(level, (), drills))
+
+
+@asynccontextmanager
+async def open_crm(parts: Components) -> AsyncIterator[CrmSource | None]:
+    """Open the CRM's database, which need not answer. Yields None without [crm], or if the CRM is not installed.
+
+    Raises BadInput if its password cannot be read.
+    """
+    settings, section, crm = parts.settings, parts.settings.crm, installed_crm()
+    if section is None or crm is None:
+        yield None
+        return
+    password = settings.secret(section.password) if section.password else None
+    async with crm.open_plan_source(parts, section.dsn, password) as source:
+        yield source
+
+
+@asynccontextmanager
+async def open_service(parts: Components, report: Report) -> AsyncIterator[PlanService]:
+    """The caller runs it."""
+    settings = parts.settings
+    primary, recovery = settings.sites()
+    async with open_crm(parts) as crm:
+        if settings.crm and crm is None:
+            report("the CRM is not installed, so the plan in the stores is not updated", level="warning")
+        site = site_of(parts, report, crm)
+        watch = SiteWatch(site, journal_of(parts), (primary.name, recovery.name), settings.failover.without_quorum)
+        yield PlanService(site, watch)
+
+
+async def link_of(parts: Components, *, replace: bool = False) -> str:
+    """The link to the pages, with its secret: never log it. Raises Unavailable."""
+    documents = StoredPlan(parts.stores, parts.keyring, parts.clock).documents
+    link = StoredLink(documents)
+    secret = await link.replace() if replace else await link.ensure(await documents.names(at_least=1))
+    return f"{parts.settings.plan.url()}/{secret}"

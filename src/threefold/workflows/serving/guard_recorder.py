@@ -1,0 +1,213 @@
+"""The guard's recorder: reads in the stores whether the guard may act, declares its periods, and sends its alerts.
+
+It runs as a child process of the guard, and only while the protection is faulty or a period has no end in the stores.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable
+from contextlib import aclosing, suppress
+from dataclasses import replace
+from typing import Final
+
+from threefold.assembly.bootstrap.alerts import channels_of
+from threefold.assembly.bootstrap.components import Components, active_site_reader, open_parts, primary_of
+from threefold.assembly.bootstrap.guard import guard_files
+from threefold.assembly.settings.sections import Settings
+from threefold.engine.guard.folder import Period
+from threefold.engine.guard.primary import Session
+from threefold.engine.guard.process_lock import is_running
+from threefold.engine.guard.records import GuardRecords, is_stored, standing_of
+from threefold.engine.guard.standing import Standing
+from threefold.engine.guard.watch import Order
+from threefold.engine.health.beacon import find_leader
+from threefold.engine.health.forecast import room_text
+from threefold.engine.health.forecast_facts import read_primary_outlook
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.report import log_event
+from threefold.kernel.tasks import cancel_and_wait
+from threefold.operations.monitoring import guard_faults
+from threefold.operations.monitoring.notifier import Notifier
+from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.storage.quorum.declarations import Declared
+from threefold.storage.quorum.period_keys import place_of
+from threefold.workflows.status.health import setup_of
+
+_READ_TIMEOUT_S: Final = 3.0
+_INTERVALS_S: Final = (1.0, 10.0)
+_EAGER_S: Final = 300.0  # after a change, the stores are read at the short interval for this long
+_REOPEN_AFTER_S: Final = 60.0  # of failures: the members or the keys may have changed
+_SUCCESSOR_WAIT_S: Final = 2.0
+_LAST_ALERT_S: Final = 8.0
+_SESSION: Final = "threefold recorder"
+
+
+class GuardRecorder:
+    """``tell`` receives what the stores have said (None: they did not answer), and the keys of ended periods."""
+
+    def __init__(self, settings: Settings, clock: Clock, tell: Callable[[Standing | None, set[str]], None]) -> None:
+        self._settings = settings
+        self._clock = clock
+        self._tell = tell
+        self._order = Order()
+        self._ordered = asyncio.Event()
+        self._has_confirmed = False  # otherwise the periods are those of an earlier guard, and may have ended
+        self._changed_at = clock.monotonic()
+        self._standing = guard_files(settings).standing() or Standing()
+        self._ended: set[str] = set()
+        self._failure = ""
+        self._alerting = asyncio.Lock()
+        sender = f"threefold guard on {socket.gethostname()}"
+        self._notifier = Notifier(settings.system.name, sender, clock, log_event)
+        self._notifier.channels = channels_of(settings) if settings.alerts.faults else {}
+
+    def set_order(self, order: Order) -> None:
+        self._order, self._changed_at = order, self._clock.monotonic()
+        self._has_confirmed = self._has_confirmed or order.confirms
+        self._ordered.set()
+
+    async def run(self, stop: asyncio.Event) -> None:
+        """Work until ``stop`` is set. If the guard has ended during a period, say that commits wait again."""
+        tasks = [asyncio.create_task(each) for each in (self._keep_records(), self._alerts(), self._notifier.run())]
+        try:
+            await stop.wait()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_LAST_ALERT_S):
+                    await self._last_alert()
+        finally:
+            await cancel_and_wait(*tasks)
+
+    async def _keep_records(self) -> None:
+        while True:
+            try:
+                async with open_parts(self._settings) as parts:
+                    self._notifier.access = StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock)
+                    await self._rounds(parts)
+            except ThreefoldError as error:
+                self._failed(error)
+                await self._clock.sleep(_INTERVALS_S[0])
+            finally:
+                self._notifier.access = None
+
+    async def _rounds(self, parts: Components) -> None:
+        """Returns when the stores have failed for so long that they should be opened again."""
+        records = GuardRecords(parts.stores, parts.keyring, parts.clock, socket.gethostname())
+        worked_at = self._clock.monotonic()
+        while self._clock.monotonic() - worked_at < _REOPEN_AFTER_S:
+            try:
+                await self._round(parts, records)
+                worked_at, self._failure = self._clock.monotonic(), ""
+            except Unavailable as error:
+                self._failed(error)
+            await self._clock.sleep(_INTERVALS_S[self._clock.monotonic() - self._changed_at > _EAGER_S])
+
+    async def _round(self, parts: Components, records: GuardRecords) -> None:
+        declaring = asyncio.create_task(self._declare(records))
+        try:
+            news, has_snapshot = await read_standing(parts)
+            self._learn(replace(news, allowed=self._standing.allowed, obstacle=self._standing.obstacle))  # the fence
+        except Unavailable as error:
+            self._failed(error)
+            raise
+        finally:
+            declared = await declaring
+        if self._settings.system.max_wait is not None:
+            obstacle = await records.allow_limit(declared, parts.registry.gate)
+            news = replace(news, allowed=not obstacle, obstacle=obstacle)
+        self._learn(news)
+        self._tell(self._standing, self._ended)
+        periods = [each for each in self._order.periods if each.key not in self._ended]
+        ended = {each.key for each in periods if is_stored(declared, each.key) and self._is_superseded(each.key)}
+        if periods and has_snapshot and not ended:
+            ended = await self._settle(records, periods, declared)
+        if ended:
+            await self._announce(self._ended | ended)
+            self._ended |= ended
+            self._tell(self._standing, self._ended)
+
+    async def _declare(self, records: GuardRecords) -> Declared:
+        """One store that has a period is enough for a warning, so this does not wait for a quorum."""
+        declared = await records.listed()
+        await asyncio.gather(*(records.declare(each, declared) for each in self._order.periods))
+        return declared
+
+    async def _settle(self, records: GuardRecords, periods: list[Period], declared: Declared) -> set[str]:
+        primary = primary_of(self._settings, self._standing.dsn)
+        with suppress(ThreefoldError):  # the guard logs that the primary does not answer
+            async with aclosing(await Session.open(primary.dsn, primary.slot, _SESSION)) as session:
+                return await records.settle(periods, declared, session.read)
+        return set()
+
+    def _is_superseded(self, key: str) -> bool:
+        """Whether the log has left the period's timeline. Its declaration then stays without an end."""
+        place, log = place_of(key), self._standing
+        return place is None or log.system not in {0, place.system} or log.timeline > place.timeline
+
+    def _learn(self, news: Standing) -> None:
+        self._standing = self._standing.updated(news)
+        with suppress(OSError):  # the guard logs it
+            guard_files(self._settings).learn(self._standing)
+
+    def _failed(self, error: ThreefoldError) -> None:
+        if error.message != self._failure:
+            log_event("the guard cannot read the stores", level="warning", reason=error.message)
+        self._failure = error.message
+        self._tell(None, self._ended)
+
+    async def _alerts(self) -> None:
+        while True:
+            await self._announce(self._ended)
+            self._notifier.observe({})  # retries what a receiver has not accepted
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_INTERVALS_S[0]):
+                    await self._ordered.wait()
+            self._ordered.clear()
+
+    async def _announce(self, ended: set[str]) -> None:
+        async with self._alerting:
+            order, notifier = self._order, self._notifier
+            unended = [each for each in order.periods if each.key not in ended]
+            if unended and self._has_confirmed and guard_faults.GOES_ON not in notifier.log.open_faults():
+                cause = unended[-1].cause + (f" ({self._failure})" if self._failure else "")
+                await notifier.announce(guard_faults.going_on(cause, await self._room()))
+            elif order.periods and not unended:
+                left = any(map(self._is_superseded, (each.key for each in order.periods)))
+                await notifier.announce(guard_faults.period_ended(caught_up=not left))
+            if order.refusal:
+                await notifier.announce(guard_faults.unlimited(order.refusal, self._way_out))
+            elif order.confirms:
+                await notifier.announce(guard_faults.LIMITED_AGAIN)
+
+    async def _last_alert(self) -> None:
+        await self._announce(self._ended)
+        if self._order.confirms:
+            await self._clock.sleep(_SUCCESSOR_WAIT_S)
+            if not is_running(guard_files(self._settings)):
+                self._order = replace(self._order, confirms=False)
+                await self._notifier.announce(guard_faults.unlimited("the guard has ended", self._way_out))
+
+    @property
+    def _way_out(self) -> str:
+        return setup_of(self._settings).way_out
+
+    async def _room(self) -> str:
+        with suppress(ThreefoldError):
+            primary = primary_of(self._settings, self._standing.dsn)
+            return room_text(await read_primary_outlook(primary.dsn, _READ_TIMEOUT_S), primary.slot)
+        return ""
+
+
+async def read_standing(parts: Components) -> tuple[Standing, bool]:
+    """What the stores say, and whether the newest part of the log has its snapshot. Raises Unavailable."""
+    try:
+        async with asyncio.timeout(_READ_TIMEOUT_S):
+            active = await active_site_reader(parts)()
+            leader, certain = await find_leader(parts.stores, parts.keyring)
+    except TimeoutError:
+        certain = False
+    if not certain:
+        raise Unavailable("too few stores answer")
+    return standing_of(active, leader), leader is not None and not leader.snapshot_pending

@@ -1,0 +1,97 @@
+"""Sends a last alert when the DRaaS server or a files agent ends while commits depend on it."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable
+from contextlib import closing, suppress
+from typing import Final, Self
+
+from threefold.assembly.bootstrap.alerts import channels_of
+from threefold.assembly.bootstrap.components import open_parts, primary_of
+from threefold.assembly.settings.sections import Settings
+from threefold.engine.health.active_site import APPLICATION_NAME, ActiveSite, PrimaryAddress, ReadActiveSite
+from threefold.engine.health.commit_rules import our_standbys
+from threefold.engine.health.commit_wait import PrimaryState
+from threefold.engine.protect.primary_watch import PrimaryLink
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.report import log_event
+from threefold.operations.monitoring import faults
+from threefold.operations.monitoring.notifier import Notifier
+from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.workflows.status.health import setup_of
+
+_MIN_RUN_S: Final = 30.0  # a process that fails at each start must not send a message each time
+_TIMEOUT_S: Final = 10.0
+_STORES_S: Final = 4.0
+_POLL_S: Final = 0.1
+_OWN_SENDER_POLLS: Final = 3  # until the WAL sender of this process has ended
+_ABSENT_POLLS: Final = 5  # a waiting successor connects anew when it takes over
+_SUCCESSOR_POLLS: Final = 50
+
+
+class LastAlert:
+    """Use it around the work of the process with this standby name. ``was_stopped``: whether a signal has ended it."""
+
+    def __init__(
+        self, settings: Settings, standby: str, was_stopped: Callable[[], bool], dsn: str | None = None
+    ) -> None:
+        self._settings = settings
+        self._standby = standby
+        self._was_stopped = was_stopped
+        self._dsn = dsn
+        self._clock = SystemClock()
+        self._began = self._clock.monotonic()
+
+    def following(self, read: ReadActiveSite) -> ReadActiveSite:
+        """Wrap the reader of the active site, so that the alert is about that site's primary."""
+
+        async def remembering() -> ActiveSite:
+            active = await read()
+            self._dsn = active.primary.dsn if active.primary else self._dsn
+            return active
+
+        return remembering
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        channels = channels_of(self._settings) if self._settings.alerts.faults else {}
+        if channels and (self._was_stopped() or self._clock.monotonic() - self._began > _MIN_RUN_S):
+            verb = "protect" if self._standby == APPLICATION_NAME else "files"
+            notifier = Notifier(
+                self._settings.system.name, f"threefold {verb} on {socket.gethostname()}", self._clock, log_event
+            )
+            notifier.channels = channels
+            with suppress(ThreefoldError, TimeoutError):
+                async with asyncio.timeout(_TIMEOUT_S):
+                    await self._send(notifier)
+
+    async def _send(self, notifier: Notifier) -> None:
+        state = await self._without_successor(primary_of(self._settings, self._dsn))
+        if state is None:
+            return
+        await notifier.announce(faults.of_ended_standby(self._standby, state, setup_of(self._settings)))
+        async with asyncio.timeout(_STORES_S), open_parts(self._settings, two_suffice=True) as parts:
+            notifier.access = StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock)
+            await notifier.store_news()  # so that the next leader reports the end
+
+    async def _without_successor(self, primary: PrimaryAddress) -> PrimaryState | None:
+        """The primary's answer if its commits now wait for this name; else None. Raises ThreefoldError."""
+        with closing(PrimaryLink(primary, self._clock, "last alert of threefold")) as link:
+            absent = 0
+            for attempt in range(_SUCCESSOR_POLLS):
+                state = (await link.ask()).state
+                named = [each for each in state.senders if each.name == self._standby]
+                if state.in_recovery or state.stand_in or self._standby not in our_standbys(state.standby_names):
+                    return None
+                absent = 0 if named else absent + 1
+                if absent >= _ABSENT_POLLS:
+                    break
+                if attempt >= _OWN_SENDER_POLLS and any(each.counts for each in named):
+                    return None
+                await self._clock.sleep(_POLL_S)
+            return state

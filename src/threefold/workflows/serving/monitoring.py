@@ -1,0 +1,154 @@
+"""Connects the systems of a process to its metrics endpoint and to the channels of [alerts]."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
+
+from threefold.assembly.bootstrap.alerts import channels_of, check_secrets, heartbeat_url, receivers_of
+from threefold.assembly.bootstrap.components import Components, primary_of, warm_site
+from threefold.assembly.bootstrap.files_rows import coverage_of
+from threefold.assembly.bootstrap.reports import schedule_of
+from threefold.assembly.settings.sections import Settings
+from threefold.engine.health.leader_feed import LeaderFeed
+from threefold.engine.protect.background import background_tasks
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.report import log_event
+from threefold.operations.monitoring.condition import WorkFailure
+from threefold.operations.monitoring.endpoint import Endpoint, serve_metrics
+from threefold.operations.monitoring.files_faults import FilesFaults
+from threefold.operations.monitoring.heartbeat import Heartbeat
+from threefold.operations.monitoring.left_out_watch import LeftOutWatch
+from threefold.operations.monitoring.notifier import Notifier
+from threefold.operations.monitoring.site_faults import SiteFaults
+from threefold.operations.monitoring.source_fault import SourceFault
+from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.operations.monitoring.system_monitor import MonitorLimits, SystemMonitor
+from threefold.workflows.status.file_sets import wanted_sets
+from threefold.workflows.status.health import forecast_of, setup_of
+
+
+class Monitors:
+    """The monitors of one process's systems."""
+
+    def __init__(self, process: str, endpoint: Endpoint) -> None:
+        self.endpoint = endpoint
+        self._process = process
+        self._systems: dict[str, SystemMonitor] = {}
+        self._settings: dict[str, Settings] = {}
+        self._open_stores: dict[str, AsyncExitStack] = {}
+
+    @asynccontextmanager
+    async def system(self, name: str) -> AsyncIterator[Callable[[Exception], None]]:
+        """Report this system until the block ends, whether or not its work runs. Yields a callback for its errors."""
+        clock = SystemClock()
+        notifier = Notifier(name, f"threefold {self._process} on {socket.gethostname()}", clock, log_event)
+        monitor = self._systems[name] = SystemMonitor(notifier, clock, log_event)
+        not_ready = monitor.not_protecting if self._process == "protect" else monitor.not_observing
+        try:
+            with self.endpoint.publishing(monitor.samples, not_ready, system=name):
+                async with background_tasks(
+                    {"the monitoring": monitor.run, "the alerts": notifier.run}, clock, log_event
+                ):
+                    yield lambda error: monitor.work_failed(_failure(self._process, error))
+        finally:
+            del self._systems[name]
+            self._settings.pop(name, None)
+            await self._replace_stores(name, None)
+
+    @asynccontextmanager
+    async def observing(
+        self, settings: Settings, opening: AbstractAsyncContextManager[Components]
+    ) -> AsyncIterator[tuple[Components, LeaderFeed]]:
+        """Enter ``opening``, and monitor through its stores. The settings also apply if that fails.
+
+        The stores stay open after the block, until the next ones are open or the system ends. Between two runs of its
+        work, the monitor needs them to read the leader's status, and the notifier to avoid duplicate messages.
+        """
+        name = settings.system.name
+        monitor = self._systems[name]
+        if self._settings.get(name, settings).store != settings.store:
+            await self._replace_stores(name, None)
+            monitor.forget_observations()
+        self._settings[name] = settings
+        _configure(monitor, settings)
+        async with AsyncExitStack() as stack:
+            parts = await stack.enter_async_context(opening)
+            access = StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock)
+            await stack.enter_async_context(
+                monitor.using(access, lambda site: primary_of(settings, _dsn(settings, site)))
+            )
+            await self._replace_stores(name, stack.pop_all())
+        yield parts, monitor.feed
+
+    async def _replace_stores(self, name: str, new: AsyncExitStack | None) -> None:
+        previous = self._open_stores.pop(name, None)
+        if new is not None:
+            self._open_stores[name] = new
+        if previous is not None:
+            await previous.aclose()
+
+
+@asynccontextmanager
+async def monitoring(process: str, system: str | None, listen: str | None) -> AsyncIterator[Monitors]:
+    """Serve the metrics of a process. Without ``system``, the caller adds systems with `Monitors.system`."""
+    async with serve_metrics(process, system or "all", listen, log_event) as endpoint:
+        monitors = Monitors(process, endpoint)
+        async with monitors.system(system) if system else nullcontext():
+            yield monitors
+
+
+def _failure(process: str, error: Exception) -> WorkFailure:
+    """Only the text of a ThreefoldError is known to contain no secret."""
+    protects = process == "protect"
+    subject = "the DRaaS server" if protects else f"the {process}"
+    if isinstance(error, ThreefoldError):
+        return WorkFailure(f"{subject} failed: {error.message}", error.hint or "threefold check", protects)
+    return WorkFailure(f"{subject} failed: {type(error).__name__}", "see `system failed` in its log", protects)
+
+
+def _dsn(settings: Settings, site: str) -> str | None:
+    return next((each.dsn for each in settings.sites() if each.name == site), None)
+
+
+def _source_fault(settings: Settings) -> SourceFault | None:
+    if settings.source is None:
+        return None
+    from threefold.assembly.bootstrap.source import copy_condition  # noqa: PLC0415 - only with [source]
+
+    interval_s = 3 * settings.source.interval.total_seconds()
+    return SourceFault(lambda site: copy_condition(settings, _dsn(settings, site), timeout_s=15), interval_s)
+
+
+def _site_faults(settings: Settings) -> SiteFaults:
+    names = [site.name for site in settings.sites()]
+    interval_s, warm = settings.alerts.refresh.total_seconds(), warm_site(settings)
+    agents = bool(warm or receivers_of(settings))
+    return SiteFaults(
+        names, lambda site: primary_of(settings, _dsn(settings, site)).dsn, warm, interval_s, agents=agents
+    )
+
+
+def _configure(monitor: SystemMonitor, settings: Settings) -> None:
+    alerts = settings.alerts
+    max_ages = {
+        "snapshot": alerts.max_snapshot_age,
+        "scrub": alerts.max_scrub_age,
+        "upgrade": alerts.max_upgrade_age,
+    }
+    max_ages_s = {task: age.total_seconds() for task, age in max_ages.items()}
+    delay_s, refresh_s = alerts.delay.total_seconds(), alerts.refresh.total_seconds()
+    monitor.limits = MonitorLimits(delay_s, refresh_s, max_ages_s, schedule_of(settings))
+    monitor.notifier.channels = channels_of(settings) if alerts.faults else {}
+    monitor.source, monitor.sites, monitor.setup = _source_fault(settings), _site_faults(settings), setup_of(settings)
+    monitor.heartbeat = Heartbeat(lambda: heartbeat_url(settings), delay_s) if alerts.heartbeat else None
+    monitor.read_forecast = lambda site: forecast_of(settings, _dsn(settings, site), SystemClock(), timeout_s=5)
+    monitor.files = FilesFaults(wanted_sets(settings), SystemClock(), refresh_s, alerts.max_files_lag.total_seconds())
+    monitor.left_out = LeftOutWatch(coverage_of(settings.files, settings.system.accept), SystemClock(), refresh_s)
+    try:
+        if alerts.faults:
+            check_secrets(settings)
+    except ThreefoldError as error:
+        log_event("cannot send alerts", level="error", reason=error.message, hint=error.hint)

@@ -1,0 +1,498 @@
+"""Collects the status of a system (operations/status/) from the stores and the primary, concurrently and in time."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
+from contextlib import asynccontextmanager, closing
+from dataclasses import replace
+from datetime import datetime
+from functools import partial
+from operator import methodcaller
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from threefold.assembly.bootstrap.components import (
+    Components,
+    named_stores,
+    open_stores,
+    primary_of,
+    warm_site,
+)
+from threefold.assembly.bootstrap.files_rows import coverage_of
+from threefold.assembly.bootstrap.keys import load_keyring
+from threefold.assembly.bootstrap.reports import schedule_of
+from threefold.assembly.settings.sections import Settings
+from threefold.assembly.settings.system_files import load_system
+from threefold.engine.failover.switching.steps import Switches
+from threefold.engine.health.active_site import PrimaryAddress
+from threefold.engine.health.applications import lacking_files
+from threefold.engine.health.beacon import LEADER, LeaderStatus, decode_each
+from threefold.engine.health.files_beacon import find_agent
+from threefold.engine.health.files_condition import BeaconSeen, SetCondition, assess_files
+from threefold.engine.health.forecast import Forecast, for_observer
+from threefold.engine.health.judgement import Core, Surroundings, judge
+from threefold.engine.health.loss import Loss
+from threefold.engine.health.protection import GRAVEST, Assessment, Commits, Protection, Reason
+from threefold.engine.health.stored_losses import StoredLosses
+from threefold.engine.protect.primary_watch import PrimaryAnswer, PrimaryLink
+from threefold.engine.snapshot.damaged_pages import read_damage
+from threefold.engine.undo.alerts.beacon import read_state
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
+from threefold.kernel.run_queue import run_queue_wait_s
+from threefold.kernel.wrapped_keys import Opener
+from threefold.operations.cost.traffic_recorder import TrafficRecorder
+from threefold.operations.monitoring.faults import Finding, damage_reasons, reasons_of
+from threefold.operations.monitoring.site_faults import ask_archiver, of_standbys
+from threefold.operations.monitoring.stored_facts import StoreAccess, read_drills
+from threefold.operations.monitoring.writable_servers import ask_hosts
+from threefold.operations.recovery_time.outlook import StoredFiles, stored_files
+from threefold.operations.status.drills import DrillStatus, drill_status
+from threefold.operations.status.prompt_answers import GRACE_S, prompt_answers
+from threefold.operations.status.recent import RecentAnswers
+from threefold.operations.status.recovery_outlook import outlook_by_log
+from threefold.operations.status.recovery_points import RecoveryPoints, read_recovery_points
+from threefold.operations.status.seen import commits_seen, leader_seen, stores_seen
+from threefold.operations.status.system_status import ProtectionStatus, Sites, SystemStatus
+from threefold.operations.status.watcher import WatchSeen, watcher_of
+from threefold.postgres.host_choice import HostState
+from threefold.postgres.hosts import has_several
+from threefold.storage.quorum.announcements import newest_announcement
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
+from threefold.storage.quorum.upgrade_notice import find_notice
+from threefold.storage.stores.clients import shared_clients
+from threefold.storage.stores.store import Page, Unknown
+from threefold.storage.vault.manifest import PREFIX as SNAPSHOTS
+from threefold.workflows.idle_leader import wake_for_status
+from threefold.workflows.status.file_sets import wanted_sets, with_holds, with_restores
+from threefold.workflows.status.health import forecast_of, setup_of
+from threefold.workflows.status.left_out import ApplicationsSeen, read_applications, read_stored_sets
+from threefold.workflows.status.memory import StatusMemory
+from threefold.workflows.status.sites import read_sites
+
+if TYPE_CHECKING:
+    from threefold.engine.source.assessment import CopyCondition
+
+_TOTAL_TIMEOUT_S: Final = 1.8  # includes ``used_s``, the time that the start of a command has taken
+_MIN_TIMEOUT_S: Final = 0.8
+_STARVED_S: Final = 0.25  # of waiting for a processor
+_COPY_TIMEOUT_S: Final = 1.5  # for the copy of a managed database and its source
+_HOST_CHOICE_S: Final = 1.0  # added with several hosts, where finding the primary takes a further login
+_JOURNAL_TIMEOUT_S: Final = 5.0  # for the journal of switches, if two stores answer
+_LOG_TIMEOUT_S: Final = 10.0  # for a long log, if all stores answer
+_NO_BEACONS: Final[Mapping[str, BeaconSeen]] = {}
+_NO_FORECAST: Final[Forecast] = {}
+_UNKNOWN_SITES: Final = Sites(None, Switches(), {}, {}, "too few stores answer")
+_AT_ONCE: Final = 20  # systems; more would use up each other's time limits
+
+T = TypeVar("T")
+U = TypeVar("U")
+_Beacons = tuple[dict[str, object], dict[str, LeaderStatus], LeaderStatus | None, tuple[str, ...]]
+_PrimaryQuery = asyncio.Task[PrimaryAnswer | ThreefoldError]
+
+
+async def read_status(
+    parts: Components,
+    *,
+    used_s: float = 0.0,
+    note: Callable[[str], None] = lambda _: None,
+    early: Callable[[ProtectionStatus], None] = lambda _: None,
+) -> SystemStatus:
+    """All that `threefold status` shows. Raises BadInput if the keys are those of another log.
+
+    ``early`` receives the protection as soon as it is measured: a long log takes more time.
+    """
+    queries = _Queries(parts, used_s)
+    status = await queries.run(note, recognises=True)
+    early(status)
+    points = await queries.recovery_points(extend_deadline=all(store.answers for store in status.stores))
+    limit_s = parts.settings.snapshot.max_replay_s
+    outlook = outlook_by_log(status, points, limit_s) if isinstance(points, RecoveryPoints) else None
+    return SystemStatus(status, points, watcher_of(await queries.watcher(), status.at), outlook)
+
+
+async def read_protection(parts: Components, *, used_s: float = 0.0) -> ProtectionStatus:
+    """`read_status` without the recovery points, the watcher and the applications that lack [[files]]."""
+    return await _Queries(parts, used_s).run()
+
+
+async def read_holds(parts: Components) -> bool:
+    """Measure whether commits return with their protection. That needs no wait for the search for applications."""
+    return (await _Queries(parts, 0.0).run(searches=False)).assessment.holds
+
+
+async def read_again(parts: Components, memory: StatusMemory) -> ProtectionStatus:
+    """The protection as in `read_status`, for a process that measures it every few seconds."""
+    return await _Queries(parts, 0.0, memory).run(recognises=True)
+
+
+async def read_systems(files: Mapping[str, Path], opener: Opener | None) -> list[ProtectionStatus]:
+    """The protection of each system, the worst first. After any error, that of the system is unknown."""
+    places = asyncio.Semaphore(_AT_ONCE)
+
+    async def read(name: str, file: Path) -> ProtectionStatus:
+        try:
+            async with places, open_for_status(load_system(name, file), opener) as parts:
+                return await read_protection(parts)
+        except ThreefoldError as error:
+            return unknown_status(name, error)
+        except Exception as error:  # noqa: BLE001 - one system must not hide the others
+            return unknown_status(name, ThreefoldError(f"{type(error).__name__}: {error}"))
+
+    with shared_clients():
+        systems = await asyncio.gather(*(read(name, file) for name, file in files.items()))
+    return sorted(systems, key=lambda each: GRAVEST.index(each.assessment.protection))
+
+
+def unknown_status(name: str, error: ThreefoldError) -> ProtectionStatus:
+    """The status of a system that cannot be measured."""
+    unknown = Assessment(Protection.UNKNOWN, False, (Reason(Protection.UNKNOWN, error.message, error.hint),))
+    return ProtectionStatus(name, "", SystemClock().now(), unknown, Sites(None, Switches(), {}, {}, error.message))
+
+
+@asynccontextmanager
+async def open_for_status(
+    settings: Settings, opener: Opener | None, ask: Callable[[], Opener | None] = lambda: None
+) -> AsyncIterator[Components]:
+    """`open_parts` without a write, and without a wait for the membership. Raises what `load_keyring` raises."""
+    async with open_stores(settings) as (all_stores, health, clock):
+        named = named_stores(settings)
+        without_joining = {name: store for name, store in all_stores.items() if name != named.joining}
+        keyring = await load_keyring(settings, without_joining, clock, opener=opener, ask=ask)
+        recorder = TrafficRecorder("status", all_stores, health, keyring, clock)
+        yield Components(settings, clock, all_stores, health, keyring, recorder, INITIAL_MEMBERSHIP, all_stores)
+
+
+class _Queries:
+    """The queries for one status. They share a deadline."""
+
+    def __init__(self, parts: Components, used_s: float, memory: StatusMemory | None = None) -> None:
+        self._memory = memory or StatusMemory(RecentAnswers(parts.clock))
+        self._parts = parts
+        self._all_stores = parts.all_stores
+        self._settings = parts.settings
+        self._coverage = coverage_of(parts.settings.files, parts.settings.system.accept)
+        self._clock = parts.clock
+        self._points_task: asyncio.Task[RecoveryPoints | ThreefoldError] | None = None
+        self._watcher_task: asyncio.Task[WatchSeen] | None = None
+        self._silent: list[str] = []  # the stores that did not answer, with the reasons
+        self._deadline = parts.clock.monotonic() + max(_MIN_TIMEOUT_S, _TOTAL_TIMEOUT_S - used_s)
+
+    async def run(
+        self, note: Callable[[str], None] | None = None, *, recognises: bool = False, searches: bool = True
+    ) -> ProtectionStatus:
+        """With ``note``, this also starts to read what `recovery_points` and `watcher` return."""
+        memory, recent, system = self._memory, self._memory.recent, self._settings.system
+        expected_dsn = memory.dsn or system.dsn
+        query, source, hosts = self._ask_site(expected_dsn)
+        (answers, beacons, leader, voters), query, asked = await self._read_current_leader(query, expected_dsn)
+        has_quorum = len(voters) - len(self._silent) >= QUORUM
+        await self._drop_outdated_answers(leader, has_quorum)
+        if note is not None and has_quorum:
+            self._points_task = asyncio.create_task(self._read_points(note))
+            self._watcher_task = asyncio.create_task(self._read_watcher())
+        snapshots = asyncio.create_task(
+            self._before_deadline(recent.get("snapshots", self._count_snapshots, bool), None)
+        )
+        upgrade = asyncio.create_task(recent.get("upgrade", self._read_upgrade, _is_known))
+        drills = asyncio.create_task(recent.get("drills", self._read_drills, bool)) if has_quorum else None
+        damage = asyncio.create_task(
+            recent.get("damage", partial(read_damage, self._parts.stores, self._parts.keyring), _is_known)
+        )
+        losses = asyncio.create_task(recent.get("losses", partial(self._read_losses, leader), _are_decided))
+        agents = asyncio.create_task(self._read_files_agents())
+        sets = asyncio.create_task(read_stored_sets(self._parts, recent)) if has_quorum else None
+        # The journal is read only from stores that have just answered. A longer deadline helps slow machines.
+        if has_quorum:
+            self._deadline = max(self._deadline, self._clock.monotonic() + _JOURNAL_TIMEOUT_S)
+        sites = await self._before_deadline(read_sites(self._parts, memory), _UNKNOWN_SITES)
+        dsn = memory.dsn = self._active_dsn(sites, leader) or self._settings.system.dsn
+        if dsn != expected_dsn:
+            source.cancel()
+            query, source, hosts = self._ask_site(dsn)
+        primary = await query
+        forecast = asyncio.create_task(self._read_forecast(dsn, primary, leader))
+        applications = asyncio.create_task(self._recognise(dsn, searches and isinstance(primary, PrimaryAnswer)))
+        archiver = await self._before_deadline(self._query_archiver(dsn, primary), list[Finding]())
+        seen = leader_seen(leader, primary, self._clock.now(), asked=asked)
+        stores = stores_seen(voters, answers, beacons, leader, seen.age_s if seen else None)
+        commits = commits_seen(primary, leader, seen, sync=self._settings.system.durability == "sync")
+        upgrading, pending = await self._before_deadline(upgrade, None), leader is not None and leader.snapshot_pending
+        core, copy = Core(commits, seen, stores, await snapshots, pending, upgrading or ""), await source
+        leaderless = seen is not None and (not seen.lives or seen.state == "between-epochs")
+        if leaderless and sites.active is not None and isinstance(primary, PrimaryAnswer):
+            core = replace(core, held_back=await self._before_deadline(self._held_back(dsn), None))
+        drilled = await self._before_deadline(drills, None) if drills else None
+        damaged, now = await self._before_deadline(damage, None), self._clock.now()
+        faults = damage_reasons(damaged, now) + self._site_reasons(sites, archiver)
+        faults += filter(None, (await self._before_deadline(forecast, _NO_FORECAST)).values())
+        files, sizes = await self._assess_files(await self._before_deadline(agents, _NO_BEACONS), commits, leader, now)
+        stored = await self._before_deadline(sets, None) if sets else None
+        found, lost = await applications, await self._before_deadline(losses, None)
+        left_out = (*self._coverage.forgotten_sets(stored or ()), *found.gaps)
+        around = Surroundings(setup_of(self._settings), faults, files, lost if leader else (), await hosts, copy)
+        health = judge(core, replace(around, left_out=left_out))
+        status = ProtectionStatus(
+            system.name, system.site, now, health.whole, sites, stores, leader, seen, copy, drilled
+        )
+        status = replace(status, damage=damaged, files=files, database=health.database, stored_files=sizes)
+        known = lacking_files(found.applications, self._coverage.sets) if recognises else ()
+        status = replace(status, left_out=left_out, stored_sets=stored, applications=known, files_notes=found.notes)
+        return replace(status, commits=commits, losses=lost, hosts=await hosts, manager=commits.manager)
+
+    async def recovery_points(self, *, extend_deadline: bool) -> RecoveryPoints | ThreefoldError:
+        """``extend_deadline``: allow more time for a long log, as all stores answer."""
+        if extend_deadline:
+            self._deadline = self._clock.monotonic() + _LOG_TIMEOUT_S
+        if self._points_task is None:
+            reason = "; ".join(self._silent)
+            return Unavailable(f"too few stores answer: 2 of 3 must ({reason})", hint="run `threefold store status`")
+        late = Unavailable("the stores did not list them in time", hint="run `threefold list`")
+        return await self._before_deadline(self._points_task, late)
+
+    async def watcher(self) -> WatchSeen:
+        """The beacon of `threefold records watch`."""
+        unknown = Unavailable("too few stores answer")
+        return unknown if self._watcher_task is None else await self._before_deadline(self._watcher_task, unknown)
+
+    def _ask_site(
+        self, dsn: str
+    ) -> tuple[
+        _PrimaryQuery,
+        asyncio.Task[CopyCondition | None],
+        asyncio.Task[tuple[HostState, ...]],
+    ]:
+        return (
+            asyncio.create_task(self._query_primary(dsn)),
+            asyncio.create_task(self._query_source(dsn)),
+            asyncio.create_task(self._query_hosts(dsn)),
+        )
+
+    async def _read_points(self, note: Callable[[str], None]) -> RecoveryPoints | ThreefoldError:
+        try:
+            return await read_recovery_points(self._parts.stores, self._parts.keyring, self._clock, note)
+        except (Damaged, Unavailable) as error:  # the rest of the status is still valid
+            return error
+
+    async def _read_watcher(self) -> WatchSeen:
+        try:
+            return await read_state(self._parts.stores, self._parts.keyring)
+        except ThreefoldError as error:
+            return error
+
+    async def _read_current_leader(self, query: _PrimaryQuery, dsn: str) -> tuple[_Beacons, _PrimaryQuery, bool]:
+        """Read the beacons, repeating that and ``query`` if needed. Also returns whether the leader was woken."""
+        queued_s = run_queue_wait_s()
+        found = await self._read_leader()
+        if len(found[3]) - len(self._silent) < QUORUM and run_queue_wait_s() - queued_s > _STARVED_S:
+            # On an overloaded machine, this process was too slow. It must not blame the primary or a healthy store.
+            is_late = isinstance(await query, Unavailable)
+            self._deadline = self._clock.monotonic() + _TOTAL_TIMEOUT_S + _MIN_TIMEOUT_S
+            query = asyncio.create_task(self._query_primary(dsn)) if is_late else query
+            found = await self._read_leader()
+        _, beacons, leader, _ = found
+        if asked := leader is not None and await self._wake(beacons):
+            await query  # its time determines the beacon's age, so it must not precede the wait
+            query = asyncio.create_task(self._query_primary(dsn))
+            found = await self._read_leader()
+        return found, query, asked
+
+    async def _read_leader(self) -> _Beacons:
+        """The stores' answers, their beacons, the newest one, and the voters. Chooses the stores for the rest."""
+        recent = self._memory.recent
+        read_membership = asyncio.create_task(recent.get("membership", self._read_membership, keep=bool))
+        read, deadline = methodcaller("read", LEADER), self._deadline - GRACE_S
+        answers = await prompt_answers(self._all_stores, read, self._clock, deadline, self._memory.silent)
+        membership = await read_membership or INITIAL_MEMBERSHIP
+        beacons = decode_each(answers, self._parts.keyring, len(self._all_stores))
+        leader = max(beacons.values(), key=lambda each: (each.epoch, each.beat), default=None)
+        voters = named_stores(self._settings).voters(membership)
+        self._parts = self._with_answering_stores(voters, answers, membership)
+        self._silent = _silent_stores(voters, answers)
+        return answers, beacons, leader, voters
+
+    async def _wake(self, beacons: dict[str, LeaderStatus]) -> bool:
+        began = self._clock.monotonic()
+        asked = await wake_for_status(self._parts, beacons.values())
+        self._deadline += self._clock.monotonic() - began + (_MIN_TIMEOUT_S if asked else 0)
+        return asked
+
+    async def _drop_outdated_answers(self, leader: LeaderStatus | None, has_quorum: bool) -> None:
+        probe, looked = self._memory.probe, None
+        if probe is not None and has_quorum:
+            looked = await self._before_deadline(probe.look(self._parts.stores), object())
+        led = (leader.epoch, leader.state, leader.snapshot_pending, leader.voters) if leader else ()
+        self._memory.recent.expect((led, looked))
+
+    async def _read_membership(self) -> Membership | None:
+        silent = self._memory.silent
+        query = newest_announcement(
+            tuple(silent.without(self._all_stores) if silent else self._all_stores), self._parts.keyring
+        )
+        timeout = max(self._deadline - self._clock.monotonic() - GRACE_S, GRACE_S)
+        try:
+            return await Driver(self._all_stores, self._clock).run(query, timeout_s=timeout)
+        except Unavailable:
+            return None
+
+    def _with_answering_stores(
+        self, voters: tuple[str, ...], answers: Mapping[str, object], membership: Membership
+    ) -> Components:
+        """The components for the next queries, without the silent stores, unless fewer than two would remain."""
+        answered = [name for name in voters if not isinstance(answers[name], Unknown)]
+        stores = {name: self._all_stores[name] for name in (answered if len(answered) >= QUORUM else voters)}
+        return replace(self._parts, stores=stores, membership=membership)
+
+    async def _read_files_agents(self) -> dict[str, BeaconSeen]:
+        names = {each.standby for each in self._settings.files}
+        seen = await asyncio.gather(*(find_agent(self._parts.stores, self._parts.keyring, name) for name in names))
+        return dict(zip(names, seen, strict=True))
+
+    async def _assess_files(
+        self, beacons: Mapping[str, BeaconSeen], commits: Commits, leader: LeaderStatus | None, now: datetime
+    ) -> tuple[tuple[SetCondition, ...], StoredFiles]:
+        sets = wanted_sets(self._settings)
+        files = assess_files(sets, beacons, commits, now)
+        if leader is not None and any(each.runs is False for each in files):
+            holds = asyncio.to_thread(with_holds, self._settings, files, leader.timeline)
+            files = await self._before_deadline(holds, files)
+        if not all(each.status and not each.status.starting for each in files):
+            files = await self._before_deadline(asyncio.to_thread(with_restores, self._settings, files), files)
+        return files, stored_files(sets, beacons)
+
+    async def _recognise(self, dsn: str, is_wanted: bool) -> ApplicationsSeen:
+        if not is_wanted:
+            return ApplicationsSeen()
+        return await read_applications(
+            self._coverage, lambda: self._primary(dsn)[0].dsn, self._memory.recent, self._clock
+        )
+
+    async def _read_losses(self, leader: LeaderStatus | None) -> tuple[Loss, ...] | None:
+        stored = StoredLosses(self._parts.stores, self._parts.keyring, self._clock)
+        try:
+            return await stored.read(await stored.parts_before(leader)) if leader else None
+        except ThreefoldError:
+            return None
+
+    def _primary(self, dsn: str) -> tuple[PrimaryAddress, bool]:
+        """The address, and whether it has several hosts. Raises BadInput."""
+        if dsn not in self._memory.primaries:
+            self._memory.primaries[dsn] = primary_of(self._settings, dsn), has_several(dsn)
+        return self._memory.primaries[dsn]
+
+    async def _query_hosts(self, dsn: str) -> tuple[HostState, ...]:
+        try:
+            primary, several = self._primary(dsn)
+            return await ask_hosts(primary.dsn, _TOTAL_TIMEOUT_S, _MIN_TIMEOUT_S) if several else ()
+        except ThreefoldError:  # the query of the primary reports it
+            return ()
+
+    async def _read_upgrade(self) -> str | None:
+        notice, certain = await find_notice(self._parts.stores, self._parts.keyring)
+        return notice.sentence if notice.in_progress else "" if certain else None
+
+    async def _read_drills(self) -> DrillStatus | None:
+        parts = self._parts
+        try:
+            drills = await read_drills(StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock))
+        except ThreefoldError:
+            return None
+        return drill_status(drills, schedule_of(self._settings), parts.clock.now()) if drills else None
+
+    async def _held_back(self, dsn: str) -> Reason | None:
+        """A DRaaS server that waits for older processes has no epoch, and so no beacon that could say it."""
+        from threefold.engine.check.log_check import held_back  # noqa: PLC0415 - only without a leader
+
+        parts, primary = self._parts, primary_of(self._settings, dsn)
+        gate = partial(parts.registry.gate, takes_over=True)
+        read = partial(held_back, parts.stores, parts.keyring, parts.clock, primary, parts.membership, gate)
+        error = await self._memory.recent.get("held back", read)
+        return Reason(Protection.UNPROTECTED, error.message, error.hint) if error else None
+
+    async def _count_snapshots(self) -> int | None:
+        stores = self._parts.stores
+        answers = await asyncio.gather(*(store.list(SNAPSHOTS, limit=1) for store in stores.values()))
+        pages = {name: page for name, page in zip(stores, answers, strict=True) if isinstance(page, Page)}
+        first = {name: page.objects[0].key for name, page in pages.items() if page.objects}
+        if self._memory.probe is not None:
+            self._memory.probe.manifests = first
+        return 1 if first else 0 if len(pages) >= QUORUM else None
+
+    async def _query_primary(self, dsn: str) -> PrimaryAnswer | ThreefoldError:
+        try:
+            primary, several = self._primary(dsn)
+            within = self._deadline - self._clock.monotonic() + (_HOST_CHOICE_S if several else 0.0)
+            if self._memory.links is not None and not several:  # of several hosts, the primary is chosen each time
+                return await self._memory.links.ask(primary, self._clock, within)
+            with closing(PrimaryLink(primary, self._clock, "threefold status")) as link:
+                return await link.ask(within)
+        except ThreefoldError as error:
+            return error
+
+    def _site_reasons(self, sites: Sites, archiver: list[Finding]) -> list[Reason]:
+        faults = archiver
+        if sites.active is not None:
+            warm = warm_site(self._settings)
+            faults = [*of_standbys(sites.agents, self._clock.now(), active=sites.active.site, warm=warm), *archiver]
+        return reasons_of(faults)
+
+    async def _read_forecast(
+        self, dsn: str, primary: PrimaryAnswer | ThreefoldError, leader: LeaderStatus | None
+    ) -> Forecast:
+        if isinstance(primary, Unavailable):  # further logins would only take time
+            return {}
+        read = partial(forecast_of, self._settings, dsn, self._clock, _COPY_TIMEOUT_S)
+        elsewhere = leader is not None and leader.host != socket.gethostname()
+        return for_observer(await self._memory.recent.get("forecast", read), elsewhere=elsewhere)
+
+    async def _query_archiver(self, dsn: str, primary: PrimaryAnswer | ThreefoldError) -> list[Finding]:
+        if isinstance(primary, ThreefoldError) or primary.archiver == "off":
+            return []
+        read = partial(ask_archiver, self._primary(dsn)[0].dsn, _COPY_TIMEOUT_S)
+        if primary.archiver == "failed":
+            return (await read()).findings
+        return (await self._memory.recent.get("archiver", read, lambda found: found.idle)).findings
+
+    async def _query_source(self, dsn: str) -> CopyCondition | None:
+        if self._settings.source is None:
+            return None
+        from threefold.assembly.bootstrap.source import copy_condition  # noqa: PLC0415 - only with [source]
+
+        return await copy_condition(self._settings, dsn, _COPY_TIMEOUT_S)
+
+    def _active_dsn(self, sites: Sites, leader: LeaderStatus | None) -> str | None:
+        """The DSN of the site that the last switch made active.
+
+        If the journal is unreadable, that of the leader's site. None if neither is known.
+        """
+        last_switch = next((each for each in reversed(sites.switches.all) if each.took_over), None)
+        if dsn := sites.switches.active("").dsn:
+            return dsn
+        site = last_switch.target if last_switch else leader.site if leader and sites.active is None else ""
+        return next((each.dsn for each in self._settings.sites() if each.name == site), None) if site else None
+
+    async def _before_deadline(self, work: Coroutine[Any, Any, T] | asyncio.Task[T], default: U) -> T | U:
+        """The result of ``work``, or ``default`` at the deadline. The task is then cancelled, and not awaited."""
+        task = work if isinstance(work, asyncio.Task) else asyncio.create_task(work)
+        await asyncio.wait({task}, timeout=max(self._deadline - self._clock.monotonic(), 0.05))
+        if task.done():
+            return task.result()
+        task.cancel()
+        return default
+
+
+def _is_known(answer: object) -> bool:
+    return answer is not None
+
+
+def _are_decided(losses: tuple[Loss, ...] | None) -> bool:
+    return losses is not None and not any(each.undecided for each in losses)
+
+
+def _silent_stores(voters: tuple[str, ...], answers: Mapping[str, object]) -> list[str]:
+    silent = {name: answer for name, answer in answers.items() if name in voters and isinstance(answer, Unknown)}
+    return [f"{name}: {answer.reason or 'no answer'}" for name, answer in silent.items()]

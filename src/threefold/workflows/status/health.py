@@ -1,0 +1,57 @@
+"""Derives from the settings what the judgement of health needs: the user's commands, and what may expire."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from shlex import quote
+
+from threefold.assembly.bootstrap.components import primary_of
+from threefold.assembly.settings.sections import Settings
+from threefold.engine.health.forecast import Forecast
+from threefold.engine.health.forecast_facts import read_forecast
+from threefold.engine.health.judgement import Setup
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import ThreefoldError
+from threefold.workflows.status.setup_list import enabled_units
+
+
+def setup_of(settings: Settings) -> Setup:
+    """The limit, and the commands with which this user starts the processes or ends the wait."""
+    folder, name, limit = settings.folder, settings.system.name, settings.system.max_wait
+    file = next((path for each in (name, "threefold") if _exists(path := folder / f"{each}.toml")), None)
+    config = f" --config {quote(str(file))}" if file else ""
+    has_home = file is not None and file.name == "threefold.toml"
+    up = f"threefold up {quote(str(folder))}" if has_home and _exists(folder / "up.lock") else ""
+    services = {role: f"sudo systemctl restart {unit}" for role, unit in enabled_units(settings).items()}
+    start = services.get("up", up)
+    return Setup(
+        limit_s=limit.total_seconds() if limit else None,
+        protect=services.get("protect", start),
+        files=services.get("files", start),
+        guard=services.get("guard", up or f"threefold guard{config}"),
+        go_on="" if settings.needs_unlimited_wait else f"threefold guard --now{config}",
+        release=f"threefold down {quote(str(folder))} --release"
+        if has_home
+        else "on the primary: ALTER SYSTEM RESET synchronous_standby_names; SELECT pg_reload_conf();",
+    )
+
+
+async def forecast_of(settings: Settings, dsn: str | None, clock: Clock, timeout_s: float) -> Forecast:
+    """``dsn``: of the active site. A provider renews the certificates of its own endpoints, so those are left out."""
+    certificates: dict[str, str | Path] = {}
+    for store in settings.store:
+        if store.endpoint and store.endpoint.startswith("https:"):
+            certificates[f"store {store.name}"] = store.endpoint
+            if store.ca_file:
+                certificates[f"the authority of store {store.name}"] = settings.path(store.ca_file)
+    try:
+        return await read_forecast(primary_of(settings, dsn), certificates, clock.now(), timeout_s)
+    except ThreefoldError:  # the password cannot be read, which the query of the primary reports
+        return {}
+
+
+def _exists(path: Path) -> bool:
+    try:
+        return path.exists()
+    except OSError:
+        return False

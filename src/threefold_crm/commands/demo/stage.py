@@ -1,0 +1,266 @@
+"""Displays the demo: messages that scroll, above a panel that is updated in place.
+
+The panel shows the number and rate of confirmed changes, and the state of each process. Without a terminal the
+messages are plain lines; with ``--json`` they are JSON lines.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import textwrap
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from typing import Any
+
+from rich.console import Console, Group, RenderableType
+from rich.live import Live
+from rich.padding import Padding
+from rich.rule import Rule
+from rich.spinner import Spinner
+from rich.table import Table
+from rich.text import Text
+
+from threefold.cli.shared import words
+from threefold.cli.shared.output import Output, Terminal
+from threefold.kernel.clock import Clock, SystemClock
+from threefold.kernel.words import duration, size
+from threefold_crm.demo.narrator import Narrator, Picture
+from threefold_crm.demo.outcome import DemoOutcome
+from threefold_crm.demo.world import PRIMARY, PROTECT, World
+
+_WIDTH = 100
+_BARS = " ▁▂▃▄▅▆▇█"
+_NAMES = {PRIMARY: "PostgreSQL", PROTECT: "DRaaS server"}
+_ORDER = (PRIMARY, PROTECT, "S1", "S2", "S3")
+_STATE_TEXTS = {
+    "running": "[green]● running[/]",
+    "stopped": "[yellow]❚❚ stopped[/]",
+    "gone": "[bold red]✖ destroyed[/]",
+    "dead": "[bold red]✖ dead[/]",
+}
+
+
+@asynccontextmanager
+async def make_narrator(output: Output) -> AsyncIterator[Narrator]:
+    """The narrator for the output that the options select."""
+    if output.as_json:
+        yield JsonNarrator(output)
+        return
+    console = Terminal()
+    if output.quiet or not console.is_terminal:
+        yield PlainNarrator(output, SystemClock())
+        return
+    stage = TerminalNarrator(console, SystemClock())
+    with stage.live:
+        refreshing = asyncio.create_task(stage.keep_refreshing())
+        try:
+            yield stage
+        finally:
+            refreshing.cancel()
+            stage.end()
+
+
+class JsonNarrator:
+    """Writes JSON lines of type ``act``, ``say``, ``doing`` and ``picture``."""
+
+    def __init__(self, output: Output) -> None:
+        self._line = output.line
+
+    def act(self, number: int, title: str, why: str) -> None:
+        self._line("act", {"number": number, "title": title, "why": why})
+
+    def say(self, text: str, **facts: Any) -> None:
+        self._line("say", {"text": text, **facts})
+
+    def doing(self, text: str) -> None:
+        self._line("doing", {"text": text})
+
+    def picture(self, picture: Picture) -> None:
+        rate = picture.per_second[-1] if picture.per_second else 0
+        self._line(
+            "picture",
+            {"acked": picture.acked, "per_second": rate, "p99_ms": picture.p99_ms, "processes": picture.processes},
+        )
+
+
+class PlainNarrator:
+    """Writes plain lines, with the seconds since the start."""
+
+    def __init__(self, output: Output, clock: Clock) -> None:
+        self._output = output
+        self._clock = clock
+        self._began = clock.monotonic()
+
+    def act(self, number: int, title: str, why: str) -> None:
+        self._output.note(f"\nAct {number}: {title}\n{textwrap.indent(textwrap.fill(why, 90), '  ')}")
+
+    def say(self, text: str, **facts: Any) -> None:
+        del facts
+        self._output.note(f"  {self._clock.monotonic() - self._began:5.1f} s  {text}")
+
+    def doing(self, text: str) -> None:
+        self.say(f"{text} ...")
+
+    def picture(self, picture: Picture) -> None: ...
+
+
+class TerminalNarrator:
+    """Writes lines on a terminal, above a panel that is refreshed eight times a second."""
+
+    def __init__(self, console: Console, clock: Clock) -> None:
+        self._console = console
+        self._clock = clock
+        self._began = clock.monotonic()
+        self._picture = Picture()
+        self._doing = ""
+        self._spinner = Spinner("dots", style="cyan")
+        self._over = False
+        # No automatic refresh: Rich would do it in another thread, which could disturb the lines above the panel.
+        self.live = Live(console=console, auto_refresh=False, get_renderable=self._render, transient=True)
+
+    async def keep_refreshing(self) -> None:
+        while True:
+            self.live.refresh()
+            await self._clock.sleep(1 / 8)
+
+    def act(self, number: int, title: str, why: str) -> None:
+        self._doing = ""
+        width = min(self._console.width, _WIDTH)
+        self._console.print()
+        self._console.print(
+            Rule(f"[bold]Act {number}[/]  {title}", align="left", style="cyan", characters="─"), width=width
+        )
+        self._console.print(Padding(Text(why, style="dim"), (0, 2)), width=width)
+
+    def say(self, text: str, **facts: Any) -> None:
+        del facts
+        self._doing = ""
+        seconds = self._clock.monotonic() - self._began
+        line = Table.grid(padding=(0, 1))
+        line.add_column(justify="right", style="dim", width=8)
+        line.add_column()
+        line.add_row(f"{seconds:.1f} s", Text(text))
+        self._console.print(line, width=min(self._console.width, _WIDTH))
+
+    def doing(self, text: str) -> None:
+        self._doing = text
+
+    def picture(self, picture: Picture) -> None:
+        self._picture = picture
+
+    def end(self) -> None:
+        self._over = True
+        self.live.refresh()
+
+    def _render(self) -> RenderableType:
+        if self._over:
+            return Text()
+        parts: list[RenderableType] = []
+        if self._doing:
+            self._spinner.update(text=Text(f" {self._doing}", style="cyan"))
+            parts.append(Padding(self._spinner, (0, 0, 0, 7)))
+        parts.append(self._panel())
+        return Group(*parts)
+
+    def _panel(self) -> RenderableType:
+        picture = self._picture
+        if not picture.processes:
+            return Text()
+        grid = Table.grid(padding=(0, 3))
+        names, states = [], []
+        for name in _ORDER:
+            if name in picture.processes:
+                names.append(Text(_NAMES.get(name, name), style="bold"))
+                states.append(Text.from_markup(self._state_text(name, picture)))
+        grid.add_row(*names)
+        grid.add_row(*states)
+        parts: list[RenderableType] = [Rule(style="dim"), grid]
+        if picture.acked:
+            parts.append(Text.from_markup(_rates(picture)))
+        return Padding(Group(*parts), (1, 2, 0, 2))
+
+    def _state_text(self, name: str, picture: Picture) -> str:
+        state = picture.processes[name]
+        missing = picture.missing.get(name, 0)
+        if state == "running" and missing:
+            return f"[yellow]◐ {missing} to fill[/]"
+        return _STATE_TEXTS.get(state, state)
+
+
+def _rates(picture: Picture) -> str:
+    rates = list(picture.per_second)
+    rate = round(sum(rates[-4:]) / len(rates[-4:])) if rates else 0
+    return (
+        f"[bold]{picture.acked:,}[/] changes confirmed   [cyan]{_bars(rates)}[/] {rate}/s   "
+        f"p50 {picture.p50_ms:.0f} ms  p99 {picture.p99_ms:.0f} ms"
+    )
+
+
+def _bars(rates: Sequence[int]) -> str:
+    top = max(rates, default=0) or 1
+    return "".join(_BARS[round(rate / top * (len(_BARS) - 1))] for rate in rates[-24:])
+
+
+def outcome_table(outcome: DemoOutcome) -> RenderableType:
+    """The summary: the confirmed and lost changes, and the measurements."""
+    rows = words.facts_table("Summary")
+    verdict = outcome.latest
+    if verdict is not None:
+        mark = "[bold green]0[/]" if verdict.exact else f"[bold red]{verdict.lost_changes}[/]"
+        rows.add_row("changes confirmed", f"[bold]{verdict.acked:,}[/]")
+        rows.add_row("changes lost", f"{mark}   ({verdict.in_flight} more were in progress, not confirmed)")
+        rows.add_row("rows compared", f"{sum(verdict.rows.values()):,} in {len(verdict.rows)} tables, every column")
+    rows.add_row("RPO", "0" if outcome.exact else "[bold red]not 0[/]")
+    took = duration(outcome.writable_seconds)
+    rows.add_row("RTO", f"[bold]{took}[/] from the failure to the first change ({_phases(outcome.recovery)})")
+    rows.add_row(
+        "the CRM's pages", f"available after {duration(outcome.crm_seconds)}, for an employee with a new laptop"
+    )
+    back = f"{outcome.contacts_back:,} of {outcome.contacts_deleted:,} recovered, {_phases(outcome.before)}"
+    rows.add_row("deleted contacts", back)
+    for name, pace in (("all stores running", outcome.healthy), ("S3 suspended", outcome.one_store_stopped)):
+        if pace is not None:
+            rows.add_row(
+                name, f"{pace.per_second:.0f} changes a second, p50 {pace.p50_ms:.0f} ms, p99 {pace.p99_ms:.0f} ms"
+            )
+    rows.add_row("S3 complete again after", duration(outcome.filled_in_seconds))
+    sent = outcome.snapshot.get("bytes_sent", 0)
+    rows.add_row("database", f"{size(outcome.database_bytes)}; its snapshot {size(sent)} in each store")
+    rows.add_row("stored", ", ".join(f"{name} {size(held)}" for name, held in outcome.stored_bytes.items()))
+    rows.add_row("puts", ", ".join(f"{name} {count:,}" for name, count in outcome.puts.items()))
+    rows.add_row("PostgreSQL", outcome.postgresql)
+    return Group(Text(), rows, Text())
+
+
+def closing_note(world: World, *, keep: bool, folder: object) -> str:
+    """With ``keep``, the commands to use and stop the running demo; otherwise what remains of it."""
+    if not keep:
+        return (
+            f"Everything is stopped. The files remain in {world.home.folder}."
+            if folder
+            else "Everything is stopped and deleted."
+        )
+    home, outcome = world.home, world.outcome
+    pids = [child.pid for name, child in world.stack.children.items() if name not in world.gone]
+    pids += [found["pid"] for found in (outcome.recovery, outcome.before) if found.get("pid")]
+    lines = [
+        f"[bold]Everything keeps running[/] in {home.folder}:",
+        f"  export PGPASSWORD=$(cat {home.folder}/secrets/crm.password)",
+        f"  the CRM's pages:         {outcome.crm.get('link')}   (enrols one device)",
+        f"  the recovered database:  psql {_psql(outcome.recovery)}",
+        f"  before the deletion:     psql {_psql(outcome.before)}",
+        f"  the recovery points:     threefold list --config {home.config}",
+        f"  stop everything:         kill {' '.join(map(str, pids))}",
+    ]
+    return "\n".join(lines)
+
+
+def _psql(recovered: Mapping[str, Any]) -> str:
+    return f"-h 127.0.0.1 -p {recovered.get('port')} -U crm crm"
+
+
+def _phases(recovered: Mapping[str, Any]) -> str:
+    names = {"plan": "plan", "restore": "snapshot", "wal": "log", "replay": "replay"}
+    return ", ".join(
+        f"{names.get(name, name)} {duration(seconds)}" for name, seconds in recovered.get("seconds", {}).items()
+    )

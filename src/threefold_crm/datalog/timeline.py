@@ -1,0 +1,87 @@
+"""The history of a record: its changes, newest first, and its state at a past time."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Any
+from uuid import UUID
+
+from psycopg import sql
+
+from threefold.kernel.errors import Damaged, NotFound
+from threefold_crm.datalog import history
+from threefold_crm.model.actor import Actor
+from threefold_crm.model.record_types import RecordType
+from threefold_crm.request_context import Connection, Row
+from threefold_crm.sql import repository
+
+
+async def timeline(
+    connection: Connection, actor: Actor, kind: RecordType, id_: UUID, *, after: int | None = None, limit: int = 50
+) -> list[Row]:
+    """The log entries of one record, newest first. ``after``: the version of the last entry of the previous page.
+
+    Each row has version, op, at, actor, actor_name, device, reason, changes and erased. ``actor`` is null for a direct
+    database change. ``changes`` is {field: [old, new]}, or null if the contents were erased.
+    """
+    _employees_only(actor, kind)
+    cursor = await connection.execute(
+        "SELECT l.version, l.op, l.at, l.actor, u.full_name AS actor_name, l.device, l.reason, l.changes,"
+        " l.salt IS NULL AS erased FROM crm.log l LEFT JOIN crm.users u ON u.id = l.actor"
+        " WHERE l.record_id = %s AND l.kind = %s AND l.version < %s ORDER BY l.version DESC LIMIT %s",
+        (id_, kind.name, 2**31 - 1 if after is None else after, limit),
+    )
+    entries = await cursor.fetchall()
+    if not entries and after is None:
+        raise NotFound(f"{kind.word} not found")
+    created = None
+    if entries and entries[-1]["op"] == "create" and not entries[-1]["erased"]:
+        try:
+            created = await state(connection, kind, id_, entries[-1]["version"])
+        except NotFound:
+            created = None  # a later version was erased, so the first state is unknown
+    for entry in entries:
+        entry["changes"] = history.readable_changes(kind, entry, created)
+    return entries
+
+
+async def as_of(connection: Connection, actor: Actor, kind: RecordType, id_: UUID, at: datetime) -> Row:
+    """The record at a past time, even if it is deleted now.
+
+    Raises NotFound if the record did not exist at that time, or if its contents were erased.
+    """
+    _employees_only(actor, kind)
+    cursor = await connection.execute(
+        "SELECT version, op FROM crm.log WHERE record_id = %s AND kind = %s AND at <= %s ORDER BY version DESC LIMIT 1",
+        (id_, kind.name, at),
+    )
+    found = await cursor.fetchone()
+    if found is None or found["op"] == "delete":
+        raise NotFound(f"this {kind.word} did not exist at that time")
+    return history.python_values(kind, await state(connection, kind, id_, found["version"]))
+
+
+async def state(connection: Connection, kind: RecordType, id_: UUID, version: int) -> history.Values:
+    """The record at one version, in JSON form. One statement reads the row and the log, so that they are consistent."""
+    statement = sql.SQL(
+        "SELECT (SELECT row_to_json(t) FROM {} t WHERE id = %(id)s) AS row,"
+        " (SELECT coalesce(jsonb_agg(jsonb_build_object('version', version, 'op', op, 'changes', changes)"
+        " ORDER BY version DESC), '[]') FROM crm.log WHERE record_id = %(id)s AND version > %(version)s) AS entries,"
+        " (SELECT array_agg(attname::text ORDER BY attnum) FROM pg_attribute"
+        " WHERE attrelid = %(table)s::regclass AND attnum > 0 AND NOT attisdropped) AS columns"
+    ).format(repository.table(kind.name))
+    params: dict[str, Any] = {"id": id_, "version": version, "table": f"crm.{kind.name}"}
+    row = (await (await connection.execute(statement, params)).fetchall())[0]
+    try:
+        now = history.last_state(row["columns"], row["row"], row["entries"])
+        return history.at_version(now, row["entries"], version)
+    except Damaged as error:
+        raise Damaged(
+            f"the data log of the {kind.word} {id_} is broken: {error}", hint="run threefold crm verify-log"
+        ) from None
+
+
+def _employees_only(actor: Actor, kind: RecordType) -> None:
+    """Customers have no access to the history, because it shows the employees' actions."""
+    if actor.is_customer:
+        raise NotFound(f"{kind.word} not found")

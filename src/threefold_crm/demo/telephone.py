@@ -1,0 +1,173 @@
+"""A telephone system with two contact centres on loopback: Kamailio if it is installed, else a webhook's receiver."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import re
+import shutil
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from importlib.resources import files
+from pathlib import Path
+from typing import Final
+
+from threefold.kernel import secret_file
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.webhook import verify_signature
+from threefold.operations.calls.switch_record import Centre
+from threefold.setup.create import free_ports
+from threefold.supervisor.processes import Child, accepts_connections, wait_until_ready
+from threefold_crm.demo.sip import LOOPBACK, Call, ContactCentre
+
+_RING_S: Final = 2.0
+
+
+class TelephoneSystem(ABC):
+    """``name``: what it is, for people."""
+
+    name: str
+
+    def __init__(self, folder: Path, port: int) -> None:
+        self.folder = folder.absolute()
+        self.port = port
+        self.main = ContactCentre("main")
+        self.second = ContactCentre("second")
+        self.secret = SystemClock().new_id()
+        secret_file.replace(self.folder / "secret", self.secret + "\n")
+
+    @property
+    def settings(self) -> str:
+        """The section for threefold.toml."""
+        values = {**self._connector(f"file:{self.folder / 'secret'}"), "automatic": True}
+        return "[calls]\n" + "".join(
+            f"{key} = {json.dumps(each, ensure_ascii=False)}\n" for key, each in values.items()
+        )
+
+    def take_main_down(self) -> None:
+        self.main.up = False
+
+    def bring_main_up(self) -> None:
+        self.main.up = True
+
+    @abstractmethod
+    async def place_call(self, within: float = _RING_S) -> Centre | None:
+        """The centre that has answered a new call; None if nobody has."""
+
+    @abstractmethod
+    async def start(self) -> None: ...
+
+    @abstractmethod
+    async def stop(self) -> None: ...
+
+    @abstractmethod
+    def _connector(self, secret: str) -> dict[str, str]: ...
+
+
+class KamailioSystem(TelephoneSystem):
+    """Runs the configuration of docs/howto/switch-calls.md, with loopback addresses."""
+
+    name = "Kamailio"
+
+    def __init__(self, folder: Path, port: int, sip_port: int, program: str) -> None:
+        super().__init__(folder, port)
+        self.sip_port = sip_port
+        self.child: Child | None = None
+        self._program = program
+        self.configuration = (
+            files("threefold_crm.demo")
+            .joinpath("kamailio.cfg")
+            .read_text()
+            .replace("10.0.0.5:5060", f"{LOOPBACK}:{sip_port}")
+            .replace("10.0.0.5:5071", f"{LOOPBACK}:{port}")
+            .replace("10.0.0.0/8", f"{LOOPBACK}/32")
+            .replace("/etc/kamailio/", "")  # the list is then beside the configuration
+        )
+
+    def _connector(self, secret: str) -> dict[str, str]:
+        url = f"http://{LOOPBACK}:{self.port}/RPC"
+        return {"kamailio": url, "token": secret, "main": self.main.address, "second": self.second.address}
+
+    async def start(self) -> None:
+        """Start Kamailio, also after `stop`. Calls then go to the main centre. Raises Unavailable."""
+        (self.folder / "dispatcher.list").write_text(f"1 {self.main.address} 0\n1 {self.second.address} 4\n")
+        (self.folder / "kamailio.cfg").write_text(self.configuration)
+        process = await asyncio.create_subprocess_exec(
+            *(self._program, "-DD", "-E", "-m", "16", "-f", self.folder / "kamailio.cfg"),
+            *("-Y", self.folder, "-w", self.folder),
+            stdin=asyncio.subprocess.DEVNULL,
+            stdout=asyncio.subprocess.DEVNULL,
+            stderr=asyncio.subprocess.PIPE,
+            env={**os.environ, "CALLS_TOKEN": self.secret},
+            start_new_session=True,
+        )
+        self.child = Child("Kamailio", process, lambda *_: None)
+        await wait_until_ready(accepts_connections(f"{LOOPBACK}:{self.port}"), self.child, "it accepted requests")
+
+    async def stop(self) -> None:
+        if self.child is not None:
+            await self.child.stop(within=2)
+
+    async def place_call(self, within: float = _RING_S) -> Centre | None:
+        with closing(Call(self.sip_port, SystemClock().new_id())) as call:
+            answered = await call.dial(within)
+            await call.hang_up(within)
+        return "main" if answered == "main" else "second" if answered == "second" else None
+
+
+class WebhookSystem(TelephoneSystem):
+    """Verifies the signature of each request, and remembers where calls go."""
+
+    name = "a simulated telephone system with a webhook"
+    _to: Centre = "main"
+    _server: asyncio.Server | None = None
+
+    def _connector(self, secret: str) -> dict[str, str]:
+        return {"webhook": f"http://{LOOPBACK}:{self.port}/calls", "secret": secret}
+
+    async def start(self) -> None:
+        self._server = await asyncio.start_server(self._receive, LOOPBACK, self.port)
+
+    async def stop(self) -> None:
+        if self._server is not None:
+            self._server.close()
+
+    async def place_call(self, within: float = _RING_S) -> Centre | None:
+        del within
+        return self._to if (self.main if self._to == "main" else self.second).up else None
+
+    async def _receive(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(OSError, EOFError, ValueError, LookupError, asyncio.LimitOverrunError):
+            head = (await reader.readuntil(b"\r\n\r\n")).decode().lower()
+            headers = dict(re.findall(r"^([\w-]+): (.*)\r$", head, re.MULTILINE))
+            body = await reader.readexactly(int(headers["content-length"]))
+            now = int(SystemClock().now().timestamp())
+            genuine = verify_signature(self.secret, headers.get("webhook-signature", ""), body, now)
+            if genuine:
+                self._to = json.loads(body)["to"]
+            writer.write(b"HTTP/1.1 %b\r\nContent-Length: 0\r\n\r\n" % (b"200 OK" if genuine else b"403 Forbidden"))
+
+
+def find_kamailio() -> str | None:
+    return shutil.which("kamailio") or shutil.which("kamailio", path="/usr/sbin:/usr/local/sbin")
+
+
+@asynccontextmanager
+async def telephone_system(
+    folder: Path, *, kamailio: bool = True, free_port: Callable[[], int] = lambda: free_ports(1)[0]
+) -> AsyncIterator[TelephoneSystem]:
+    """Start the system, with its files in ``folder``. ``kamailio``: whether it is used if it is installed."""
+    await asyncio.to_thread(folder.mkdir, parents=True, exist_ok=True)
+    program = find_kamailio() if kamailio else None
+    system = (
+        KamailioSystem(folder, free_port(), free_port(), program) if program else WebhookSystem(folder, free_port())
+    )
+    async with AsyncExitStack() as stack:
+        for centre in (system.main, system.second):
+            await centre.listen()
+            stack.callback(centre.close)
+        stack.push_async_callback(system.stop)
+        await system.start()
+        yield system

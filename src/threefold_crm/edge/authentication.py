@@ -1,0 +1,299 @@
+"""Authenticates requests: looks up the session and records the proof of each request, in batches.
+
+Sessions are not cached. Each request reads its session, device and user from the database, so a revocation takes effect
+with the next request, in every process. Requests that arrive while a statement runs share the next statement, which
+costs one round trip on one connection for all of them.
+
+The same statement marks the proofs as spent. A proof that is spent already is a replay, whichever process saw it first.
+The exception is a retry: if the connection broke or the database moved before the result was read, the request asks
+again, and recognizes its own id in the proof's row.
+
+The connection commits asynchronously, so that a read does not wait for two stores. Replayed changes are rejected
+nevertheless, also after a fail-over: the proof is committed *before* the request begins to work, so it precedes the
+request's change in the WAL. A fail-over preserves a prefix of the WAL, so a surviving change implies a surviving proof.
+Proofs that a fail-over loses are spent again by each process that accepted them (proof_ledger.py).
+
+One case remains: a read may be replayed within `SKEW` if the process that accepted it has died or has not reached the
+new server yet. A deferred request is protected by its name, which contains its proof's id or its key (intake.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Any, Final
+from uuid import UUID
+
+import psycopg
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.report import log_event
+from threefold_crm.edge.dpop import Proof
+from threefold_crm.edge.errors import BadProof, Unauthenticated
+from threefold_crm.edge.proof_ledger import ProofLedger, ProofQuery, ProofResult
+from threefold_crm.model.actor import Actor, Role
+from threefold_crm.request_context import Connection, Row
+
+_MAX_BATCH: Final = 256  # requests in one statement
+_TIMEOUT_SECONDS: Final = 8.0
+_MAX_OUTAGE_SECONDS: Final = 5.0  # how long a switch may leave the database unreachable; the same limit as for reads
+_RETRY_SECONDS: Final = 0.05  # doubled each time
+_MAX_RETRY_SECONDS: Final = 0.5
+_SECOND_CANCEL_SECONDS: Final = 0.1
+_MARK_SEEN_TIMEOUT_SECONDS: Final = 2.0
+_NEW_OUTAGE_AFTER_SECONDS: Final = 10.0
+_REPLAYED: Final = "the proof was used before"
+_ENDED: Final = "the session does not exist or has ended"
+
+# Skip locked rows: a transaction that ends a session holds them until its commit is on two stores.
+_MARK_SEEN: Final = """
+    WITH free AS (SELECT id FROM edge.sessions WHERE id = ANY(%s) FOR NO KEY UPDATE SKIP LOCKED),
+    seen AS (
+        UPDATE edge.sessions SET seen_at = now(), idle_until = now() + %s WHERE id IN (SELECT id FROM free)
+        RETURNING device_id
+    ),
+    theirs AS (
+        SELECT id FROM edge.devices WHERE id IN (SELECT device_id FROM seen) FOR NO KEY UPDATE SKIP LOCKED
+    )
+    UPDATE edge.devices SET seen_at = now() WHERE id IN (SELECT id FROM theirs)"""
+
+
+@dataclass(frozen=True, slots=True)
+class Session:
+    """The session of a request: the user and the device, as the database has them now."""
+
+    id: UUID
+    actor: Actor
+    email: str
+    device_name: str
+    bearer: bool
+    expires_at: datetime
+
+
+@dataclass(slots=True)
+class _Pending:
+    query: ProofQuery
+    answer: asyncio.Future[Session | None]
+
+
+def token_digest(token: str) -> bytes:
+    """The stored form of a random 256-bit token."""
+    return hashlib.sha256(token.encode()).digest()
+
+
+class Authenticator:
+    """Authenticates requests. `run` processes the queue; `admit` and `spend` wait for it.
+
+    ``connect``: connects to the server that currently answers reads.
+    """
+
+    def __init__(self, connect: Callable[[], Awaitable[Connection]], clock: Clock, idle: timedelta) -> None:
+        self._ledger = ProofLedger(connect, clock)
+        self._clock = clock
+        self._idle = idle
+        self._queue: list[_Pending] = []
+        self._wake = asyncio.Event()
+        self._query: asyncio.Task[Any] | None = None
+        self._server_changed = False
+        self._outage_since: float | None = None
+        self._last_failure = 0.0
+
+    def reconnect(self) -> None:
+        """The database moved to another server: repeat pending queries there, on a new connection.
+
+        The proofs that this process accepted are spent there immediately, and not with the next request: a replay may
+        arrive at another process first.
+        """
+        self._server_changed = self._ledger.owes = True
+        self._outage_since = None
+        if self._query is not None:
+            _cancel(self._query)
+        self._wake.set()
+
+    async def admit(self, token: str, proof: Proof) -> Session:
+        """The session of a request with this token. Raises Unauthenticated, BadProof for a replay, Unavailable."""
+        session = await self._verify(token_digest(token), proof)
+        if session is None:
+            raise Unauthenticated(_ENDED, hint="sign in again")
+        return session
+
+    async def spend(self, proof: Proof) -> None:
+        """Spend the proof of a request without a session. Raises BadProof for a replay, Unavailable."""
+        await self._verify(None, proof)
+
+    async def _verify(self, token: bytes | None, proof: Proof) -> Session | None:
+        query = ProofQuery(token, proof, self._clock.new_id())
+        self._queue.append(waiting := _Pending(query, asyncio.get_running_loop().create_future()))
+        self._wake.set()
+        return await waiting.answer
+
+    async def run(self) -> None:
+        """Process one batch after the other until it is cancelled."""
+        try:
+            while True:
+                await self._wake.wait()
+                self._queue = [each for each in self._queue if not each.answer.done()]  # skip cancelled requests
+                batch, self._queue = self._queue[:_MAX_BATCH], self._queue[_MAX_BATCH:]
+                if not self._queue:
+                    self._wake.clear()
+                if batch or self._ledger.owes:
+                    await self._serve(_reject_duplicates(batch))
+        finally:
+            _fail_all(self._queue, Unavailable("the server is stopping", hint="ask again in a moment"))
+            await self._ledger.drop()
+
+    async def _serve(self, batch: list[_Pending]) -> None:
+        try:
+            async with asyncio.timeout(_TIMEOUT_SECONDS):
+                found = await self._look_up([each.query for each in batch])
+        except asyncio.CancelledError:
+            _fail_all(batch, Unavailable("the server is stopping", hint="ask again in a moment"))
+            raise
+        except Exception as error:  # noqa: BLE001 - any error fails this batch only
+            if not isinstance(error, psycopg.OperationalError | OSError | TimeoutError | Unavailable):
+                log_event("sessions could not be looked up", level="error", exc_info=True)
+            await self._failed(batch, error)
+            return
+        self._ledger.remember(each.query.proof for each in batch if each.query.proof.spent_id in found.new)
+        for n, each in enumerate(batch):
+            _answer(each, found.rows.get(n), new=each.query.proof.spent_id in found.new)
+        unseen = [row["session"] for row in found.rows.values() if row["unseen"] and row["fits"]]
+        if unseen and found.writable:
+            await self._mark_seen(unseen)
+
+    async def _failed(self, batch: list[_Pending], error: Exception) -> None:
+        if isinstance(error, psycopg.OperationalError | OSError | TimeoutError):
+            self._record_failure(error)
+            if self._ledger.broken:  # queued requests would only wait for the same timeout
+                batch, self._queue = [*batch, *self._queue], []
+        away = Unavailable("the database does not answer", hint="ask again in a moment")
+        _fail_all(batch, error if isinstance(error, Unavailable) else away)
+        await self._ledger.drop()
+        if self._ledger.owes:  # retry soon, even if no further request arrives
+            asyncio.get_running_loop().call_later(_MAX_RETRY_SECONDS, self._wake.set)
+
+    async def _mark_seen(self, sessions: list[UUID]) -> None:
+        """Update when the sessions and devices were last seen. This is for display: a failure is retried later."""
+        if self._ledger.connection is None:
+            return
+        self._query = query = asyncio.create_task(self._ledger.connection.execute(_MARK_SEEN, (sessions, self._idle)))
+        try:
+            await asyncio.wait({query}, timeout=_MARK_SEEN_TIMEOUT_SECONDS)
+        finally:
+            await _wait_ended(query)
+            self._query = None
+            if query.cancelled() or (query.exception() is not None and self._ledger.broken):
+                await self._ledger.drop()
+
+    async def _look_up(self, batch: list[ProofQuery]) -> ProofResult:
+        """Look the batch up; if the database moves meanwhile, drop the old connection and start again."""
+        while True:
+            if self._server_changed:
+                self._server_changed = False
+                await self._ledger.drop()
+            self._query = query = asyncio.create_task(self._look_up_with_retries(batch))
+            try:
+                await asyncio.wait({query})  # unlike `await query`, returns immediately when this task is cancelled
+            finally:
+                await _wait_ended(query)
+                self._query = None
+            if not query.cancelled():
+                return query.result()
+            if not self._server_changed:
+                raise Unavailable("the database does not answer", hint="ask again in a moment")
+
+    async def _look_up_with_retries(self, batch: list[ProofQuery]) -> ProofResult:
+        """Look the batch up, retrying for as long as a switch may take.
+
+        All requests share one outage: after `_MAX_OUTAGE_SECONDS` a new request fails without further retries.
+        """
+        pause = _RETRY_SECONDS
+        while True:
+            try:
+                found = await self._ledger.look_up(batch)
+            except psycopg.OperationalError as error:
+                if self._ledger.broken:
+                    await self._ledger.drop()
+                late = self._record_failure(error) > _MAX_OUTAGE_SECONDS
+                if late or isinstance(error, psycopg.errors.QueryCanceled) or _is_cancelled():
+                    raise
+            else:
+                self._outage_since = None
+                return found
+            await self._clock.sleep(pause)
+            pause = min(2 * pause, _MAX_RETRY_SECONDS)
+
+    def _record_failure(self, error: Exception) -> float:
+        """Record a failure. Returns for how many seconds the database has not answered.
+
+        Each outage is logged once. A failure long after the previous one begins a new outage.
+        """
+        now = self._clock.monotonic()
+        if self._outage_since is None or now - self._last_failure > _NEW_OUTAGE_AFTER_SECONDS:
+            self._outage_since = now
+            log_event("the database does not answer", level="warning", reason=type(error).__name__, detail=str(error))
+        self._last_failure = now
+        return now - self._outage_since
+
+
+def _reject_duplicates(batch: list[_Pending]) -> list[_Pending]:
+    """Reject all but the first request with the same proof.
+
+    The statement fails for the whole batch if it contains a proof twice.
+    """
+    held: dict[UUID, _Pending] = {}
+    for each in batch:
+        if held.setdefault(each.query.proof.spent_id, each) is not each:
+            _fail(each, BadProof(_REPLAYED, hint="make a new proof for each request"))
+    return list(held.values())
+
+
+def _is_cancelled() -> bool:
+    """Whether the current task is being cancelled."""
+    task = asyncio.current_task()
+    return task is not None and task.cancelling() > 0
+
+
+def _cancel(task: asyncio.Task[Any]) -> None:
+    """Cancel a query. At the first cancellation psycopg waits up to 10 s for the server; at the second it closes."""
+    task.cancel()
+    asyncio.get_running_loop().call_later(_SECOND_CANCEL_SECONDS, task.cancel)
+
+
+async def _wait_ended(task: asyncio.Task[Any]) -> None:
+    """Cancel the task if necessary, and wait until it has ended. Its exception is not raised."""
+    if not task.done():
+        _cancel(task)
+        await asyncio.wait({task})
+
+
+def _answer(waiting: _Pending, row: Row | None, *, new: bool) -> None:
+    if waiting.answer.done():  # its request was cancelled
+        return
+    if waiting.query.token is not None and row is None:
+        waiting.answer.set_result(None)
+    elif row is not None and not row["fits"]:
+        _fail(waiting, BadProof("the session belongs to another device's key", hint="sign in on this device"))
+    elif not new:
+        _fail(waiting, BadProof(_REPLAYED, hint="make a new proof for each request"))
+    else:
+        waiting.answer.set_result(_session(row) if row is not None else None)
+
+
+def _fail(waiting: _Pending, error: ThreefoldError) -> None:
+    if not waiting.answer.done():
+        waiting.answer.set_exception(error)
+
+
+def _fail_all(batch: list[_Pending], error: ThreefoldError) -> None:
+    for each in batch:
+        _fail(each, error)
+
+
+def _session(row: Row) -> Session:
+    actor = Actor(Role(row["role"]), row["person"], row["device"], row["contact_id"], row["full_name"])
+    return Session(row["session"], actor, row["email"], row["device_name"], row["bearer"], row["expires_at"])

@@ -1,0 +1,134 @@
+"""Applies a user's choices to an import that is not finished: its record type, columns, options and answers."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass, field, replace
+from typing import Any
+
+from threefold_crm.clocks import policies
+from threefold_crm.exchange import (
+    file_reading,
+    import_answers,
+    import_files,
+    import_kinds,
+    import_rules,
+    value_questions,
+)
+from threefold_crm.exchange.column_mapping import CHOSEN, Column
+from threefold_crm.exchange.csv_reading import Sheet
+from threefold_crm.exchange.import_kinds import TICKETS
+from threefold_crm.exchange.value_questions import Survey
+from threefold_crm.model import permissions
+from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.request_context import Connection, Row, Tx
+
+
+@dataclass(frozen=True, slots=True)
+class Choices:
+    """Changes to how a file is read. What is omitted stays as it is.
+
+    ``columns``: the field of each column; None keeps a column as it is. ``mapping``: the fields by column name.
+    ``meanings``: by the label of a column, what each of its values means.
+    """
+
+    columns: Sequence[str | None] | None = None
+    mapping: Mapping[str, str] | None = None
+    duplicates: str | None = None
+    options: Mapping[str, str] = field(default_factory=dict)
+    kind: str | None = None
+    meanings: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class Configured:
+    """``row``: the import with the choices applied. ``changes``: the columns of that row that must be stored."""
+
+    row: Row
+    changes: dict[str, Any]
+    survey: Survey
+
+
+async def apply(tx: Tx, row: Row, choices: Choices, *, reads_file: bool) -> Configured:
+    """Apply choices to a locked import. ``reads_file``: also count the file's values, which can take long.
+
+    This does not write the import's row: a lock on it would keep the progress of a long check from being stored.
+    """
+    if row["status"] in ("done", "cancelled"):
+        raise Conflict(f"this import is {row['status']}", hint="upload the file again")
+    changes = await _chosen_settings(tx, row, choices)
+    chosen = {**row, **changes}
+    survey = await import_answers.survey_of(tx.connection, chosen)
+    # The answers about a column end when it gets another field.
+    old, new = fields_of(row), fields_of(chosen)
+    same = {at: each for at, each in survey.answers.items() if old[int(at)] == new[int(at)]}
+    survey = replace(survey, answers=same if row["kind"] == chosen["kind"] else {})
+    survey = replace(survey, answers=value_questions.checked_answers(survey, choices.meanings))
+    if not import_kinds.is_refused_kind(chosen):
+        if reads_file:
+            survey = await import_answers.counted(tx.connection, row["id"], sheet_of(row), survey)
+        survey = await import_answers.with_remembered(tx.connection, survey)
+        survey = replace(survey, columns=await asyncio.to_thread(value_questions.with_consent_marked, survey))
+    columns = await asyncio.to_thread(value_questions.value_columns, survey)
+    changes |= stored_columns(row["header"], survey.columns) | {
+        "value_counts": survey.counts,
+        "answers": survey.answers,
+    }
+    changes["value_columns"] = [asdict(each) for each in columns if each.is_asked or survey.columns[each.at].field]
+    return Configured({**row, **changes}, changes, survey)
+
+
+async def _chosen_settings(tx: Tx, row: Row, choices: Choices) -> dict[str, Any]:
+    kind = RECORD_TYPES[choices.kind or row["kind"]]
+    if kind.name == row["kind"]:
+        columns = _chosen_columns(row, choices)
+    else:
+        permissions.check(tx.actor, permissions.Permission.BULK, kind.name)
+        columns = await asyncio.to_thread(import_kinds.propose, kind, row["header"], await sample(tx.connection, row))
+    duplicates = choices.duplicates or row["duplicates"]
+    options = import_kinds.options_with_defaults({**row["options"], **choices.options})
+    if kind.name == TICKETS and "zone" not in options:
+        options["zone"] = (await policies.office_of(tx.connection)).zone
+    import_kinds.check_mapping(kind, row["header"], [each.field for each in columns], duplicates)
+    return {"kind": kind.name, "duplicates": duplicates, "options": options, **stored_columns(row["header"], columns)}
+
+
+def _chosen_columns(row: Row, choices: Choices) -> list[Column]:
+    old = [Column(**each) for each in row["columns"]]
+    chosen = choices.columns
+    if chosen is None and choices.mapping is not None:
+        chosen = import_rules.by_position(row["header"], choices.mapping, fields_of(row))
+    if chosen is None:
+        return old
+    if len(chosen) != len(old):
+        raise Invalid("invalid column mapping", {"columns": f"must have {len(old)} entries, one for each column"})
+    columns = []
+    for column, target in zip(old, chosen, strict=True):
+        if target is None:
+            is_settled = column.question and column.question in chosen and column.question not in import_rules.PHONES
+            columns.append(Column("", CHOSEN) if is_settled else column)
+        else:
+            columns.append(column if target == column.field and not column.question else Column(target, CHOSEN))
+    return columns
+
+
+async def sample(connection: Connection, row: Row) -> list[list[str]]:
+    """Return the first rows of an import's file."""
+    start = await import_files.chunk(connection, row["id"], import_files.UPLOAD, 0)
+    return await asyncio.to_thread(file_reading.sample, io.BytesIO(start), sheet_of(row))
+
+
+def sheet_of(row: Row) -> Sheet:
+    return Sheet(row["encoding"], row["delimiter"], tuple(row["header"]), row["header_row"])
+
+
+def fields_of(row: Row) -> list[str]:
+    return [column["field"] for column in row["columns"]]
+
+
+def stored_columns(header: Sequence[str], columns: Sequence[Column]) -> dict[str, Any]:
+    mapping = import_rules.by_name(header, [column.field for column in columns])
+    return {"columns": [asdict(column) for column in columns], "mapping": mapping}

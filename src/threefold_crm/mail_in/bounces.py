@@ -1,0 +1,193 @@
+"""Reads a mail server's report about a message, in the standard format (RFC 3464) or as free text. Pure.
+
+Free text is judged by what is the same in all languages: the sender, addresses, status codes and returned headers.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from threefold_crm.mail_in import charsets, mime, quotes
+from threefold_crm.mail_in.mime import Part
+
+DAEMON: Final = re.compile(r"mail(er)?[-_. ]?(daemon|delivery?[-_. ](sub)?system)|\bmdaemon@", re.IGNORECASE)
+POSTMASTER: Final = re.compile(r"\bpost_?master\b", re.IGNORECASE)
+_ADMINISTRATOR: Final = re.compile(r"(?<![\w.-])(sys|mail)?admin(istrator)?@", re.IGNORECASE)
+_PERSONAL_NAME: Final = re.compile(r"(?![^<]*(?:master|admin|system|mail))\W*+\w[^<]*<", re.IGNORECASE)
+_NULL_PATH: Final = re.compile(r"<\s*>|<?mailer-daemon\b", re.IGNORECASE)
+_STATUS: Final = re.compile(r"(?<![\w./-])[245]\.[0-7]\.\d{1,3}(?!\.?\d)")
+# Neither a telephone number nor a street.
+_SMTP_REPLY: Final = re.compile(
+    r"(?<![\w.+/-])(?<![\d)] )(?:[45]\d\d[ :-]+#?[45]\.\d\.\d|(?:421|45[0-4]|55[0-4])[ :-]+[^\d\s]).{0,200}"
+)
+_FAILURE: Final = re.compile(
+    r"undeliver|(non|not|not be)[- ]deliver|deliver.{0,30}(fail|error)|returned mail|fail(ure notice|ed mail)"
+    r"|unzustellbar|non remis|onbestelbaar|no se puede entregar|non recapitabile",
+    re.IGNORECASE,
+)
+_DELAY_SUBJECT: Final = re.compile(
+    r"[^:]*(delay|warning(?!: \S+@)|still being retried)|.*notification: (delay|warn)", re.IGNORECASE
+)
+_DELAY_TEXT: Final = re.compile(
+    r"warning (message )?only|only a temporary|will (be retried|(keep|continue) (to )?try)", re.IGNORECASE
+)
+_RETURNED: Final = re.compile(
+    r"^(?:(?:received|return-path|dkim-signature): (?![>\d])|(?=(?:[\w-]++:.*+\n(?>[ \t].*+\n)*+){0,20}?message-id:))",
+    re.IGNORECASE | re.MULTILINE,
+)
+_ORIGINAL_ID: Final = re.compile(r"^[> \t]*message-id:\s{0,20}(<[!-;=?-~]{1,500}>)", re.IGNORECASE | re.MULTILINE)
+_OTHER_ADDRESSES: Final = re.compile(
+    r"^[ \t]*(?:to|cc|subject):.*|\b(?:from|sender|message-id): *(?:.{0,60}?<)?\S+|\bsmtp=",
+    re.IGNORECASE | re.MULTILINE,
+)
+_FIELD: Final = re.compile(
+    r"^((?:final|original)-recipient|action|status|diagnostic-code|original-envelope-id) ?:(.*(?:\n[ \t]+\S.*)*)",
+    re.IGNORECASE | re.MULTILINE,
+)
+_NOT_FAILED: Final = ("delay", "deliver", "relayed", "expanded")
+_STATUS_TYPES: Final = ("message/delivery-status", "message/global-delivery-status")
+_ORIGINAL_TYPES: Final = ("message/rfc822", "text/rfc822-headers", "message/global", "message/global-headers")
+_MAX_REPORT_SIZE: Final = 100_000
+_MAX_RECIPIENTS: Final = 100
+
+
+@dataclass(frozen=True, slots=True)
+class Bounce:
+    """A mail server's report about a message. ``failed``: False for a delay or a success.
+
+    ``recipients``: all that failed, in lower case. ``status``: such as "5.1.1". ``envelope_id``: ENVID (RFC 3461).
+    ``headers``: those of the returned message, decoded, by their names in lower case. Each can be empty.
+    """
+
+    failed: bool
+    message_id: str
+    recipient: str
+    reason: str
+    recipients: tuple[str, ...] = ()
+    status: str = ""
+    envelope_id: str = ""
+    headers: Mapping[str, str] = field(default_factory=dict)
+
+
+def has_null_path(message: Part) -> bool:
+    """Whether the envelope has no sender. Only programs send such messages."""
+    return bool(_NULL_PATH.match(message.header("return-path")))
+
+
+def bounce_of(message: Part, subject: str, text: str, *, is_automatic_reply: bool) -> Bounce | None:
+    """``is_automatic_reply``: its subject says so."""
+    parts, text = list(message.walk()), text[:_MAX_REPORT_SIZE]
+    status = next((_text(each) for each in parts if each.media_type in _STATUS_TYPES), None)
+    start = found.start() if (found := _RETURNED.search(text)) else len(text)
+    originals = (each.content for each in parts if each.media_type in _ORIGINAL_TYPES)
+    returned = mime.read_headers(next(originals, text[start:].encode()))
+    report = f"{text[:start]}\n{status or ''}"
+    is_standard = status is not None and message.media_type == "multipart/report"
+    is_returned = not set(message.addresses("to")).isdisjoint(returned.addresses("from", "return-path"))
+    has_parts = status is not None or is_returned
+    if not is_standard and (is_automatic_reply or not _is_report(message, subject, report, has_parts=has_parts)):
+        return None
+    ids = mime.message_ids(returned.header("message-id")) + _ORIGINAL_ID.findall(text)
+    ids += mime.message_ids(message.header("in-reply-to"))
+    headers = {name.lower(): charsets.header_text(value) for name, value in reversed(returned.items()[:200])}
+    bounce = _with_fields(_from_text(message, subject, report, returned), status or report, returned)
+    recipients = bounce.recipients[:_MAX_RECIPIENTS] if bounce.failed else ()
+    return replace(bounce, message_id=next(iter(ids), ""), headers=headers, recipients=recipients)
+
+
+def _text(part: Part) -> str:
+    return charsets.clean(charsets.decode(part.content[:_MAX_REPORT_SIZE]))
+
+
+def _is_report(message: Part, subject: str, report: str, *, has_parts: bool) -> bool:
+    """The less certain it is that a server wrote the message, the more signs it needs. A postmaster can be a person.
+
+    ``has_parts``: it has a status part, or returns a message of its recipient.
+    """
+    author = message.header("from")
+    if message.parameter("report-type").lower() in ("disposition-notification", "feedback-report"):
+        return False  # a read receipt or a complaint
+    if DAEMON.search(author) or "x-failed-recipients" in message:
+        return True
+    is_null, is_reply = has_null_path(message), quotes.is_reply_or_forward(subject)
+    is_named = not is_reply and bool(_FAILURE.search(subject.partition(":")[0]))
+    reply, names_address = _SMTP_REPLY.search(report), bool(_mentioned(message, report))
+    is_server = POSTMASTER.search(author) or "@" not in author
+    if is_server and (is_null or message.header("auto-submitted").lower().startswith("auto")):
+        return bool(reply) or has_parts or is_named or (is_null and names_address and not is_reply)
+    has_code = bool(reply and _STATUS.search(reply[0]))
+    if is_null:
+        return has_code or is_named or (has_parts and names_address and bool(_FAILURE.search(report)))
+    is_personal = (
+        is_reply or _PERSONAL_NAME.match(author) or "user-agent" in message or re.search(r"\w ?\?(\s|$)", report)
+    )
+    signs = has_parts + is_named + bool(reply) + names_address
+    if is_personal:
+        return bool(is_server) and has_parts and signs >= 3
+    if _ADMINISTRATOR.search(author) and has_code and (has_parts or (is_named and ":" in subject)):
+        own = tuple(each[each.rfind("@") :] for each in message.addresses("to"))
+        if names_address and not any(each.endswith(own) for each in _mentioned(message, report)):
+            return True  # an administrator who reports a fault names an address of the CRM's domain
+    return signs >= 2 and (has_parts or is_named) if is_server else has_parts and is_named and names_address
+
+
+def _mentioned(message: Part, report: str) -> list[str]:
+    """The addresses in the text of a report, without those of its sender, its recipient and the postmaster."""
+    own = set(message.addresses("from", "to"))
+    found = mime.addresses_in(_OTHER_ADDRESSES.sub("", report))
+    return [each for each in found if each not in own and not POSTMASTER.match(each) and not DAEMON.match(each)]
+
+
+def _from_text(message: Part, subject: str, report: str, returned: Part) -> Bounce:
+    mentioned, addressed = _mentioned(message, report), returned.addresses("to", "cc")
+    recipients = message.addresses("x-failed-recipients") or [
+        each for each in mentioned[:_MAX_RECIPIENTS] if each in addressed
+    ]
+    recipients = recipients or mentioned[:1] or (addressed if len(addressed) == 1 else [])
+    reason = reply[0].strip() if (reply := _SMTP_REPLY.search(report)) else ""
+    is_delay = _DELAY_TEXT.search(report) or _DELAY_SUBJECT.match(subject)
+    return Bounce(
+        not is_delay, "", next(iter(recipients), ""), reason or subject[:200], tuple(recipients), _status(reason)
+    )
+
+
+def _with_fields(bounce: Bounce, report: str, returned: Part) -> Bounce:
+    """Standard fields win over the text. A repeated field starts the next recipient: empty lines are often missing."""
+    blocks: list[dict[str, str]] = [{}]
+    for name, value in _FIELD.findall(report):
+        if name.lower() in blocks[-1]:
+            blocks.append({})
+        blocks[-1][name.lower()] = re.sub(r"^[\w-]+ ?; ?", "", " ".join(value.split()))[:300]
+    bounce = replace(bounce, envelope_id=blocks[0].get("original-envelope-id", ""))
+    blocks = [each for each in blocks if each.get("action") or _status(each.get("status", ""))]
+    if not blocks:
+        return bounce
+    failed = [
+        each
+        for each in blocks
+        if not (each.get("action") or each["status"]).lower().startswith((*_NOT_FAILED, "2", "4"))
+    ]
+    first = (failed or blocks)[0]
+    addressed = set(returned.addresses("to", "cc"))
+    named = (
+        mime.addresses_in(f"{each.get('original-recipient')} {each.get('final-recipient')}")
+        for each in failed or blocks
+    )
+    recipients = (
+        tuple(dict.fromkeys(max(each, key=addressed.__contains__) for each in named if each)) or bounce.recipients
+    )
+    return replace(
+        bounce,
+        failed=bool(failed),
+        recipient=next(iter(recipients), ""),
+        recipients=recipients,
+        reason=first.get("diagnostic-code") or first.get("status") or bounce.reason,
+        status=_status(first.get("status", "")) or bounce.status,
+    )
+
+
+def _status(text: str) -> str:
+    return found[0] if (found := _STATUS.search(text)) else ""

@@ -1,0 +1,207 @@
+"""Reads an IMAP folder at intervals and files its new messages.
+
+The position in the folder is a row of the database, and it moves in the transaction that files a message. It moves only
+from the value that the reader last saw. So the position never passes a message that the database lacks: after a crash,
+a fail-over, a recovery to an earlier time, or a step of a second reader, the reader continues from the stored value.
+After a change of UIDVALIDITY it reads the folder again, and the fingerprints prevent second entries (filing.py).
+
+The first connection takes the messages of the last `FIRST_DAYS` days. A message that reaches the folder later is always
+filed, whatever its date.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, replace
+from datetime import date, timedelta
+from typing import Final
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.report import log_event
+from threefold_crm.mail_in import filing, parser
+from threefold_crm.mail_in.imap import Fetched, Folder, Mailbox
+from threefold_crm.mail_in.parser import Mail
+from threefold_crm.mail_in.screening import Category, Finding
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.request_context import Change
+from threefold_crm.sql.database import Database
+
+__all__ = ["FIRST_DAYS", "REPORT_INTERVAL_S", "Mailbox", "MailboxReader"]
+
+FIRST_DAYS: Final = 3
+REPORT_INTERVAL_S: Final = 60.0  # an unchanged state is written this often, because each commit costs store requests
+_MAX_FETCH_ATTEMPTS: Final = 5
+_WAIT_INTERVAL_S: Final = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class _Position:
+    uid_validity: int | None = None
+    last_uid: int = 0
+    new_from_uid: int = 0
+    since: date | None = None
+
+
+class MailboxReader:
+    """Several processes may read one mailbox. `run` works until it is cancelled."""
+
+    def __init__(
+        self,
+        database: Database,
+        clock: Clock,
+        mailbox: Mailbox,
+        own_addresses: Collection[str],
+        *,
+        allowed: Callable[[], bool] = lambda: True,
+        erased: Callable[[], Collection[bytes]] = frozenset,
+    ) -> None:
+        """``allowed``: False in read-only mode. ``erased``: reads the fingerprints in the erasure ledger."""
+        self.allowed = allowed
+        self._database = database
+        self._clock = clock
+        self._mailbox = mailbox
+        self._own_addresses = own_addresses
+        self._erased = erased
+        self._failed_fetches = (0, 0)  # a UID and its attempts
+        self._reported: tuple[str, float] | None = None  # the error, and when it was written
+
+    async def run(self) -> None:
+        while True:
+            if self._may_write():
+                await self.check()
+                await self._clock.sleep(self._mailbox.interval_s)
+            else:
+                await self._clock.sleep(min(self._mailbox.interval_s, _WAIT_INTERVAL_S))
+
+    async def check(self) -> None:
+        """File all new messages, and record the success or the error for the page. Raises no error."""
+        failure = None
+        try:
+            await self._read_folder()
+        except ThreefoldError as error:
+            failure = error
+        except Exception as error:  # noqa: BLE001 - logged
+            log_event("unexpected error while reading the mailbox", level="error", exc_info=True)
+            failure = ThreefoldError(f"unexpected error: {type(error).__name__}", hint="see the CRM's log")
+        try:
+            await self._report(failure)
+        except Exception as error:  # noqa: BLE001 - the next check writes it
+            log_event("cannot record the state of the mailbox", reason=type(error).__name__)
+
+    def _may_write(self) -> bool:
+        return self._database.watch.writable and self.allowed()
+
+    async def _read_folder(self) -> None:
+        folder = Folder(self._mailbox)
+        try:
+            await asyncio.to_thread(folder.open)
+            while self._may_write() and not await self._file_new(folder):
+                pass
+        except asyncio.CancelledError:
+            folder.abort()
+            raise
+        finally:
+            await asyncio.to_thread(folder.close)
+
+    async def _file_new(self, folder: Folder) -> bool:
+        """File the messages after the stored position. Returns False if it has to start again from that position."""
+        position = await self._position()
+        if position.uid_validity != folder.uid_validity:
+            position = await self._start(folder, position)
+        first = position.last_uid + 1
+        uids = await asyncio.to_thread(folder.uids, first, position.new_from_uid - 1, position.since)
+        uids += await asyncio.to_thread(folder.uids, max(first, position.new_from_uid))
+        erased = await asyncio.to_thread(self._erased) if uids else ()
+        for uid in uids:
+            if not self._may_write() or not await self._file(folder, position, uid, erased):
+                return False
+            position = replace(position, last_uid=uid)
+        return True
+
+    async def _position(self) -> _Position:
+        async with self._database.read() as connection:
+            row = await (await connection.execute(_POSITION, [self._mailbox.name])).fetchone()
+        return _Position(**row) if row else _Position()
+
+    async def _start(self, folder: Folder, old: _Position) -> _Position:
+        """Set the position to the start of a folder that is new, or whose UIDs have changed."""
+        since = old.since or (self._clock.now() - timedelta(days=FIRST_DAYS)).date()
+        highest = await asyncio.to_thread(folder.highest_uid)
+        skipped = max(folder.messages - len(await asyncio.to_thread(folder.uids, 1, highest, since)), 0)
+        values = {"old": old.uid_validity, "new": folder.uid_validity, "new_from_uid": highest + 1}
+        async with self._database.write(SYSTEM) as tx:
+            await tx.connection.execute(_START, {**self._identity(), **values, "since": since, "skipped": skipped})
+        position = await self._position()
+        if position.uid_validity != folder.uid_validity:
+            raise Unavailable("the mail server has renumbered the messages", hint="the CRM reads the folder again")
+        return position
+
+    async def _file(self, folder: Folder, position: _Position, uid: int, erased: Collection[bytes]) -> bool:
+        """File one message and move the position to it. Returns False if the stored position has changed."""
+        fetched, mail = await self._fetch(folder, uid)
+        async with self._database.write(SYSTEM, filing.REASON) as tx:
+            moved = await tx.connection.execute(
+                _ADVANCE, [uid, self._mailbox.name, position.uid_validity, position.last_uid]
+            )
+            if moved.rowcount and mail is not None:
+                arrived_at = min(fetched.arrived_at or tx.now, tx.now) if fetched else tx.now
+                await filing.file(tx, mail, arrived_at, self._own_addresses, erased)
+        return moved.rowcount > 0
+
+    async def _fetch(self, folder: Folder, uid: int) -> tuple[Fetched | None, Mail | None]:
+        """Fetch and parse a message. One that the server repeatedly fails to send is listed, so that others follow."""
+        attempts = self._failed_fetches[1] if self._failed_fetches[0] == uid else 0
+        if attempts >= _MAX_FETCH_ATTEMPTS:
+            self._failed_fetches = (0, 0)
+            fingerprint = hashlib.sha256(f"{self._mailbox.name} {folder.uid_validity} {uid}".encode()).digest()
+            reason = f"The mail server does not send the message with UID {uid}. Open it with a mail program."
+            return None, Mail(fingerprint, finding=Finding(Category.UNREADABLE, reason))
+        try:
+            fetched = await asyncio.to_thread(folder.fetch, uid)
+        except Unavailable:
+            self._failed_fetches = (uid, attempts + 1)
+            raise
+        if fetched is None:
+            return None, None
+        mail = await asyncio.to_thread(parser.parse, fetched.raw, fetched.size)
+        return fetched, replace(mail, accepts_receipt=False) if fetched.answered else mail
+
+    async def _report(self, failure: ThreefoldError | None) -> None:
+        error, now = failure.message if failure else "", self._clock.monotonic()
+        last_error, last_time = self._reported or (None, 0.0)
+        if not self._may_write() or (error == last_error and now - last_time < REPORT_INTERVAL_S):
+            return
+        if failure is not None and error != last_error:
+            log_event("cannot read the mailbox", level="warning", error=error, hint=failure.hint)
+        async with self._database.write(SYSTEM) as tx:
+            hint = failure.hint if failure else ""
+            await tx.connection.execute(_REPORT, {**self._identity(), "error": error, "hint": hint})
+            if error != last_error:
+                tx.changed.add(Change(filing.LIVE_KIND, tx.new_id()))
+        self._reported = (error, now)
+
+    def _identity(self) -> dict[str, object]:
+        return {"name": self._mailbox.name, "interval_s": self._mailbox.interval_s}
+
+
+_POSITION: Final = "SELECT uid_validity, last_uid, new_from_uid, since FROM crm.mailboxes WHERE name = %s"
+_START: Final = """
+    INSERT INTO crm.mailboxes AS m (name, interval_s, uid_validity, new_from_uid, since, skipped)
+    VALUES (%(name)s, %(interval_s)s, %(new)s, %(new_from_uid)s, %(since)s, %(skipped)s)
+    ON CONFLICT (name) DO UPDATE SET uid_validity = %(new)s, last_uid = 0, new_from_uid = %(new_from_uid)s,
+        since = %(since)s, skipped = %(skipped)s
+    WHERE m.uid_validity IS NOT DISTINCT FROM %(old)s::bigint
+"""
+_ADVANCE: Final = """
+    UPDATE crm.mailboxes SET last_uid = %s, checked_at = now() WHERE name = %s AND uid_validity = %s AND last_uid = %s
+"""
+_REPORT: Final = """
+    INSERT INTO crm.mailboxes AS m (name, interval_s, error, hint, checked_at, failed_at)
+    VALUES (%(name)s, %(interval_s)s, %(error)s, %(hint)s, CASE WHEN %(error)s = '' THEN now() END,
+            CASE WHEN %(error)s <> '' THEN now() END)
+    ON CONFLICT (name) DO UPDATE SET interval_s = excluded.interval_s, error = excluded.error, hint = excluded.hint,
+        checked_at = coalesce(excluded.checked_at, m.checked_at), failed_at = coalesce(excluded.failed_at, m.failed_at)
+"""

@@ -1,0 +1,148 @@
+"""Reads winmail.dat, in which Outlook packs the text and the files of a message (MS-OXTNEF). Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+import compressed_rtf
+
+from threefold_crm.mail_in import charsets, html_text, rtf_text
+from threefold_crm.mail_in.mime import Budget, TooComplex
+
+SIGNATURE: Final = b"\x78\x9f\x3e\x22"
+# Properties of MAPI.
+_CLASS, _TEXT, _RTF, _HTML, _HTML_CODE_PAGE = 0x001A, 0x1000, 0x1009, 0x1013, 0x3FDE
+_DATA, _MEDIA_TYPE, _LONG_NAME, _SHORT_NAME, _DISPLAY_NAME = 0x3701, 0x370E, 0x3707, 0x3704, 0x3001
+_FIRST_NAMED: Final = 0x8000
+# Their types.
+_OBJECT, _STRING, _UNICODE, _BINARY, _MULTIPLE = 0x0D, 0x1E, 0x1F, 0x102, 0x1000
+_SIZES: Final = {**dict.fromkeys((1, 2, 3, 4, 10, 11), 4), **dict.fromkeys((5, 6, 7, 0x14, 0x40), 8), 0x48: 16}
+# Attributes of TNEF.
+_NEW_FILE, _MESSAGE_PROPERTIES, _FILE_PROPERTIES, _CODE_PAGE = 0x9002, 0x9003, 0x9005, 0x9007
+_AS_PROPERTY: Final = {0x8008: _CLASS, 0x800C: _TEXT, 0x800F: _DATA, 0x8010: _SHORT_NAME}
+_MIN_ATTRIBUTE_SIZE: Final = 11
+_GUID_SIZE: Final = 16
+
+
+@dataclass(slots=True)
+class Unpacked:
+    """``files``: name, media type and data. ``is_whole``: False after damage, and with more than text and files."""
+
+    text: str = ""
+    files: list[tuple[str, str, bytes]] = field(default_factory=list)
+    is_whole: bool = True
+
+
+class _Damaged(ValueError):
+    pass
+
+
+class _Reader:
+    def __init__(self, data: bytes, at: int = 0) -> None:
+        self.data, self.at = data, at
+
+    def take(self, size: int, align: int = 1) -> bytes:
+        if self.at + size > len(self.data):
+            raise _Damaged
+        start, self.at = self.at, self.at + size + -size % align
+        return self.data[start : start + size]
+
+    def number(self, size: int = 4) -> int:
+        return int.from_bytes(self.take(size), "little")
+
+
+def read(data: bytes, budget: Budget) -> Unpacked:
+    """What can be read up to the first damage. Raises TooComplex."""
+    reader, result, label = _Reader(data, len(SIGNATURE) + 2), Unpacked(), ""
+    items: list[dict[int, bytes]] = [{}]  # the properties of the message, then of each file
+    try:
+        while data[reader.at : reader.at + _MIN_ATTRIBUTE_SIZE].strip(b"\0\r\n"):
+            budget.spend("fields")
+            level, attribute, value, _ = (
+                reader.number(1),
+                reader.number() % 2**16,
+                reader.take(reader.number()),
+                reader.take(2),
+            )
+            if attribute == _NEW_FILE or (level == 2 and len(items) == 1):
+                budget.spend("parts")
+                items.append({})
+            item = items[-1 if level == 2 else 0]
+            if attribute == _CODE_PAGE:
+                label = _label(value)
+            elif attribute in (_MESSAGE_PROPERTIES, _FILE_PROPERTIES):
+                item.update(_properties(_Reader(value), budget))
+            elif attribute in _AS_PROPERTY:
+                item.setdefault(_AS_PROPERTY[attribute], value)
+    except _Damaged:
+        result.is_whole = False
+    result.is_whole &= b"note" in items[0].get(_CLASS, b"note").lower()  # and not a meeting or a contact
+    for item in items[1:]:
+        name = item.get(_LONG_NAME) or item.get(_SHORT_NAME) or item.get(_DISPLAY_NAME, b"")
+        if _DATA in item:
+            result.files.append((_line(name, label), _line(item.get(_MEDIA_TYPE, b""), label), item[_DATA]))
+        else:
+            result.is_whole = False
+    _read_text(result, items[0], label, budget)
+    return result
+
+
+def _properties(reader: _Reader, budget: Budget) -> Iterator[tuple[int, bytes]]:
+    """Unicode text becomes UTF-8, which `charsets.decode` prefers to the code page."""
+    for _ in range(reader.number()):
+        type_, id_ = reader.number(2), reader.number(2)
+        if id_ >= _FIRST_NAMED:
+            reader.take(_GUID_SIZE)
+            has_name = reader.number()
+            reader.take(reader.number() if has_name else 4, align=4)
+        single = type_ & ~_MULTIPLE
+        if single not in (*_SIZES, _OBJECT, _STRING, _UNICODE, _BINARY):
+            raise _Damaged
+        count = 1 if type_ in _SIZES else reader.number()
+        budget.spend("fields", count or 1)
+        for _ in range(count):
+            value = reader.take(_SIZES.get(single) or reader.number(), align=4)
+            if single == _UNICODE:
+                value = value.decode("utf-16le", "replace").rstrip("\0").encode()
+            yield id_, value[_GUID_SIZE:] if single == _OBJECT else value
+
+
+def _read_text(result: Unpacked, message: dict[int, bytes], label: str, budget: Budget) -> None:
+    if text := message.get(_TEXT, b"").strip(b"\0\r\n "):
+        budget.spend("bytes of text", len(text))
+        result.text, formatted = charsets.decode(text, label), Unpacked()
+        with suppress(TooComplex):  # the plain text is enough
+            _read_formatted(formatted, message, label, budget)
+        result.text = formatted.text if html_text.STRUCK in formatted.text else result.text
+    else:
+        _read_formatted(result, message, label, budget)
+    result.text = charsets.clean(result.text).strip()
+    result.is_whole &= "\ufffd" not in result.text
+
+
+def _read_formatted(result: Unpacked, message: dict[int, bytes], label: str, budget: Budget) -> None:
+    if html := message.get(_HTML):
+        budget.spend("bytes of text", len(html))
+        budget.spend("HTML tags", html.count(b"<"))
+        label = _label(message[_HTML_CODE_PAGE]) if _HTML_CODE_PAGE in message else charsets.of_html(html) or label
+        result.text = html_text.to_text(charsets.decode(html, label))
+    elif packed := message.get(_RTF):
+        try:
+            budget.spend("bytes of text", len(packed) * (8 if packed[8:12] == b"LZFu" else 1))  # the most it can be
+            rtf = compressed_rtf.decompress(packed)
+        except Exception:  # noqa: BLE001 - the library raises this class
+            result.is_whole = False
+        else:
+            result.text = rtf_text.to_text(rtf)
+            result.is_whole &= b"\\pict" not in rtf
+
+
+def _label(code_page: bytes) -> str:
+    return f"cp{int.from_bytes(code_page[:4], 'little')}"
+
+
+def _line(value: bytes, label: str) -> str:
+    return " ".join(charsets.clean(charsets.decode(value[:1000], label)).split())

@@ -1,0 +1,119 @@
+"""Decides whether a mail server's refusal concerns the sending account or one message. Pure.
+
+Reply codes do not tell: 550 stands for a daily limit and for an unknown recipient. So the words decide first, and
+`Judge` corrects them by what happens to other messages.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from enum import Enum, auto
+from typing import Final
+
+from threefold_crm.mail_out.rules import Outcome, Result
+
+_MIN_RECIPIENTS: Final = 3  # that are refused in a row with the same unknown words
+_MAX_LENGTH: Final = 1000
+_NAMES: Final = re.compile(r"(?<!\S)\S*(?:@|://)\S*")
+# Only the account's own provider says this, so it also counts in a bounce.
+_OWN_LIMIT: Final = re.compile(
+    r"daily (\w+ ){0,2}(sending|relay|message) (limit|quota)|limit for sending|reached a gmail sending limit"
+    r"|peak smtp relay limit|submission( |\.exception:)?quota"  # Exchange: also the sender's full mailbox
+    r"|exceeded the max (emails|defers)|bad outbound sender|\b5\.(1\.90|7\.23[236]|7\.705)\b"
+)
+_NO_SUCH_ADDRESS: Final = re.compile(
+    r"(?<![\d.])[45]\.(1\.([1-356]|10)|7\.50[45])(?!\.?\d)|not exist|unroute?able|user doesn't have a"
+    r"|(unknown|no such|invalid|bad) (user|recipient|mailbox|address(?! error)|domain)"
+    r"|(user|recipient|host) unknown|(user|recipient|mailbox|domain name) (is )?not found"
+    r"|5\.4\.1 (all )?recipient address|5\.5\.0 requested action not taken: mailbox unavailable"  # Microsoft
+)
+_MESSAGE: Final = re.compile(
+    rf"{_NO_SUCH_ADDRESS.pattern}|(?<![\d.])[45]\.(2\.([123]|12[12])|3\.4|7\.13[3-6])(?!\.?\d)"
+    r"|\bsize\b|too (large|big|long)|virus|presents a potential|storage|disk quota|over ?quota"
+    r"|mailbox (is )?(full|quota|disabled)|is receiving|suppress|gr[ae]ylist|authorized recipients|hop count"
+    r"|recipient('s)? (account|mailbox|thread)|(to|for) this (recipient|address)"
+    r"|recipient address rejected: (user |account |mailbox )+(is |has been )?(disabled|suspended|locked)"
+)
+_LIMIT: Final = re.compile(
+    r"\b[45]\.4\.5\b|quota|throttl|rate.?limit|\bcredits?\b|too (many|much) (e-?mail|mail|message|connection|login|rec)"
+    r"|(daily|hourly|monthly|sending|send|relay) (limit|rate)|limit.{0,40}(exceed|reached)|(exceed|reached).{0,60}limit"
+)
+_SENDER: Final = re.compile(r"sender (address|verify|identity)|from address|send ?as ?denied|client host|5\.1\.[78]\b")
+_BLOCKED: Final = re.compile(
+    r"\b5\.7\.(8|57|60|50[1-3]|708|750)\b|(relay(ing)?|sending) (access )?(denied|not)"
+    r"|(unable|permitted|allowed) to relay|credentials for relay|authenticat\w+ (is )?required|not authenticated"
+    r"|not (allowed|authori[sz]ed) to (send|perform)|not verified|unverified"
+    r"|(account|sending|sender|outgoing mail).{0,40}(suspended|paused|locked|disabled)|outboundspam"
+)
+
+
+class Cause(Enum):
+    LIMIT = auto()  # of the account; it ends by itself
+    BLOCKED = auto()  # the account may not send
+    MESSAGE = auto()  # the recipient or the content
+    UNKNOWN = auto()
+
+
+def is_own_limit(text: str) -> bool:
+    """Whether the text of a bounce says that the account's provider did not pass the message on."""
+    return bool(_OWN_LIMIT.search(_plain(text)))
+
+
+def is_unknown_address(reply: str) -> bool:
+    """Whether a refusal or a bounce says that the recipient's address does not exist."""
+    return cause_of(reply) is Cause.MESSAGE and bool(_NO_SUCH_ADDRESS.search(_plain(reply)))
+
+
+def cause_of(reply: str, recipient: str = "") -> Cause:
+    text = _plain(reply)
+    names_recipient = bool(recipient) and recipient.lower() in reply.lower()
+    about_sender = _SENDER.search(text)
+    if _OWN_LIMIT.search(text):
+        return Cause.LIMIT
+    if not about_sender and (_MESSAGE.search(text) or (names_recipient and "verified" in text)):
+        return Cause.MESSAGE
+    if _LIMIT.search(text):
+        return Cause.LIMIT
+    if about_sender or _BLOCKED.search(text):
+        return Cause.BLOCKED
+    return Cause.MESSAGE if names_recipient and ".7." not in text else Cause.UNKNOWN  # X.7.X: a policy
+
+
+def without_recipient(text: str, recipient: str) -> str:
+    """A refusal of the account is logged, and shown with the messages to other customers."""
+    return re.sub(re.escape(recipient), "recipient", text, flags=re.IGNORECASE) if recipient else text
+
+
+def _plain(text: str) -> str:
+    """In lower case, and without addresses and links, which can contain any word."""
+    return " ".join(_NAMES.sub("", text[:_MAX_LENGTH].lower()).split())
+
+
+class Judge:
+    """Sees the outcomes of one sender in their order."""
+
+    def __init__(self) -> None:
+        self._account_works = False
+        self._words: list[str] = []
+        self._refused: set[str] = set()  # the recipients that got these words
+
+    def note_accepted(self) -> None:
+        self._account_works = True
+        self._refused.clear()
+
+    def review(self, outcome: Outcome, recipient: str, *, was_held: bool) -> Outcome:
+        """The outcome of a failed attempt, as HELD if it concerns the account. ``was_held``: so was the last one."""
+        cause = cause_of(outcome.reply, recipient)
+        if not outcome.reply or cause is Cause.MESSAGE:
+            return outcome
+        account_works, self._account_works = self._account_works, False
+        if was_held and account_works:  # refused before and after a message that passed
+            return replace(outcome, result=Result.DEFERRED) if cause is Cause.LIMIT else outcome
+        words = [word for word in _plain(outcome.reply).split() if word.strip(".,:;").isalpha()]
+        if words != self._words:
+            self._words, self._refused = words, set()
+        self._refused.add(recipient)
+        if cause is Cause.UNKNOWN and not was_held and len(self._refused) < _MIN_RECIPIENTS:
+            return outcome
+        return replace(outcome, result=Result.HELD)

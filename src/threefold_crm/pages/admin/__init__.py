@@ -1,0 +1,16 @@
+"""The administrators' pages, one module for each subject.
+
+These routes serve the CRM's own data. Scripts load the edge's data (devices, invitations, the audit log) from /connect.
+"""
+
+from __future__ import annotations
+
+from fastapi import APIRouter
+
+from threefold_crm.pages.admin import audit, overview, people, service_levels, settings, take_back, teams, webhook_pages
+
+router = APIRouter(include_in_schema=False)
+for part in (overview, people, teams, service_levels, webhook_pages, settings, audit, take_back):
+    router.include_router(part.router)
+
+__all__ = ["router"]

@@ -1,0 +1,260 @@
+"""The import: choose a file, see its columns and the result of a check, import it, and undo it from the history."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+from uuid import UUID
+
+from fastapi import APIRouter, Request, Response
+from starlette.datastructures import UploadFile
+
+from threefold.kernel.errors import ThreefoldError
+from threefold_crm.exchange import (
+    csv_reading,
+    file_kinds,
+    file_reading,
+    import_kinds,
+    import_rules,
+    imports,
+    text_encoding,
+)
+from threefold_crm.exchange.import_choices import Choices
+from threefold_crm.exchange.ticket_plan import INCOMPLETE
+from threefold_crm.model import opt_outs, permissions
+from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.pages.employee import import_values_form
+from threefold_crm.pages.rendering import redirect_reply, render, to_response
+from threefold_crm.pages.staff import error_alert, form_of, id_of, require_staff, text_fields
+from threefold_crm.records import related
+from threefold_crm.request_context import CurrentContext, Reply, RequestContext, Row, Tx
+from threefold_crm.services import services_of
+
+router = APIRouter(include_in_schema=False)
+_MAX_LISTED: Final = 200
+_HISTORY: Final = 20
+_MAX_HISTORY: Final = 1_000
+_WAIT_S: Final = 1.5  # a small file is finished by then, and the response shows the result
+_MAX_FIELDS: Final = 70 * csv_reading.MAX_COLUMNS  # of the form: one for each column, and for each of its values
+_UNANSWERED: Final = "?"
+_DUPLICATE_OPTIONS: Final = {
+    "skip": ("Skip the row", "The existing record stays as it is."),
+    "update": ("Update the record", "The values of the row replace the existing ones."),
+    "refuse": ("Report an error", "The row comes back in the file of bad rows."),
+    "create": ("Create a duplicate", "Duplicates can be found and merged later."),
+}
+
+
+@router.get("/import")
+async def start(request: Request, ctx: CurrentContext, kind: str = "", history: str = "") -> Response:
+    return await _start(request, ctx, kind, whole_history=bool(history))
+
+
+async def _start(
+    request: Request,
+    ctx: RequestContext,
+    kind: str,
+    error: ThreefoldError | None = None,
+    *,
+    whole_history: bool = False,
+) -> Response:
+    require_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.BULK)
+    async with ctx.read() as connection:
+        recent = await imports.imports(connection, ctx.actor, _MAX_HISTORY if whole_history else _HISTORY)
+        people = await related.titles(connection, {"users": {row["created_by"] for row in recent if row["created_by"]}})
+    context = {
+        "kinds": file_kinds.IMPORTED,
+        "chosen": kind,
+        "recent": recent,
+        "has_more": not whole_history and len(recent) == _HISTORY,
+        "people": people,
+        "encodings": text_encoding.ENCODINGS,
+        "max_bytes": csv_reading.MAX_BYTES,
+        "max_rows": csv_reading.MAX_ROWS,
+        "wrong": error_alert(error) if error else None,
+    }
+    return render(request, "employee/import_start.html", context, status=422 if error else 200)
+
+
+@router.post("/import")
+async def upload(request: Request, ctx: CurrentContext) -> Response:
+    require_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.BULK)
+    form = await form_of(request)
+    texts, file = text_fields(form), form.get("file")
+    try:
+        if not isinstance(file, UploadFile) or not file.filename:
+            raise Invalid("no file selected", hint="choose a file first")
+        return await _upload(request, ctx, file, texts)
+    except Invalid as error:
+        return await _start(request, ctx, texts.get("kind", ""), error)
+    finally:
+        await form.close()
+
+
+async def _upload(request: Request, ctx: RequestContext, file: UploadFile, texts: Mapping[str, str]) -> Response:
+    opened = await asyncio.to_thread(file_reading.open_file, file.file, texts.get("encoding", ""))
+    stored: list[UUID] = []
+
+    async def work(tx: Tx) -> Reply:
+        row = await imports.upload(tx, kind, file.filename or "", opened)
+        await imports.announce(tx, row["id"], "check", Choices(options={"bad_rows": "skip", "confirm": "all"}))
+        stored.append(row["id"])
+        return redirect_reply(f"/import/{row['id']}")
+
+    with opened.file:
+        if texts.get("kind") in file_kinds.IMPORTED:
+            kind = RECORD_TYPES[texts["kind"]]
+        else:
+            kind = await asyncio.to_thread(import_kinds.recognised, opened.sheet.header, opened.sample)
+        reply = await ctx.write(work)
+    for id_ in stored:
+        await _begin(request, ctx, id_, "check")
+    return to_response(reply)
+
+
+async def _begin(request: Request, ctx: RequestContext, id_: UUID, action: str) -> None:
+    await asyncio.wait({imports.start(services_of(request).run_import, ctx.actor, id_, action)}, timeout=_WAIT_S)
+
+
+@router.get("/import/{record}")
+async def import_page(request: Request, ctx: CurrentContext, record: str) -> Response:
+    require_staff(ctx.actor)
+    return await _import_page(request, ctx, id_of(record))
+
+
+async def _import_page(
+    request: Request,
+    ctx: RequestContext,
+    id_: UUID,
+    error: ThreefoldError | None = None,
+    sent: Mapping[str, str] | None = None,
+) -> Response:
+    """``sent``: a form that was refused, whose choices are shown again."""
+    async with ctx.read() as connection:
+        row = await imports.get(connection, ctx.actor, id_)
+        is_open = row["status"] not in ("done", "cancelled") and not row["phase"]
+        sample = await imports.preview(connection, ctx.actor, id_) if is_open else []
+        shown = await import_values_form.context(connection, row, sent or {}) if is_open else {}
+        kept = (row["undo"] or {}).get("kept_records", [])[:_MAX_LISTED]
+        reachable = (row["undo"] or {}).get("removed_opt_outs", [])[:_MAX_LISTED]
+        ids = {UUID(each["id"]) for each in (*kept, *reachable)}
+        titles = await related.titles(connection, dict.fromkeys({"contacts", *(each["kind"] for each in kept)}, ids))
+    kind = RECORD_TYPES[row["kind"]]
+    targets = {name: import_rules.title(field) for name, field in import_kinds.targets(kind).items()}
+    points = import_kinds.open_points(row) if is_open else {}
+    context = {
+        **shown,
+        "row": row,
+        "kind": kind,
+        "kinds": file_kinds.IMPORTED,
+        "columns": _columns(row, sample, sent or {}) if is_open else [],
+        "targets": targets,
+        "api_only": import_rules.API_ONLY,
+        "losses": [fault["what"] for fault in row["faults"] if (fault["row"], fault["column"]) == (0, INCOMPLETE)],
+        "points": [
+            f"{what.capitalize()}." if name == "kind" else f"{targets[name].removesuffix(' in cents')}: {what}."
+            for name, what in points.items()
+        ],
+        "is_other_kind": "kind" in points,
+        "right_kind": file_kinds.record_type(import_kinds.other_kind(row)),
+        "policies": {
+            key: text for key, text in _DUPLICATE_OPTIONS.items() if (kind.name, key) != ("products", "create")
+        },
+        "choices": {"duplicates": row["duplicates"], **row["options"], **(sent or {})},
+        "max_listed": _MAX_LISTED,
+        "kept": [{**each, "title": titles.get(UUID(each["id"]), "")} for each in kept],
+        "reachable": [
+            {**each, "title": titles.get(UUID(each["id"]), ""), "removed": map(opt_outs.LABELS.get, each["fields"])}
+            for each in reachable
+        ],
+        "wrong": _alert(error, targets) if error else None,
+    }
+    block = "import_body" if request.method == "POST" else ""
+    return render(request, "employee/import.html", context, status=422 if error else 200, block=block)
+
+
+def _alert(error: ThreefoldError, targets: Mapping[str, str]) -> dict[str, Any]:
+    fields = error.fields if isinstance(error, Invalid) else {}
+    details = " ".join(f"{targets.get(name, name.capitalize())}: {what}." for name, what in fields.items())
+    return error_alert(error) | ({"hint": details} if details else {})
+
+
+def _columns(row: Row, sample: Sequence[Sequence[str]], sent: Mapping[str, str]) -> list[dict[str, Any]]:
+    return [
+        {
+            **column,
+            "at": at,
+            "label": import_rules.column_label(row["header"], at),
+            "cells": [cells[at][:60] for cells in sample if cells[at].strip()][:3],
+            "chosen": sent.get(f"map.{at}", _UNANSWERED if column["question"] else column["field"]),
+        }
+        for at, column in enumerate(row["columns"])
+    ]
+
+
+def _choices(row: Row, texts: Mapping[str, str], meanings: Mapping[str, Mapping[str, str]]) -> Choices:
+    """``map.<number>``: the field for a column; an empty value skips the column."""
+    chosen = [texts.get(f"map.{at}", _UNANSWERED) for at in range(len(row["header"]))]
+    return Choices(
+        columns=[None if each == _UNANSWERED else each for each in chosen],
+        duplicates=texts.get("duplicates"),
+        options={name: texts[name] for name in import_kinds.OPTIONS if texts.get(name)},
+        kind=texts["kind"] if texts.get("kind") in file_kinds.IMPORTED else None,
+        meanings=meanings,
+    )
+
+
+async def _act(request: Request, ctx: RequestContext, record: str, action: str) -> Response:
+    id_ = id_of(record)
+    require_staff(ctx.actor)
+    texts = text_fields(await request.form(max_files=0, max_fields=_MAX_FIELDS))
+    begun: list[str] = []
+
+    async def work(tx: Tx) -> Reply:
+        before = await imports.get(tx.connection, tx.actor, id_)
+        meanings = await import_values_form.meanings(tx.connection, before, texts)
+        row = await imports.announce(tx, id_, action, _choices(before, texts, meanings))
+        needs_preview = action == "run" and (row["kind"] != before["kind"] or import_kinds.open_faults(row))
+        begun.append("check" if needs_preview else action)
+        return Reply(204)
+
+    try:
+        await ctx.write(work)
+    except (Invalid, Conflict) as error:
+        return await _import_page(request, ctx, id_, error, texts)
+    for each in begun:
+        await _begin(request, ctx, id_, each)
+    return await _import_page(request, ctx, id_)
+
+
+@router.post("/import/{record}/check")
+async def check(request: Request, ctx: CurrentContext, record: str) -> Response:
+    """Check the file without writing."""
+    return await _act(request, ctx, record, "check")
+
+
+@router.post("/import/{record}/run")
+async def run(request: Request, ctx: CurrentContext, record: str) -> Response:
+    return await _act(request, ctx, record, "run")
+
+
+@router.post("/import/{record}/undo")
+async def undo(request: Request, ctx: CurrentContext, record: str) -> Response:
+    return await _act(request, ctx, record, "undo")
+
+
+@router.post("/import/{record}/cancel")
+async def cancel(request: Request, ctx: CurrentContext, record: str) -> Response:
+    id_ = id_of(record)
+    require_staff(ctx.actor)
+    await request.form(max_files=0, max_fields=_MAX_FIELDS)
+
+    async def work(tx: Tx) -> Reply:
+        await imports.cancel(tx, id_)
+        return redirect_reply("/import", "Import cancelled. The file was deleted.")
+
+    return to_response(await ctx.write(work))

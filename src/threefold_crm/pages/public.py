@@ -1,0 +1,94 @@
+"""Public pages: signing in, joining, the offline page, the service worker.
+
+They show no data, so they need no session. The service worker's script begins with the list of files that it caches
+(the shell). Their URLs contain a digest of the content: when a file changes, the script changes too, and browsers
+fetch both. The script also names the plan's page, so that browsers fetch the offline page again when that changes.
+"""
+
+from __future__ import annotations
+
+import json
+from functools import cache
+from typing import Final
+
+from fastapi import APIRouter, Request, Response
+from fastapi.responses import FileResponse, RedirectResponse
+
+from threefold_crm.model.serving_site import ServingSite
+from threefold_crm.pages.rendering import ENVIRONMENT, STATIC, static
+from threefold_crm.services import edge_services_of
+
+router = APIRouter()
+
+_REVALIDATE: Final = "no-cache"
+_WORKER_SCRIPTS: Final = ("store.js", "device.js", "outbox.js")  # imported by the service worker
+_SHELL: Final = (
+    "app.css",
+    "parts.css",
+    "theme.js",
+    "app.js",
+    "times.js",
+    "typed.js",
+    "sse.js",
+    "waiting.js",
+    "outbox-forms.js",
+    "drafts.js",
+    "attach.js",
+    "attach.css",
+    "pending.js",
+    "shell.js",
+    "join.js",
+    "signin.js",
+    "passkeys.js",
+    "offline.js",
+    "outage.js",
+    "vendor/htmx.min.js",
+    "icons/mark.svg",
+)
+
+
+@router.get("/sw.js")
+async def service_worker(request: Request) -> Response:
+    script = f"{_worker()}// The plan's page: {json.dumps(edge_services_of(request).site().plan_url)}\n"
+    return Response(script, media_type="text/javascript", headers={"Cache-Control": _REVALIDATE})
+
+
+@cache
+def _worker() -> str:
+    parts = [static(name) for name in _WORKER_SCRIPTS]
+    shell = [*parts, *(static(name) for name in _SHELL)]
+    lists = f"const PARTS = {json.dumps(parts)};\nconst SHELL = {json.dumps(shell)};\n"
+    return lists + (STATIC / "sw.js").read_text()
+
+
+@router.get("/manifest.webmanifest")
+async def manifest() -> Response:
+    headers = {"Cache-Control": _REVALIDATE}
+    return FileResponse(STATIC / "manifest.webmanifest", media_type="application/manifest+json", headers=headers)
+
+
+@router.get("/favicon.ico")
+async def favicon() -> Response:
+    return RedirectResponse(static("icons/192.png"), 308)
+
+
+@router.get("/join")
+async def join(request: Request) -> Response:
+    return _page(request, "join.html")
+
+
+@router.get("/signin")
+async def signin(request: Request) -> Response:
+    return _page(request, "signin.html")
+
+
+@router.get("/offline")
+async def offline(request: Request) -> Response:
+    return _page(request, "offline.html")
+
+
+def _page(request: Request, template: str) -> Response:
+    body = ENVIRONMENT.get_template(template).render(
+        site=ServingSite(plan_url=edge_services_of(request).site().plan_url)
+    )
+    return Response(body, media_type="text/html; charset=utf-8", headers={"Cache-Control": _REVALIDATE})

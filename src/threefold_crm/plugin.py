@@ -1,0 +1,52 @@
+"""The CRM's side of the interface in threefold/assembly/bootstrap/crm_plugin.py, which describes each method.
+
+Threefold loads this module for its help too. So each method imports what it needs when it is called.
+"""
+# ruff: noqa: PLC0415
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from contextlib import AbstractAsyncContextManager
+
+    from threefold.assembly.bootstrap.components import Components
+    from threefold.assembly.bootstrap.crm_plugin import CrmPlugin
+    from threefold.assembly.settings.sections import Settings
+    from threefold.engine.undo.rules import ApplicationRules
+    from threefold.engine.undo.session import Session
+    from threefold.operations.drill.sandbox import Sandbox
+    from threefold.operations.drill.setup import CrmPart
+    from threefold.operations.offsite_plan.crm_source import CrmSource
+
+
+class _Plugin:
+    def verbs(self) -> Mapping[str, str]:
+        return {verb: f"threefold_crm.commands.{verb}.options" for verb in ("crm", "demo")}
+
+    def drill_checks(self, parts: Components, dsn: str, sandbox: Sandbox, timeout_s: float) -> CrmPart:
+        from threefold_crm.wiring.drill_checks import CrmChecks
+
+        return CrmChecks(parts, dsn, sandbox, timeout_s)
+
+    def open_plan_source(
+        self, parts: Components, dsn: str, password: str | None
+    ) -> AbstractAsyncContextManager[CrmSource]:
+        from threefold_crm.wiring.plan_source import open_crm_database
+
+        return open_crm_database(dsn, password, parts.clock)
+
+    def internal_tables(self) -> str:
+        from threefold_crm.wiring.undo_rules import INTERNAL_TABLES
+
+        return INTERNAL_TABLES
+
+    async def undo_rules(self, settings: Settings, session: Session) -> ApplicationRules:
+        from threefold_crm.wiring.undo_rules import rules_for
+
+        return await rules_for(settings.path(settings.crm.erasures) if settings.crm else None, session)
+
+
+PLUGIN: Final[CrmPlugin] = _Plugin()

@@ -1,0 +1,153 @@
+"""Estimates for the plan and for incidents.
+
+The estimate of an open incident is computed for each request. It is stored when the incident is resolved, and after
+that it changes only when a person asks for a new one. The earlier ones are kept.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from datetime import UTC, datetime, time, timedelta
+from typing import Final
+from uuid import UUID
+
+from psycopg.errors import QueryCanceled
+from psycopg.types.json import Jsonb
+
+from threefold_crm.clocks import sla
+from threefold_crm.model.errors import Conflict
+from threefold_crm.readiness.damage import assumptions, model, pools, situation
+from threefold_crm.readiness.damage.model import Basis, Cost, Estimate, Pool, Share
+from threefold_crm.readiness.damage.situation import Situation
+from threefold_crm.request_context import Connection, Row, Tx
+
+_MAX_LISTED: Final = 20  # fixed estimates
+
+
+@dataclass(frozen=True, slots=True)
+class Damage:
+    """``estimate``: None if the CRM has no data for one. ``fixed``: the stored estimates, newest first."""
+
+    situation: Situation
+    estimate: Estimate | None
+    fixed: tuple[Row, ...] = ()
+
+    @property
+    def outdated(self) -> bool:
+        """Whether the times, the scope, the assumptions or the other costs have changed since it was fixed."""
+        return bool(self.fixed) and self.fixed[0]["inputs"] != self.situation.digest
+
+    def actual(self, *items: str) -> dict[str, int]:
+        """The actual costs of these items, by currency."""
+        found: dict[str, int] = {}
+        for cost in self.situation.costs:
+            if cost["actual"] and cost["item"] in items:
+                found[cost["currency"]] = found.get(cost["currency"], 0) + cost["cents"]
+        return dict(sorted(found.items()))
+
+
+async def for_plan(connection: Connection, seconds: int) -> Damage:
+    """What an outage of that length would cost."""
+    found = await situation.of_plan(connection, seconds)
+    return Damage(found, await _with_merges(connection, await _compute(connection, found)))
+
+
+async def for_incident(connection: Connection, incident_id: UUID, now: datetime | None = None) -> Damage:
+    """It only reads, so it works on a standby. ``now``: see `situation.of_incident`. Raises NotFound."""
+    found = await situation.of_incident(connection, incident_id, now)
+    fixed: list[Row] = []
+    if found.times.final:
+        fixed = await (await connection.execute(_FIXED, {"incident": incident_id, "limit": _MAX_LISTED})).fetchall()
+    estimate = Estimate.from_record(fixed[0]["estimate"]) if fixed else await _compute(connection, found)
+    return Damage(found, await _with_merges(connection, estimate), tuple(fixed))
+
+
+async def fix(tx: Tx, incident_id: UUID) -> None:
+    """Store the estimate of an incident that is being resolved.
+
+    If that takes too long, the incident is still resolved. Its page then offers to fix the estimate.
+    """
+    with suppress(QueryCanceled):
+        async with tx.connection.transaction():
+            await store(tx, incident_id)
+
+
+async def store(tx: Tx, incident_id: UUID) -> Estimate | None:
+    """Compute and store the estimate of a resolved incident. Returns None if the CRM has no data for one.
+
+    Raises Conflict if the incident is open.
+    """
+    await tx.connection.execute("SELECT FROM crm.incidents WHERE id = %s FOR NO KEY UPDATE", [incident_id])
+    found = await situation.of_incident(tx.connection, incident_id)
+    if not found.times.final:
+        raise Conflict("the incident is still open", hint="its estimate is fixed when it is resolved")
+    estimate = await _compute(tx.connection, found)
+    if estimate is not None:
+        values = {"estimate": Jsonb(asdict(estimate)), "loss": Jsonb(estimate.loss), "inputs": found.digest}
+        await tx.connection.execute(_FIX, {"incident": incident_id, **values})
+    return estimate
+
+
+async def _compute(connection: Connection, found: Situation) -> Estimate | None:
+    if found.is_empty:
+        return None
+    times, values = found.times, found.values
+    office = found.office if values["office_only"].number else None
+    history, last_day = timedelta(days=values["history_days"].number), times.start.astimezone(UTC).date()
+    history_end = datetime.combine(last_day + timedelta(days=1), time(), UTC)
+    caught_up = times.end + timedelta(seconds=values["catch_up"].number)
+    window = pools.Window((history_end - history).date(), last_day, times.start, times.end, caught_up, times.judged_at)
+    read = await pools.read(connection, window, found.scope)
+    basis = Basis(
+        outage_seconds=times.outage_seconds,
+        response_seconds=times.response_seconds,
+        selling_seconds=sla.between(times.start, times.end, office),
+        history_seconds=sla.between(history_end - history, history_end, office),
+        won=read["won"],
+        priced=read["priced"],
+        unpriced=read["unpriced"].get("", Pool(0, 0)),
+        costs=[
+            Cost(cost["cents"], cost["currency"], str(cost["account_id"] or ""), str(cost["product_id"] or ""))
+            for cost in found.other_costs
+        ],
+    )
+    plan, own = (found.plan, found.own.values) if found.incident else (found.own.values, {})
+    return model.estimate(basis, values, assumptions.describe(values, plan, own))
+
+
+async def _with_merges(connection: Connection, estimate: Estimate | None) -> Estimate | None:
+    """Add the share of a customer that was merged into another one to that one's share."""
+    if estimate is None:
+        return None
+    cursor = await connection.execute(_MERGED, [ids_of(estimate.customers)])
+    kept = {str(row["id"]): str(row["kept_id"]) for row in await cursor.fetchall()}
+    if not kept:
+        return estimate
+    shares = (replace(share, key=kept.get(share.key, share.key)) for share in estimate.customers)
+    return replace(estimate, customers=model.largest(shares, model.MAX_NAMED))
+
+
+def ids_of(shares: tuple[Share, ...]) -> list[UUID]:
+    return [UUID(share.key) for share in shares if share.key not in (model.NONE, model.REST)]
+
+
+_FIXED: Final = """
+    SELECT number, loss, inputs, e.created_at, u.full_name AS who,
+        CASE WHEN number = max(number) OVER () THEN estimate END AS estimate
+    FROM crm.damage_estimates e LEFT JOIN crm.users u ON u.id = e.created_by
+    WHERE incident_id = %(incident)s ORDER BY number DESC LIMIT %(limit)s
+"""
+_FIX: Final = """
+    INSERT INTO crm.damage_estimates (incident_id, number, estimate, loss, inputs)
+    SELECT %(incident)s, coalesce(max(number), 0) + 1, %(estimate)s, %(loss)s, %(inputs)s
+    FROM crm.damage_estimates WHERE incident_id = %(incident)s
+"""
+# The end of each chain of merges. The times increase along a chain, so the recursion ends.
+_MERGED: Final = """
+    WITH RECURSIVE chain AS (
+        SELECT dropped_id AS id, kept_id, at FROM crm.merges WHERE dropped_id = ANY(%s) AND undone_at IS NULL
+        UNION ALL SELECT c.id, m.kept_id, m.at FROM chain c
+            JOIN crm.merges m ON m.dropped_id = c.kept_id AND m.undone_at IS NULL AND m.at > c.at
+    ) SELECT DISTINCT ON (id) id, kept_id FROM chain ORDER BY id, at DESC
+"""

@@ -1,0 +1,112 @@
+"""The measured part of a review: times and lost changes, against the objectives of the plan. Pure.
+
+A figure that the timeline does not support is None, and its objective is neither met nor missed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Final
+
+from threefold_crm.request_context import Row
+
+MILESTONES: Final = {
+    "detected": "Detected",
+    "decided": "First decision",
+    "calls_moved": "Calls moved",
+    "restored": "Service restored",
+    "first_told": "First customer told",
+    "last_told": "Last customer told",
+    "resolved": "Resolved",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Milestone:
+    """``seconds``: since the incident began."""
+
+    label: str
+    at: datetime | None
+    seconds: float | None
+
+
+@dataclass(frozen=True, slots=True)
+class Loss:
+    """``changes``: the number of confirmed changes that were lost, which is 0 or not known. ``text``: the reason."""
+
+    changes: int | None
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class Measures:
+    times: Mapping[str, Milestone]
+    loss: Loss
+    rto_seconds: int | None
+    rpo_seconds: int | None
+
+    @property
+    def rto_met(self) -> bool | None:
+        seconds = self.times["restored"].seconds
+        return None if seconds is None or self.rto_seconds is None else seconds <= self.rto_seconds
+
+    @property
+    def rpo_met(self) -> bool | None:
+        return True if self.loss.changes == 0 and self.rpo_seconds is not None else None
+
+
+def measure(
+    incident: Row, entries: Sequence[Row], outreach: Mapping[str, Any], objectives: Mapping[str, int | None]
+) -> Measures:
+    """``entries``: oldest first. ``objectives``: today's; those at the time of the resolution take precedence."""
+    moments = {
+        "detected": min(filter(None, (_first(entries, "detected"), _first(entries, "opened"))), default=None),
+        "decided": min(filter(None, (_first(entries, "decision"), _first(entries, "switch"))), default=None),
+        "calls_moved": _first(entries, "calls", to="second", ok=True),
+        "restored": incident["restored_at"],
+        "first_told": outreach.get("first_sent_at"),
+        "last_told": outreach.get("last_told_at"),
+        "resolved": incident["resolved_at"],
+    }
+    times = {name: Milestone(MILESTONES[name], at, since(incident, at)) for name, at in moments.items()}
+    recorded = [each["data"].get("objectives") for each in entries if each["kind"] == "resolved"]
+    if incident["state"] != "open" and recorded and isinstance(recorded[-1], Mapping):
+        objectives = recorded[-1]
+    return Measures(times, loss_of(entries), objectives.get("rto_seconds"), objectives.get("rpo_seconds"))
+
+
+def since(incident: Row, at: datetime | None) -> float | None:
+    """The seconds since the incident began. Clocks of two machines can differ, so an earlier time counts as 0."""
+    return None if at is None else max(0.0, round((at - incident["began_at"]).total_seconds(), 1))
+
+
+def _first(entries: Sequence[Row], kind: str, **data: object) -> datetime | None:
+    matching = (each for each in entries if each["kind"] == kind and data.items() <= each["data"].items())
+    return next((each["at"] for each in matching), None)
+
+
+def loss_of(entries: Sequence[Row]) -> Loss:
+    """No change is lost only if the facts of every completed switch show it."""
+    switches: dict[str, list[Mapping[str, Any]]] = {}
+    for entry in entries:
+        if entry["kind"] == "switch":
+            switches.setdefault(str(entry["data"].get("number")), []).append(entry["data"])
+    losses = [_loss_in(steps) for steps in switches.values() if any(each.get("step") == "serving" for each in steps)]
+    if not losses:
+        return Loss(None, "Not known: the timeline has no completed switch to another site.")
+    return next((each for each in losses if each.changes is None), losses[0])
+
+
+def _loss_in(steps: Sequence[Mapping[str, Any]]) -> Loss:
+    facts = {name: value for step in steps for name, value in step.items() if value is not None}
+    if facts.get("durability") == "async":
+        return Loss(None, "Not known: with durability = async, changes are confirmed before they are on two stores.")
+    if facts.get("without_quorum") == "spool":
+        return Loss(None, "Not known: with without_quorum = spool, changes may have been only at the lost site.")
+    if facts.get("accepted_loss"):
+        return Loss(None, "Not known: with a limit on the wait, work may have gone on unprotected at the lost site.")
+    if facts.get("durability") != "sync":
+        return Loss(None, "Not known: the timeline does not say whether commits waited for the stores.")
+    return Loss(0, "None: commits waited for two stores, and the new site replayed their log to its end.")

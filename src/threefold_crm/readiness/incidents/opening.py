@@ -1,0 +1,130 @@
+"""Creates incidents, and joins two that describe the same disaster.
+
+A duplicate keeps its row and its entries, because `threefold plan serve` may file further entries under its id. The
+incident that it was joined to shows the entries of both.
+"""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass
+from datetime import datetime
+from typing import Final
+from uuid import UUID
+
+from threefold_crm.model.errors import Conflict
+from threefold_crm.readiness.incidents import tables
+from threefold_crm.readiness.incidents.entries import restores_service
+from threefold_crm.readiness.plan.scenarios import SCENARIOS
+from threefold_crm.readiness.plan.steps import planned_steps
+from threefold_crm.request_context import Row, Tx
+
+# People often cannot tell a lost site from a database that is down.
+_SAME_DISASTER: Final = """
+    SELECT id FROM crm.incidents
+    WHERE state = 'open' AND duplicate_of IS NULL AND by_hand <> %(by_hand)s AND exercise = %(exercise)s
+        AND began_at BETWEEN %(began_at)s - interval '1 hour' AND %(began_at)s + interval '1 hour'
+        AND (scenario = %(scenario)s OR ARRAY[scenario, %(scenario)s] <@ '{site-lost,database-down}')
+    ORDER BY began_at DESC LIMIT 1"""
+_TAKE_OVER: Final = """
+    UPDATE crm.incidents i SET began_at = least(i.began_at, d.began_at),
+        restored_at = least(i.restored_at, d.restored_at),
+        next_update_at = least(i.next_update_at, d.next_update_at),
+        summary = CASE WHEN i.summary = '' THEN d.summary ELSE i.summary END
+    FROM crm.incidents d WHERE i.id = %(kept)s AND d.id = %(duplicate)s"""
+# A step that both have is done if it is done in one of them.
+_MERGE_STEPS: Final = """
+    WITH finished AS (
+        UPDATE crm.incident_steps k SET done_at = d.done_at, done_by = d.done_by FROM crm.incident_steps d
+        WHERE k.incident_id = %(kept)s AND d.incident_id = %(duplicate)s AND k.text = d.text
+            AND k.done_at IS NULL AND d.done_at IS NOT NULL)
+    UPDATE crm.incident_steps SET incident_id = %(kept)s WHERE incident_id = %(duplicate)s
+        AND text NOT IN (SELECT text FROM crm.incident_steps WHERE incident_id = %(kept)s)"""
+
+
+@dataclass(frozen=True, slots=True)
+class NewIncident:
+    title: str
+    scenario: str
+    began_at: datetime
+    summary: str = ""
+    exercise: bool = False
+    by_hand: bool = False
+
+
+async def create(tx: Tx, incident_id: UUID, new: NewIncident) -> UUID:
+    """Create the incident with the steps of the plan. The caller holds `tables.lock`.
+
+    If the same disaster is already open, by hand or automatically, the new incident is joined to it. Returns the id of
+    the incident that people work on.
+    """
+    values = asdict(new) | {"id": incident_id, "scenario": new.scenario if new.scenario in SCENARIOS else "other"}
+    same = await (await tx.connection.execute(_SAME_DISASTER, values)).fetchone()
+    await tx.connection.execute(
+        """INSERT INTO crm.incidents (id, title, scenario, summary, began_at, exercise, by_hand)
+           VALUES (%(id)s, %(title)s, %(scenario)s, %(summary)s, %(began_at)s, %(exercise)s, %(by_hand)s)""",
+        values,
+    )
+    await add_planned_steps(tx, incident_id, values["scenario"])
+    if same is None:
+        return incident_id
+    await join(tx, incident_id, same["id"])
+    return UUID(str(same["id"]))
+
+
+async def add_planned_steps(tx: Tx, incident_id: UUID, scenario: str) -> None:
+    """Add the plan's steps for the scenario that the incident does not have yet."""
+    for step in await planned_steps(tx.connection, scenario):
+        await tx.connection.execute(
+            """INSERT INTO crm.incident_steps (id, incident_id, text, owner) SELECT %(id)s, %(of)s, %(text)s, %(owner)s
+               WHERE NOT EXISTS (SELECT FROM crm.incident_steps WHERE incident_id = %(of)s AND text = %(text)s)""",
+            {"id": tx.new_id(), "of": incident_id, "text": step["text"], "owner": step["owner"] or ""},
+        )
+
+
+async def join(tx: Tx, duplicate_id: UUID, kept_id: UUID) -> None:
+    """Mark an incident as a duplicate of another one. Raises NotFound, Conflict."""
+    await tables.lock(tx)
+    duplicate, kept = await tables.get(tx.connection, duplicate_id), await tables.leading(tx.connection, kept_id)
+    if duplicate["duplicate_of"] == kept["id"]:
+        return
+    await _check_join(tx, duplicate, kept)
+    ids = {"duplicate": duplicate_id, "kept": kept["id"]}
+    await tx.connection.execute(_TAKE_OVER, ids)
+    await tx.connection.execute(_MERGE_STEPS, ids)
+    await tx.connection.execute(
+        "UPDATE crm.incidents SET duplicate_of = %(kept)s WHERE id = %(duplicate)s OR duplicate_of = %(duplicate)s", ids
+    )
+    text = f"“{duplicate['title']}” describes the same disaster, and was joined to this incident."
+    await tables.add_entry(tx, kept["id"], "joined", f"{text}\n{duplicate['summary']}".strip(), ids)
+    tables.touch(tx, duplicate_id)
+
+
+async def _check_join(tx: Tx, duplicate: Row, kept: Row) -> None:
+    if duplicate["id"] == kept["id"] or duplicate["duplicate_of"]:
+        raise Conflict("the incident is already joined to another one", hint="reload the page")
+    if duplicate["state"] != "open" or kept["state"] != "open":
+        raise Conflict("only open incidents can be joined", hint="reopen the resolved one first")
+    if duplicate["exercise"] != kept["exercise"]:
+        raise Conflict("an exercise cannot be joined with a real incident", hint="resolve the exercise")
+    query = "SELECT 1 FROM crm.incident_entries WHERE incident_id = %s AND kind = 'outreach' LIMIT 1"
+    if await (await tx.connection.execute(query, (duplicate["id"],))).fetchone():
+        raise Conflict(
+            "customers were told from this incident, so it has to stay",
+            hint="mark the other incident as the duplicate, or resolve one of them",
+        )
+
+
+async def separate(tx: Tx, duplicate_id: UUID) -> None:
+    """Make a duplicate an incident of its own again. Raises NotFound."""
+    await tables.lock(tx)
+    duplicate = await tables.get(tx.connection, duplicate_id)
+    if duplicate["duplicate_of"] is None:
+        return
+    await tx.connection.execute("UPDATE crm.incidents SET duplicate_of = NULL WHERE id = %s", (duplicate_id,))
+    own = await tx.connection.execute("SELECT * FROM crm.incident_entries WHERE incident_id = %s", (duplicate_id,))
+    for entry in filter(restores_service, await own.fetchall()):
+        await tables.note_restored(tx, duplicate_id, entry["at"])
+    await add_planned_steps(tx, duplicate_id, duplicate["scenario"])
+    text = f"“{duplicate['title']}” is a separate incident again. Check the times of this one."
+    await tables.add_entry(tx, duplicate["duplicate_of"], "changed", text)
+    tables.touch(tx, duplicate_id)

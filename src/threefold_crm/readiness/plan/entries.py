@@ -1,0 +1,97 @@
+"""Adds, changes, moves, removes and restores the entries of the plan. Each function raises Forbidden and NotFound."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+from uuid import UUID
+
+from threefold_crm.model.errors import Conflict
+from threefold_crm.readiness.plan import logins, starter, tables
+from threefold_crm.readiness.plan.parts import AGREEMENTS, MAX_ENTRIES, SCRIPTS, STEPS, Part
+from threefold_crm.readiness.plan.scenarios import SCENARIOS
+from threefold_crm.request_context import Row, Tx
+
+
+async def add(tx: Tx, part: Part, values: Mapping[str, Any]) -> Row:
+    """Add an entry at the end. ``values``: from `parts.read_form`. Raises Conflict if the list is full."""
+    await tables.begin_change(tx)
+    row = await tables.insert(tx, part.table, {**values, **await _next_place(tx, part)})
+    return await _with_seats(tx, part, row)
+
+
+async def change(tx: Tx, part: Part, id_: UUID, values: Mapping[str, Any], version: int) -> Row:
+    """``version``: the version that the change is based on. Raises Stale if there is a newer one."""
+    await tables.begin_change(tx)
+    row = await tables.get(tx.connection, part, id_)
+    tables.check_version(part, row, version)
+    if part is STEPS and values["scenario"] != row["scenario"]:
+        values = {**values, "position": _last_position(await tables.listed(tx.connection, part)) + 1}
+    return await _with_seats(tx, part, await tables.update(tx, part.table, row, values))
+
+
+async def remove(tx: Tx, part: Part, id_: UUID) -> None:
+    await tables.begin_change(tx)
+    row = await tables.get(tx.connection, part, id_)
+    await _with_seats(tx, part, await tables.update(tx, part.table, row, {"deleted_at": tx.now}))
+
+
+async def restore(tx: Tx, part: Part, id_: UUID) -> None:
+    """Bring a removed entry back to its place."""
+    await tables.begin_change(tx)
+    row = await tables.get(tx.connection, part, id_, deleted=True)
+    if row["deleted_at"] is not None:
+        _check_room(part, await tables.listed(tx.connection, part))
+        await _with_seats(tx, part, await tables.update(tx, part.table, row, {"deleted_at": None}))
+
+
+async def move(tx: Tx, part: Part, id_: UUID, *, up: bool) -> None:
+    """Exchange an entry of an ordered part with its neighbour. A step moves within its scenario."""
+    await tables.begin_change(tx)
+    row = await tables.get(tx.connection, part, id_)
+    rows = [each for each in await tables.listed(tx.connection, part) if each.get("scenario") == row.get("scenario")]
+    here = [each["id"] for each in rows].index(id_)
+    there = here - 1 if up else here + 1
+    if not 0 <= there < len(rows):
+        return
+    rows[here], rows[there] = rows[there], rows[here]
+    position = 0
+    for each, free in zip(rows, sorted(each["position"] for each in rows), strict=True):
+        position = max(position + 1, free)  # a restored entry can have the position of another one
+        await tables.update(tx, part.table, each, {"position": position})
+
+
+async def add_starter(tx: Tx) -> int:
+    """Add the starting steps and draft scripts where a scenario has none. Returns the number of new entries."""
+    await tables.begin_change(tx)
+    with_steps = {row["scenario"] for row in await tables.listed(tx.connection, STEPS)}
+    with_script = {(row["scenario"], row["channel"]) for row in await tables.listed(tx.connection, SCRIPTS)}
+    steps = [step for key in SCENARIOS if key not in with_steps for step in starter.steps_of(key)]
+    scripts = [
+        each for key in SCENARIOS for each in starter.scripts_of(key) if (key, each["channel"]) not in with_script
+    ]
+    for part, missing in ((STEPS, steps), (SCRIPTS, scripts)):
+        for values in missing:
+            await add(tx, part, values)
+    return len(steps) + len(scripts)
+
+
+async def _next_place(tx: Tx, part: Part) -> dict[str, int]:
+    rows = await tables.listed(tx.connection, part)
+    _check_room(part, rows)
+    return {"position": _last_position(rows) + 1} if part.ordered else {}
+
+
+def _last_position(rows: Sequence[Row]) -> int:
+    return rows[-1]["position"] if rows else 0
+
+
+def _check_room(part: Part, rows: Sequence[Row]) -> None:
+    if len(rows) >= MAX_ENTRIES:
+        raise Conflict(f"this list of the plan is full: it has {MAX_ENTRIES} entries", hint=f"remove one {part.one}")
+
+
+async def _with_seats(tx: Tx, part: Part, row: Row) -> Row:
+    if part is AGREEMENTS:
+        await logins.prepare(tx, row)
+    return row

@@ -1,0 +1,105 @@
+"""Unlocks the extra seats for an incident, and locks them again.
+
+Either change also ends the seat's invitations, devices, sessions, passkeys and password, in the same transaction
+(schema/013-seats.sql). Each request reads its session from the database, so a lock applies at once.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Final
+from uuid import UUID
+
+from psycopg import sql
+
+from threefold.kernel.words import plural
+from threefold_crm.clocks import case_states
+from threefold_crm.model.errors import Conflict
+from threefold_crm.model.record_types import CASES, RECORD_TYPES
+from threefold_crm.readiness.incidents import tables as incidents
+from threefold_crm.readiness.plan import logins, tables
+from threefold_crm.records import service as records
+from threefold_crm.request_context import Change, Row, Tx
+
+_SEATS: Final = """
+    SELECT s.*, a.partner FROM crm.plan_seats s JOIN crm.plan_agreements a ON a.id = s.agreement_id
+    WHERE s.deleted_at IS NULL AND s.incident_id IS NOT DISTINCT FROM %(incident)s
+      AND (%(only)s::uuid IS NULL OR %(only)s IN (s.id, s.agreement_id))
+    ORDER BY s.number
+"""
+_SET_ACTIVE: Final = "UPDATE crm.users SET active = %s, role = 'employee', contact_id = NULL WHERE id = %s"
+_OPEN_CASES: Final = """
+    SELECT id FROM {} WHERE assignee_id = ANY(%s) AND status <> ALL(%s) AND deleted_at IS NULL
+    AND merged_into_id IS NULL ORDER BY id
+"""
+
+
+async def unlock_seats(tx: Tx, incident_id: UUID, only: UUID | None = None) -> list[Row]:
+    """Unlock the locked seats, and return them. ``only``: the id of one agreement or one seat.
+
+    Raises Forbidden, NotFound, and Conflict if the incident is not open.
+    """
+    await incidents.lock(tx)  # resolving takes it too, so no seat stays unlocked after that
+    await tables.begin_change(tx)
+    if (await incidents.get(tx.connection, incident_id))["state"] != "open":
+        raise Conflict("the incident is resolved", hint="extra seats can be unlocked only for an open incident")
+    seats = await _seats(tx, None, only)
+    for seat in seats:
+        user = await logins.usable_login(tx, seat)
+        seat.update(await tables.update(tx, logins.TABLE, seat, {"user_id": user, "incident_id": incident_id}))
+        await _set_active(tx, user, active=True)
+    if seats:
+        text = f"Unlocked {_described(seats)}."
+        await incidents.add_entry(tx, incident_id, "seats", text, {"action": "unlocked", "seats": len(seats)})
+    return seats
+
+
+async def lock_seats(tx: Tx, incident_id: UUID, only: UUID | None = None) -> int:
+    """Lock the seats that are unlocked for the incident, and return their number. The caller checks the permission.
+
+    Their open cases become unassigned. ``only``: the id of one agreement or one seat.
+    """
+    seats = await unlocked_seats(tx, incident_id, only)
+    if not seats:
+        return 0
+    cases = await _unassign(tx, [seat["user_id"] for seat in seats])
+    for seat in seats:
+        await tables.update(tx, logins.TABLE, seat, {"incident_id": None})
+        await _set_active(tx, seat["user_id"], active=False)
+    text = f"Locked {_described(seats)}." + (f" {plural(cases, 'open issue')} went back to the queue." if cases else "")
+    await incidents.add_entry(tx, incident_id, "seats", text, {"action": "locked", "seats": len(seats)})
+    return len(seats)
+
+
+async def unlocked_seats(tx: Tx, incident_id: UUID, only: UUID | None = None) -> list[Row]:
+    """The seats that are unlocked for the incident. No other transaction can lock them before this one ends."""
+    await incidents.lock(tx)
+    await tables.lock(tx)
+    return await _seats(tx, incident_id, only)
+
+
+async def _seats(tx: Tx, incident: UUID | None, only: UUID | None) -> list[Row]:
+    return await (await tx.connection.execute(_SEATS, {"incident": incident, "only": only})).fetchall()
+
+
+async def _set_active(tx: Tx, user: UUID, *, active: bool) -> None:
+    """Also reaches a user in the recycle bin, and takes back a role that the user got during an incident."""
+    await tx.connection.execute(_SET_ACTIVE, [active, user])
+    tx.changed.add(Change("users", user))
+
+
+async def _unassign(tx: Tx, users: list[UUID]) -> int:
+    count = 0
+    for kind in CASES:
+        statement = sql.SQL(_OPEN_CASES).format(sql.Identifier("crm", kind))
+        cursor = await tx.connection.execute(statement, [users, list(case_states.ENDED[kind])])
+        for case in await cursor.fetchall():
+            await records.change(tx, RECORD_TYPES[kind], case["id"], {"assignee_id": None}, None)
+            count += 1
+    return count
+
+
+def _described(seats: Sequence[Row]) -> str:
+    counts = Counter(seat["partner"] for seat in seats)
+    return ", ".join(f"{plural(count, 'extra seat')} of {partner}" for partner, count in counts.items())

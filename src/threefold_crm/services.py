@@ -1,0 +1,75 @@
+"""The parts of a process that the CRM's routes use. Those of one request are in request_context.py.
+
+The routes do not import the edge. It implements `EdgeServices`, and the settings determine `Services`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Protocol
+from uuid import UUID
+
+from fastapi import FastAPI, Request
+
+from threefold.ui.web.undo.backend import RecordsBackend
+from threefold_crm.datalog.change_hub import ChangeHub
+from threefold_crm.model.actor import Actor
+from threefold_crm.model.serving_site import ServingSite
+from threefold_crm.request_context import Row, Tx
+
+
+class Intake(Protocol):
+    """The requests that were accepted while the database was unavailable."""
+
+    async def one(self, actor: Actor, id_: UUID) -> Row: ...
+
+    async def listed(self, actor: Actor, *, mine: bool) -> list[Row]: ...
+
+    async def file(self, actor: Actor, id_: UUID) -> Row: ...
+
+    async def handle(self, tx: Tx, id_: UUID) -> Row: ...
+
+
+class ReadOnlySwitch(Protocol):
+    async def get(self) -> Row: ...
+
+    async def set(self, tx: Tx, *, on: bool, reason: str, until: datetime | None) -> Row: ...
+
+    async def refresh(self) -> None: ...
+
+
+@dataclass(frozen=True, slots=True)
+class EdgeServices:
+    site: Callable[[], ServingSite]
+    intake: Intake
+    read_only: ReadOnlySwitch
+    invite: Callable[[Tx, UUID], Awaitable[str]]  # returns the user's secret link
+
+
+@dataclass(frozen=True, slots=True)
+class Services:
+    live: ChangeHub
+    erase: Callable[[Tx, UUID, str], Awaitable[Row]]  # with the contact and the reason
+    run_import: Callable[[Actor, UUID, str], Coroutine[Any, Any, Row]]
+    opt_out: Callable[[str], Awaitable[bool]]  # False: the link's token is unknown
+    mail_sender: str = ""
+    webhooks_private: bool = False  # receivers of webhooks may be in private networks
+    records: RecordsBackend | None = None  # None: no records service is configured
+    console_url: str = ""  # without a secret, so it gives no access
+
+
+def provide(app: FastAPI, services: Services | None, edge: EdgeServices) -> None:
+    """``services``: None for an application without the CRM's routes."""
+    app.state.services, app.state.edge_services = services, edge
+
+
+def services_of(request: Request) -> Services:
+    services: Services = request.app.state.services
+    return services
+
+
+def edge_services_of(request: Request) -> EdgeServices:
+    edge: EdgeServices = request.app.state.edge_services
+    return edge

@@ -1,0 +1,166 @@
+"""A drill's checks of the CRM that comes with Threefold, and of the contact centre's plan.
+
+The real `threefold crm serve` runs on the copy with settings of its own: no mail server, no stores, and an empty
+erasure ledger in the drill's folder. Its webhooks are switched off in the copy. The telephone system is not contacted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import secrets
+import socket
+import sys
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from threefold.assembly.bootstrap.components import Components
+from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.operations.drill.commands import Command, private_home, running
+from threefold.operations.drill.copy import Copy, Login, rows_of
+from threefold.operations.drill.result import Check
+from threefold.operations.drill.sandbox import Sandbox
+from threefold.operations.drill.setup import PlanExport
+from threefold.operations.offsite_plan.stored_plan import read_plan
+from threefold_crm.edge.device_client import DeviceClient
+from threefold_crm.edge.invitations import first_administrator
+from threefold_crm.readiness.outreach.audience import count_reachable
+from threefold_crm.readiness.plan.export import export_plan
+from threefold_crm.readiness.plan.reading import seats
+from threefold_crm.sql.database import Database
+from threefold_crm.wiring.contact_centre import contact_centre_checks
+
+_POLL_S: Final = 0.05
+_QUIET: Final = {
+    "crm.webhooks": "UPDATE crm.webhooks SET active = false",
+    "edge.settings": "DELETE FROM edge.settings WHERE name = 'read-only'",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class CrmChecks:
+    """A `CrmPart`. ``dsn``: that of [crm], of which only the names of the database and the role are used."""
+
+    parts: Components
+    dsn: str
+    sandbox: Sandbox
+    timeout_s: float
+
+    @property
+    def database(self) -> str:
+        named = conninfo_to_dict(self.dsn)
+        return str(named.get("dbname") or named.get("user") or "")
+
+    async def stored_plan(self) -> PlanExport | None:
+        with suppress(ThreefoldError):
+            export = await read_plan(self.parts.stores, self.parts.keyring, self.parts.clock)
+            return export["plan"] if export else None
+        return None
+
+    async def check_application(self, copy: Copy, say: Callable[[str], None]) -> tuple[Check, ...]:
+        login = await self._login(copy)
+        async with copy.session(self.database) as connection:
+            for table, statement in _QUIET.items():
+                if await rows_of(connection, "SELECT WHERE to_regclass(%s) IS NOT NULL", table):
+                    await connection.execute(statement)
+        home, address = private_home(copy.workspace), f"127.0.0.1:{_free_port()}"
+        url = f"http://localhost:{address.rpartition(':')[2]}"
+        config = _write_settings(home, make_conninfo("", **copy.address(login)), address, url)
+        arguments = [sys.executable, "-m", "threefold", "crm", "serve", "--config", str(config)]
+        restriction = self.sandbox.for_client(copy.workspace.path)
+        with running(
+            arguments, copy.workspace, {"PGPASSWORD": login.password}, cwd=home, before_exec=restriction
+        ) as crm:
+            visit = _Visit(self, DeviceClient(url, self.parts.clock), crm, copy.conninfo(login))
+            checks = await self._in_turn(
+                ("The CRM starts", visit.start),
+                ("A device logs in", visit.log_in),
+                ("The CRM reads", visit.read),
+                ("The CRM writes", visit.write),
+            )
+            say(crm.output.strip())
+        return checks
+
+    async def check_contact_centre(self, copy: Copy, stored: PlanExport | None) -> tuple[PlanExport, tuple[Check, ...]]:
+        conninfo = copy.conninfo(await self._login(copy))
+        async with Database(conninfo, self.parts.clock, size=2) as database, database.read() as connection:
+            plan = await export_plan(connection)
+            seat_count, reachable = len(await seats(connection)), await count_reachable(connection)
+        return plan, contact_centre_checks(plan, stored, seats=seat_count, reachable=reachable)
+
+    async def _login(self, copy: Copy) -> Login:
+        user = conninfo_to_dict(self.dsn).get("user")
+        return await copy.login(self.database, str(user) if user else None)
+
+    async def _in_turn(self, *actions: tuple[str, Callable[[], Awaitable[str]]]) -> tuple[Check, ...]:
+        """Run the actions until one fails."""
+        checks, clock = [], self.parts.clock
+        for name, action in actions:
+            began = clock.monotonic()
+            try:
+                async with asyncio.timeout(self.timeout_s):
+                    passed, detail = True, await action()
+            except ThreefoldError as error:
+                passed, detail = False, error.message
+            except TimeoutError:
+                passed, detail = False, f"it took longer than {self.timeout_s:g} s"
+            checks.append(Check(name, passed, detail, clock.monotonic() - began))
+            if not passed:
+                break
+        return tuple(checks)
+
+
+@dataclass(frozen=True, slots=True)
+class _Visit:
+    """What an administrator does with a new device. Each action returns its result, or raises a ThreefoldError."""
+
+    checks: CrmChecks
+    device: DeviceClient
+    crm: Command
+    conninfo: str
+
+    async def start(self) -> str:
+        while await self.crm.wait(self.checks.parts.clock, _POLL_S) is None:
+            with suppress(Unavailable):
+                await asyncio.to_thread(self.device.ask, "GET", "/readyz")
+                return "on the copy, without mail servers, stores and webhooks"
+        last_lines = "; ".join(self.crm.output.strip().splitlines()[-2:])
+        raise Unavailable(f"it ended with exit code {self.crm.process.returncode}: {last_lines}")
+
+    async def log_in(self) -> str:
+        email = f"drill-{secrets.token_hex(4)}@example.com"
+        async with Database(self.conninfo, self.checks.parts.clock, size=2) as database:
+            token = await first_administrator(database, name="Drill", email=email, again=True)
+        await asyncio.to_thread(self.device.enrol, f"#{token}", "The drill's device")
+        return "a new administrator enrolled it with an invitation"
+
+    async def read(self) -> str:
+        for target in ("contacts?limit=20", "accounts?limit=20", "queries?limit=20", "queue"):
+            await asyncio.to_thread(self.device.ask, "GET", f"/api/v1/{target}")
+        return "the lists of contacts, accounts and queries, and the queue"
+
+    async def write(self) -> str:
+        name = f"Drill {secrets.token_hex(4)}"
+        made = await asyncio.to_thread(self.device.ask, "POST", "/api/v1/accounts", {"name": name})
+        found = await asyncio.to_thread(self.device.ask, "GET", f"/api/v1/accounts/{made.json()['id']}")
+        if found.json()["name"] != name:
+            raise Unavailable("the new account came back with another name")
+        return "a new account was saved and read back"
+
+
+def _write_settings(folder: Path, dsn: str, listen: str, url: str) -> Path:
+    values = {"dsn": dsn, "listen": listen, "public_url": url, "erasures": "erasures.jsonl", "connections": 4}
+    lines = [f"{name} = {json.dumps(value, ensure_ascii=False)}" for name, value in values.items()]
+    config = folder / "crm.toml"
+    config.write_text("\n".join(["[crm]", *lines, ""]), encoding="utf-8")
+    return config
+
+
+def _free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        return int(probe.getsockname()[1])

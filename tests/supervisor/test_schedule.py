@@ -1,0 +1,91 @@
+"""The regular jobs of `threefold up`, in virtual time."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+from tests.support.virtual_time import virtual_time
+from tests.support.waiting import forever
+from threefold.assembly.settings.drill import Drill
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import Unavailable
+from threefold.kernel.tasks import cancel_and_wait
+from threefold.operations.drill.reports.schedule import DrillSchedule, History
+from threefold.supervisor.restarts import RestartCallbacks
+from threefold.supervisor.schedule import JOBS, Job, Schedule
+
+__all__ = ["virtual_time"]  # a fixture
+pytestmark = pytest.mark.usefixtures("virtual_time")
+CLOCK = SystemClock()
+
+
+async def _run(file: Path, execute: Callable[[Job], Awaitable[str]], hours: float) -> list[str]:
+    """Returns the warnings."""
+    warnings: list[str] = []
+    schedule = Schedule(file, "crm", CLOCK, RestartCallbacks(warnings.append, lambda _: None))
+    task = asyncio.create_task(schedule.run(execute))
+    await CLOCK.sleep(hours * 3600)
+    await cancel_and_wait(task)
+    return warnings
+
+
+async def test_a_job_runs_once_a_day_whatever_the_restarts_and_a_missed_one_at_the_start(tmp_path: Path) -> None:
+    ran: list[str] = []
+
+    async def execute(job: Job) -> str:
+        ran.append(job.verb)
+        if job.monthly:
+            await forever()
+        return "done"
+
+    for _ in range(8):
+        await _run(tmp_path / "schedule.json", execute, hours=6)
+    assert [ran.count(verb) for verb in ("snapshot", "prune", "drill run")] == [2, 2, 2]
+    await CLOCK.sleep(40 * 86400 + (12 - CLOCK.now().astimezone().hour) * 3600)  # no job is due at noon
+    for expected in ({job.verb for job in JOBS.values()}, {"store scrub"}):  # the scrub was interrupted
+        ran.clear()
+        await _run(tmp_path / "schedule.json", execute, hours=0.001)
+        assert sorted(ran) == sorted(expected)
+
+
+async def test_a_failed_job_is_reported_and_repeated(tmp_path: Path) -> None:
+    (tmp_path / "schedule.json").write_text('{"snapshot": "2020-01-01T00:00:00+00:00"}')
+    times: list[datetime] = []
+
+    async def execute(job: Job) -> str:
+        if job.verb == "snapshot":
+            times.append(CLOCK.now())
+            raise Unavailable("snapshot: no quorum", hint="start a store")
+        return "done"
+
+    warnings = await _run(tmp_path / "schedule.json", execute, hours=0.3)
+    assert times[1] - times[0] < timedelta(minutes=16)
+    assert warnings[0].startswith("snapshot: no quorum (hint: start a store); next attempt 20")
+
+
+@pytest.mark.parametrize("text", ["", "[]", '{"prune": 1}', '{"prune": "2999-01-01T00:00:00+00:00"}'])
+async def test_a_damaged_file_or_a_wrong_clock_delays_no_job(tmp_path: Path, text: str) -> None:
+    (tmp_path / "schedule.json").write_text(text)
+    schedule = Schedule(tmp_path / "schedule.json", "crm", CLOCK, RestartCallbacks(print, print))
+    assert schedule.due["prune"] <= CLOCK.now() + timedelta(hours=25)
+
+
+async def test_the_first_drill_runs_in_the_first_night(tmp_path: Path) -> None:
+    began, drills = CLOCK.now(), list[datetime]()
+
+    async def execute(job: Job) -> str:
+        if job.verb == "drill run" and DrillSchedule(Drill().every).due(History(), CLOCK.now()).run:
+            drills.append(CLOCK.now())
+        return "done"
+
+    await _run(tmp_path / "schedule.json", execute, hours=25)
+    assert drills[0] > began
+    assert 1 <= drills[0].astimezone().hour < 4
+
+
+async def test_the_scrub_is_monthly() -> None:
+    first = JOBS["scrub"].next_after(datetime(2027, 1, 15, tzinfo=UTC), "crm")
+    assert (first.month, JOBS["scrub"].next_after(first, "crm") - first) == (2, timedelta(days=28))

@@ -1,0 +1,106 @@
+"""The list of what a system needs before it is left alone."""
+
+from __future__ import annotations
+
+import contextvars
+from pathlib import Path
+
+import pytest
+
+from threefold.assembly.settings.sections import load
+from threefold.cli.shared import common
+from threefold.cli.shared.output import Output
+from threefold.kernel.errors import NotFound
+from threefold.operations.drill.reports.schedule import History
+from threefold.workflows.status import setup_list
+from threefold.workflows.status.health import setup_of
+from threefold.workflows.status.setup_list import Host, SetupItem, decide
+
+CLOUDS = ('url = "s3://a"', 'url = "gs://b"', 'url = "az://c"')
+LOCAL = 'url = "s3://a"\nendpoint = "http://127.0.0.1:910{}"'
+
+
+def _items(folder: Path, host: Host, stores: tuple[str, ...] = CLOUDS, system: str = "") -> dict[str, SetupItem]:
+    text = f'[system]\nname = "crm"\ndsn = "host=db"\n{system}\n[keys]\nmaster = "file:key"\n'
+    text += "".join(f'[[store]]\nname = "S{number}"\n{each}\n' for number, each in enumerate(stores, 1))
+    (config := folder / "threefold.toml").write_text(text)
+    return {item.key: item for item in decide(load(config), config, host, [], History())}
+
+
+def test_a_new_system_has_a_command_for_each_open_entry(tmp_path: Path) -> None:
+    items = _items(tmp_path, Host())
+    assert {key: item.done for key, item in items.items()} == {
+        "reboot": False,
+        "alerts": False,
+        "stores": True,
+        "drill": False,
+    }
+    assert items["reboot"].command == f"threefold service install {tmp_path}"
+    assert all(bool(item.command) != item.done for item in items.values())
+
+
+@pytest.mark.parametrize(
+    ("host", "done"),
+    [
+        (Host(frozenset({"protect"})), True),
+        (Host(frozenset({"guard"})), False),
+        (Host(is_container=True), None),
+        (Host(leader_elsewhere="dr"), None),
+    ],
+)
+def test_the_start_at_boot_is_unknown_where_it_cannot_be_seen(tmp_path: Path, host: Host, done: bool | None) -> None:
+    assert _items(tmp_path, host)["reboot"].done is done
+
+
+def test_a_limit_on_the_wait_needs_the_guard_at_boot(tmp_path: Path) -> None:
+    for roles, done in (({"protect"}, False), ({"protect", "guard"}, True)):
+        assert _items(tmp_path, Host(frozenset(roles)), system='max_wait = "30s"')["reboot"].done is done
+
+
+@pytest.mark.parametrize(
+    ("stores", "text"),
+    [
+        ((LOCAL.format(1), LOCAL.format(2), CLOUDS[2]), "S1 and S2 are on this machine"),
+        (('url = "s3://a"', 'url = "s3://b"', 'url = "s3://c"'), "S1, S2 and S3 are at aws"),
+        (('url = "s3://a"\nregion = "eu-west-1"', CLOUDS[0], LOCAL.format(1)), "No two stores share"),
+    ],
+)
+def test_two_stores_in_one_place_are_not_independent(tmp_path: Path, stores: tuple[str, ...], text: str) -> None:
+    assert text in _items(tmp_path, Host(), stores)["stores"].text
+
+
+def test_a_store_that_does_not_answer_is_replaced_before_a_survivor(tmp_path: Path) -> None:
+    _items(tmp_path, Host(), tuple(map(LOCAL.format, (1, 2, 3))))
+    config = tmp_path / "threefold.toml"
+    for silent, command in {"": "replace S3", "S2": "replace S2", "S1 S2": "status", "S1 S2 S3": "status"}.items():
+        assert f"store {command}" in decide(load(config), config, Host(), [], None, silent=silent.split())[2].command
+
+
+def test_hints_name_the_way_in_which_this_user_starts_threefold(tmp_path, monkeypatch) -> None:
+    _items(tmp_path, Host())
+    monkeypatch.setattr(setup_list, "_STARTED_AT_BOOT", tmp_path)
+    monkeypatch.setattr(setup_list, "_SYSTEMD_RUNS", tmp_path)
+    settings = load(tmp_path / "threefold.toml")
+    assert setup_of(settings).protect == ""  # the hints keep `threefold protect`
+    (tmp_path / "up.lock").touch()
+    assert setup_of(settings).protect == setup_of(settings).guard == f"threefold up {tmp_path}"
+    (tmp_path / "threefold-protect@crm.service").write_text(
+        f"ExecStart=threefold protect --config {tmp_path}2/threefold.toml"
+    )
+    assert setup_of(settings).protect == f"threefold up {tmp_path}"
+    (tmp_path / "threefold-protect@crm.service").write_text(f"ExecStart=threefold protect --config {tmp_path}")
+    assert setup_of(settings).protect == "sudo systemctl restart threefold-protect@crm"
+    monkeypatch.setattr(setup_list, "_SYSTEMD_RUNS", tmp_path / "missing")  # then the units start nothing
+    assert setup_of(settings).protect == f"threefold up {tmp_path}"
+
+
+def test_a_message_names_up_in_a_folder_that_up_runs(tmp_path, capsys) -> None:
+    _items(tmp_path, Host())
+    (tmp_path / "up.lock").touch()
+
+    def command() -> None:
+        common.settings(tmp_path / "threefold.toml", Output())
+        Output().error(NotFound("the log is empty", hint="start `threefold protect`"))
+
+    contextvars.copy_context().run(command)
+    assert "hint: start `threefold up`" in capsys.readouterr().err
