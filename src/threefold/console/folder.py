@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import fcntl
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.file_lock import try_lock
 
 LOCK: Final = "console.lock"
 
@@ -29,11 +29,9 @@ def locked(folder: Path) -> Iterator[None]:
     except OSError as error:
         raise _unusable(folder, error) from None
     with file:
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
+        if not try_lock(file.fileno()):
             hint = "to print its links, repeat this command with --link"
-            raise Refused(f"a console already runs with the folder {folder}", hint=hint) from None
+            raise Refused(f"a console already runs with the folder {folder}", hint=hint)
         yield
 
 

@@ -6,10 +6,10 @@ import errno
 import os
 import stat
 import tempfile
-from contextlib import suppress
 from pathlib import Path
 
 from threefold.kernel import text_file
+from threefold.kernel.atomic_file import owner_of, replace_file
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.folders import sync_folder
 
@@ -47,20 +47,9 @@ def write_new(path: Path, text: str) -> None:
 
 def replace(path: Path, text: str) -> None:
     """Replace a file atomically, keeping its owner. Raises BadInput."""
-    temporary = path.with_name(f".{path.name}.new")
     try:
-        temporary.unlink(missing_ok=True)
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-        if path.exists():
-            before = path.stat()
-            if (before.st_uid, before.st_gid) != (os.geteuid(), os.getegid()):
-                os.fchown(descriptor, before.st_uid, before.st_gid)
-        _write(descriptor, text)
-        temporary.rename(path)
-        sync_folder(path.parent)
+        replace_file(path, text, owner=owner_of(path))
     except OSError as error:
-        with suppress(OSError):
-            temporary.unlink(missing_ok=True)
         raise _write_error(path, error) from None
 
 

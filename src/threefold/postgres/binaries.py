@@ -11,7 +11,6 @@ libraries, to `CACHE`, which all users can access.
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import os
 import pwd
@@ -26,7 +25,9 @@ from importlib.metadata import PackageNotFoundError, distribution
 from pathlib import Path
 from typing import Any, Final
 
+from threefold.kernel import file_lock
 from threefold.kernel.errors import BadInput, NotFound
+from threefold.kernel.file_lock import wait_for_lock
 from threefold.kernel.postgres_versions import MAJORS, require_known
 
 CACHE: Final = Path("/var/cache/threefold")
@@ -267,12 +268,9 @@ def _copy(packages: Path, to: Path) -> None:
 
 @contextmanager
 def _locked(folder: Path) -> Iterator[None]:
-    descriptor = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
+    with file_lock.opened(folder) as descriptor:
+        wait_for_lock(descriptor)
         yield
-    finally:
-        os.close(descriptor)
 
 
 def _what_to_install(major: int | None) -> str:

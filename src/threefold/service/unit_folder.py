@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from threefold.kernel.atomic_file import READABLE, replace_file
 from threefold.kernel.errors import BadInput, Refused
 from threefold.service.roles import Role, is_bridge, parse_unit
 from threefold.service.units import HEADER, STORE_PORT, targets_dir_of, values_of, variables_of
@@ -114,16 +115,8 @@ def _target_name(unit: InstalledUnit) -> str:
 
 def write_unit(path: Path, text: str) -> None:
     """Replace a file atomically: systemd treats an empty unit as masked. Raises BadInput."""
-    temporary = path.with_name(f".{path.name}.new")
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        with temporary.open("w", encoding="utf-8") as file:
-            file.write(text)
-            file.flush()
-            os.fchmod(file.fileno(), 0o644)
-            os.fsync(file.fileno())
-        temporary.replace(path)
+        replace_file(path, text, mode=READABLE)
     except OSError as error:
-        with suppress(OSError):
-            temporary.unlink()
         raise BadInput(f"cannot write {path}: {error.strerror}", hint="correct that, and run this again") from None

@@ -34,6 +34,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.assembly.settings import IF_LOST
 from threefold.assembly.settings.sections import Settings, Store, load
+from threefold.kernel.atomic_file import replace_file
 from threefold.kernel.errors import BadInput
 
 SUPERUSER = "postgres"
@@ -195,6 +196,4 @@ class Home:
         """Write the process id to run/, for users, scripts and `threefold down`."""
         file = self.pid_file(name)
         file.parent.mkdir(exist_ok=True)
-        draft = file.with_suffix(".new")
-        draft.write_text(f"{pid}\n")
-        draft.replace(file)  # atomic: a reader finds the old id or the new one
+        replace_file(file, f"{pid}\n", mode=None, durable=False)

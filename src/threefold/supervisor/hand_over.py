@@ -11,19 +11,16 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from threefold.kernel.atomic_file import READABLE, replace_file
+
 UP: Final = "threefold-up"
 _FILE: Final = "run/hand-over"
 
 
 def request(folder: Path, names: Iterable[str]) -> None:
     """Ask `up` to give these servers up."""
-    draft = (folder / _FILE).with_suffix(".new")
-    draft.parent.mkdir(exist_ok=True)
-    draft.unlink(missing_ok=True)
-    with draft.open("x") as file:  # root writes here, and must not follow a link of the folder's owner
-        file.write("".join(f"{name}\n" for name in names))
-    draft.chmod(0o644)
-    draft.replace(folder / _FILE)
+    (folder / _FILE).parent.mkdir(exist_ok=True)
+    replace_file(folder / _FILE, "".join(f"{name}\n" for name in names), mode=READABLE, durable=False)
 
 
 def requested(folder: Path) -> list[str]:

@@ -16,6 +16,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Final
 
+from threefold.kernel.atomic_file import replace_file
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.supervisor.restarts import RestartCallbacks, report, with_hint
@@ -106,10 +107,9 @@ class Schedule:
         report(self._reports.warn, f"{with_hint(error)}; next attempt {shown(self.due[name])}")
 
     def _save(self) -> None:
-        draft = self._file.with_suffix(".new")
+        text = json.dumps({name: time.isoformat() for name, time in self.due.items()}, indent=2) + "\n"
         try:
-            draft.write_text(json.dumps({name: time.isoformat() for name, time in self.due.items()}, indent=2) + "\n")
-            draft.replace(self._file)
+            replace_file(self._file, text, mode=None, durable=False)
         except OSError as error:
             report(self._reports.warn, f"cannot write {self._file}: {error.strerror}")
 

@@ -20,6 +20,7 @@ import psutil
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
+from threefold.postgres.server.pid_file import read_pid_file
 from threefold.supervisor.up_lock import is_free, read_holder
 
 _POLL_S: Final = 0.1
@@ -136,8 +137,9 @@ def names_folder(pid: int, folder: Path) -> bool:
 
 def _postmaster(data_dir: Path) -> psutil.Process | None:
     """Checks that the process id was not reused: the working directory of a postmaster is its data folder."""
-    with suppress(psutil.Error, OSError):
-        if (process := _process(data_dir / "postmaster.pid")) and Path(process.cwd()) == data_dir.resolve():
+    with suppress(psutil.Error, OSError, ValueError):
+        process = psutil.Process(read_pid_file(data_dir).pid)
+        if _runs(process) and Path(process.cwd()) == data_dir.resolve():
             return process
     return None
 

@@ -24,10 +24,10 @@ from threefold.assembly.bootstrap.crm_plugin import runs_crm
 from threefold.assembly.bootstrap.guard import guard_files
 from threefold.assembly.settings.sections import Store
 from threefold.engine.failover.switching.files_agents import stop_agent
-from threefold.engine.protect.agent_process import is_locked
 from threefold.engine.recover.folder.destination import refuse_running
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.kernel.file_lock import is_locked
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.kernel.threads import in_own_thread
 from threefold.postgres.binaries import find_binaries, major_of

@@ -6,7 +6,6 @@ the same lock. When `up` is killed, the watcher stops the servers, and only then
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
 import shlex
@@ -19,6 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.file_lock import try_lock
 
 LOCK: Final = "up.lock"
 AS_SERVICE: Final = "THREEFOLD_UP_IS_SERVICE"  # set in the unit that runs `up`
@@ -45,7 +45,7 @@ def hold_up_lock(folder: Path, standby: Path | None) -> Iterator[None]:
             hint="`threefold up` keeps its data there: check the owner and the permissions of the folder",
         ) from None
     try:
-        if not _lock(lock):
+        if not try_lock(lock):
             pid = read_holder(folder).pid
             raise Refused(
                 f"`threefold up` is already running for {folder}" + (f", as process {pid}" if pid else ""),
@@ -93,14 +93,6 @@ def is_free(folder: Path) -> bool:
     except OSError:
         return True
     try:
-        return _lock(lock)
+        return try_lock(lock)
     finally:
         os.close(lock)
-
-
-def _lock(file: int) -> bool:
-    try:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True

@@ -233,7 +233,7 @@ class DeferredRequests:
             self.changed.set()
             await self._clock.sleep(0.05)
 
-    # --- status of deferred requests (crm/api/intake.py) ---
+    # --- status of deferred requests (api/intake.py) ---
 
     async def one(self, actor: Actor, id_: UUID) -> dict[str, Any]:
         """The status of one intake. Raises NotFound, also if the user may not see it."""

@@ -113,7 +113,7 @@ class ProcessMode(Protocol):
 
 
 class ReadOnlyMode:
-    """Reads and sets the read-only mode, for the CRM's routes (crm/api/intake.py)."""
+    """Reads and sets the read-only mode, for the CRM's routes (api/intake.py)."""
 
     def __init__(self, database: Database, process: ProcessMode) -> None:
         self._database = database

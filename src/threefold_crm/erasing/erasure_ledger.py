@@ -11,7 +11,6 @@ include it in your backups.
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import json
 import os
 from collections.abc import Iterator, Sequence
@@ -19,6 +18,8 @@ from pathlib import Path
 from uuid import UUID
 
 from threefold.kernel.errors import Damaged, Unavailable
+from threefold.kernel.file_lock import wait_for_lock
+from threefold.kernel.folders import sync_folder
 
 
 class ErasureLedger:
@@ -77,7 +78,7 @@ class ErasureLedger:
         is_new = not self.path.exists()
         file = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_APPEND, 0o600)
         try:
-            fcntl.flock(file, fcntl.LOCK_EX)
+            wait_for_lock(file)
             self._truncate_incomplete_line(file)
             written = 0
             while written < len(lines):
@@ -86,11 +87,7 @@ class ErasureLedger:
         finally:
             os.close(file)
         if is_new:
-            folder = os.open(self.path.parent, os.O_RDONLY)
-            try:
-                os.fsync(folder)
-            finally:
-                os.close(folder)
+            sync_folder(self.path.parent)
 
     def _truncate_incomplete_line(self, file: int) -> None:
         """Remove an incomplete last line, which a crash may have left, before a new line is appended."""

@@ -16,7 +16,7 @@ _UNITS: Final = {
     for name in names.split()
 }
 _PART: Final = re.compile(r"(\d{1,6}(?:[.,]\d{1,2})?) ?([a-z]+|$)[ ,]*")
-MAX_MINUTES: Final = 525_600  # a year: crm/model/record_types.py
+MAX_MINUTES: Final = 525_600  # a year: model/record_types.py
 
 
 def minutes_of(text: str) -> int | None:

@@ -30,6 +30,7 @@ sys.stderr.write(" ".join(sys.modules))
 _LARGE = {"asyncio", "cryptography", "fastapi", "httpx", "obstore", "psycopg", "pydantic", "rich", "structlog"}
 _LIGHT = re.compile(
     r"threefold\.(kernel(\.(errors|report|version))?|cli(\.\w+(\.options)?|\.shared\.(find_settings|help|log_mode))?)"
+    r"|threefold\.assembly(\.bootstrap(\.crm_plugin)?)?|threefold_crm(\.plugin|\.commands(\.\w+(\.options)?)?)?"
 )
 
 
@@ -101,7 +102,9 @@ def _python(script: str, *arguments: str, **variables: str) -> subprocess.Comple
 def _assert_no_work_is_imported(done: subprocess.CompletedProcess[str]) -> None:
     imported = set(done.stderr.splitlines()[-1].split())
     assert "typer" in imported
-    assert [name for name in imported if name.startswith("threefold.") and not _LIGHT.fullmatch(name)] == []
+    assert [
+        name for name in imported if name.startswith(("threefold.", "threefold_crm")) and not _LIGHT.fullmatch(name)
+    ] == []
 
 
 def test_no_help_imports_work(everything: Any) -> None:

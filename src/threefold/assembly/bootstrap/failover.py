@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 import socket
 from collections.abc import Callable, Iterator
@@ -40,7 +39,9 @@ from threefold.engine.snapshot.settled import until_settled
 from threefold.engine.standby.copy import CopyDeps
 from threefold.engine.standby.server import StandbyPlace
 from threefold.engine.standby.warm_standby import Standby
+from threefold.kernel import file_lock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
+from threefold.kernel.file_lock import try_lock
 from threefold.kernel.machine_id import this_machine
 from threefold.kernel.progress import NoProgress, Progress
 from threefold.kernel.report import Report
@@ -71,17 +72,10 @@ def data_dir_of(settings: Settings, site: Site) -> Path:
 def lock_data_dir(data_dir: Path) -> Iterator[None]:
     """Hold the lock of a data folder: only one agent may manage it at a time. Raises Refused."""
     data_dir.parent.mkdir(parents=True, exist_ok=True)
-    lock = os.open(agent_lock(data_dir), os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
-    try:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise Refused(
-                f"another agent already manages {data_dir}", hint="`threefold status` shows what it does"
-            ) from None
+    with file_lock.opened(agent_lock(data_dir), os.O_CREAT | os.O_RDWR) as lock:
+        if not try_lock(lock):
+            raise Refused(f"another agent already manages {data_dir}", hint="`threefold status` shows what it does")
         yield
-    finally:
-        os.close(lock)
 
 
 def standby_manager_of(

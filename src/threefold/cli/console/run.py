@@ -20,9 +20,9 @@ from threefold.console.jobs.launcher import Jobs
 from threefold.console.links import Links, Role
 from threefold.console.state import Console
 from threefold.console.systems import Systems
-from threefold.engine.protect.agent_process import is_locked
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
+from threefold.kernel.file_lock import is_locked
 from threefold.kernel.loopback import is_loopback
 from threefold.kernel.open_files import raise_open_file_limit
 from threefold.kernel.wrapped_keys import Opener, Passphrase

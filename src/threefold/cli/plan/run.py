@@ -98,9 +98,8 @@ async def link(given: LinkOptions) -> None:
 
 def _parts(given: KeyOptions) -> AbstractAsyncContextManager[Components]:
     """The requests count as those of `threefold list`: the verb "plan" is that of the permanent server."""
-    return open_parts(
-        settings_for_disaster(given.config, given.output, "calls"), opener=given.opener, ask=ask_opener, verb="list"
-    )
+    settings = settings_for_disaster(given.config, given.output, "calls")
+    return open_parts(settings, opener=given.opener, ask=ask_opener, verb="list")
 
 
 async def _read(given: ShowOptions | PdfOptions) -> tuple[Overview, PlanCopy | None, Measured]:

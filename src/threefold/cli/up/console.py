@@ -10,9 +10,9 @@ from threefold.assembly.bootstrap.web import console_folder_of
 from threefold.cli.shared.output import Output
 from threefold.console.folder import LOCK, last_url, note_url
 from threefold.console.links import Links, Role
-from threefold.engine.protect.agent_process import is_locked
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.file_lock import is_locked
 from threefold.setup.create import free_ports
 from threefold.setup.ports import port_problem
 from threefold.supervisor.restarts import RestartCallbacks

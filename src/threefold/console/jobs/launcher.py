@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import fcntl
+import errno
 import os
 import subprocess
 import sys
@@ -14,6 +14,7 @@ from urllib.parse import quote
 
 from threefold.console.jobs.record import CANCEL, ID, LOG, SETTLE, Job, load_job
 from threefold.kernel.errors import NotFound, Refused, Unavailable
+from threefold.kernel.file_lock import try_lock
 
 _RUNNER: Final = "threefold.console.jobs.runner"  # it runs as a process, and imports the actions
 
@@ -121,7 +122,8 @@ def _lock(folder: Path) -> int:
     """Raises BlockingIOError if another process holds it."""
     lock = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        if not try_lock(lock):
+            raise BlockingIOError(errno.EWOULDBLOCK, "another process holds the lock", str(folder))
     except OSError:
         os.close(lock)
         raise

@@ -21,6 +21,7 @@ from threefold.engine.catch_up.segments import Segments
 from threefold.engine.protect.replica import STARTED_SQL, Replica
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.lsn import Lsn
+from threefold.postgres.server.pid_file import read_pid_file
 from threefold.postgres.server_errors import one_line
 from threefold.postgres.sql import Row, SqlLink
 from threefold.postgres.text_loader import with_text
@@ -52,7 +53,7 @@ class LocalReplica:
 
     def __init__(self, data_dir: Path, logins: Sequence[str]) -> None:
         self.data_dir = data_dir
-        self._postmaster, self._address = _read_pid_file(data_dir)
+        self._postmaster, self._address = _running_server(data_dir)
         self._logins = logins
         self._connection: psycopg.AsyncConnection[Row] | None = None
         self._replicates = False  # the connection also takes replication commands
@@ -209,16 +210,18 @@ async def open_replica(data_dir: Path, logins: Sequence[str]) -> AsyncIterator[L
         await replica.close()
 
 
-def _read_pid_file(data_dir: Path) -> tuple[int, dict[str, str]]:
-    """The postmaster's process id, and its addresses for libpq: the Unix socket first (utils/pidfile.h)."""
+def _running_server(data_dir: Path) -> tuple[int, dict[str, str]]:
+    """The postmaster's process id, and its addresses for libpq: the Unix socket first."""
     try:
-        pid, _, _, port, sockets, listen, *_ = (data_dir / "postmaster.pid").read_text().split("\n")
-        postmaster = int(pid)
+        found = read_pid_file(data_dir)
+        if not found.port:
+            raise ValueError(found)  # the server is only beginning to start
     except PermissionError:
         raise BadInput(f"cannot read {data_dir}", hint="run the command as PostgreSQL's user") from None
     except (OSError, ValueError):
         raise BadInput(f"no server runs in {data_dir}", hint="give the replica's folder as --data-dir") from None
+    sockets, listen = found.socket_folder, found.listen_address
     if sockets and not sockets.startswith("@"):
         sockets = str(data_dir.absolute() / sockets)
     listen = {"*": "localhost", "0.0.0.0": "127.0.0.1", "::": "::1"}.get(listen, listen)  # noqa: S104 - not a listener
-    return postmaster, {"host": sockets or listen, "port": port}
+    return found.pid, {"host": sockets or listen, "port": found.port}

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from pathlib import Path
 
 from threefold.engine.recover.folder.destination import disk_errors
+from threefold.kernel.atomic_file import replace_file
 from threefold.kernel.errors import Damaged, Unavailable
-from threefold.kernel.folders import sync_folder
 from threefold.kernel.keys import Keyring
 from threefold.kernel.progress import Progress
 from threefold.storage.quorum.documents import is_document_key, open_document
@@ -44,11 +43,4 @@ async def export_documents(
 
 def _write(path: Path, body: bytes) -> None:
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    new = path.with_name(f".{path.name}.new")
-    with new.open("wb") as file:
-        os.fchmod(file.fileno(), 0o600)
-        file.write(body)
-        file.flush()
-        os.fsync(file.fileno())
-    new.replace(path)
-    sync_folder(path.parent)
+    replace_file(path, body)

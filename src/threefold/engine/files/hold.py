@@ -23,8 +23,8 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.files.mounts import mounted_within
+from threefold.kernel.atomic_file import READABLE, replace_file
 from threefold.kernel.errors import Refused
-from threefold.kernel.folders import sync_folder
 
 _SAMPLE: Final = 20
 _MOVE: Final = "stop the application, then: "
@@ -110,15 +110,9 @@ def hold_file(folder: Path, system: str, name: str) -> Path:
 
 
 def write_hold(file: Path, hold: Hold) -> None:
-    """Raises OSError."""
-    draft = file.with_suffix(".new")
-    with draft.open("w") as opened:
-        json.dump({name: value for name, value in asdict(hold).items() if value or name != "follows"}, opened)
-        opened.flush()
-        os.fchmod(opened.fileno(), 0o644)  # the agent may run as another user
-        os.fsync(opened.fileno())
-    draft.replace(file)
-    sync_folder(file.parent)
+    """Store the hold durably, where an agent that runs as another user can read it. Raises OSError."""
+    record = {name: value for name, value in asdict(hold).items() if value or name != "follows"}
+    replace_file(file, json.dumps(record), mode=READABLE)
 
 
 def read_hold(file: Path) -> Hold | None:

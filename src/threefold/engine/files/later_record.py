@@ -13,7 +13,6 @@ followed. All functions block.
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import json
 import os
@@ -28,6 +27,7 @@ from threefold.engine.files import restore_disk as disk
 from threefold.engine.files.source import LATER_RECORD, LATER_STAGING
 from threefold.engine.health.files_beacon import RestoreLeft
 from threefold.kernel.errors import Refused
+from threefold.kernel.file_lock import try_lock, wait_for_lock
 from threefold.kernel.sealed_document import known_fields
 from threefold.storage.files.version import Version
 from threefold.storage.files.version_table import Scratch
@@ -133,7 +133,7 @@ class RecordWriter:
             self._marks = self._create(_MARKS, os.O_RDWR | os.O_APPEND)
             self.marks = Marks(self._marks)
             stack.callback(self.marks.close)
-            fcntl.flock(self._marks, fcntl.LOCK_EX)  # a reader holds it only for a moment
+            wait_for_lock(self._marks)  # a reader holds it only for a moment
             size = os.fstat(self._marks).st_size
             os.ftruncate(self._marks, size - size % _DIGEST_BYTES)  # a crash can leave a part of a mark
             self.state = _read_state(self._folder)
@@ -187,9 +187,7 @@ def restore_left(root: Path) -> RestoreLeft | None:
         return None
     left = RestoreLeft(False, state.files, state.bytes)
     with suppress(OSError), _opened_record(root) as folder, disk.opened_file(folder, _MARKS, os.O_RDONLY) as opened:
-        try:
-            fcntl.flock(opened[0], fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except BlockingIOError:
+        if not try_lock(opened[0], shared=True):
             left = replace(left, running=True)
         if os.fstat(folder).st_uid in {0, os.geteuid()}:  # another user must not choose a command for this one
             left = replace(left, command=state.command)

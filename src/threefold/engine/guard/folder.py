@@ -17,11 +17,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, fields
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, Literal
 
 from threefold.engine.guard.standing import Standing
-from threefold.kernel.folders import sync_folder
+from threefold.kernel.atomic_file import owner_of, replace_file
 
 _GOING_ON_EXPIRY_S: Final = 900.0  # a guard renews it; after a longer absence, the decision is about another outage
 
@@ -90,17 +91,12 @@ class GuardFolder:
 
     def _write(self, path: Path, record: object) -> None:
         self.create()
-        draft = path.with_name(f"{path.name}.{os.getpid()}")
+        # The guard, a DRaaS server and a command of root may write the same file at the same time.
+        write = partial(replace_file, path, json.dumps(record), mode=None, draft_name=f"{path.name}.{os.getpid()}")
         try:
-            with draft.open("w") as file:
-                json.dump(record, file)
-                file.flush()
-                os.fsync(file.fileno())
-            hand_over(draft)
-            draft.replace(path)
-        finally:
-            draft.unlink(missing_ok=True)
-        sync_folder(self.path)
+            write(owner=owner_of(self.path) if os.geteuid() == 0 else None)
+        except PermissionError:  # root in a container may be unable to give a file away
+            write()
 
 
 def standing_from(record: dict[str, Any]) -> Standing:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 import signal
 from contextlib import suppress
@@ -11,6 +10,7 @@ from typing import Final
 from threefold.engine.guard.folder import GuardFolder, hand_over
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.file_lock import try_lock
 from threefold.kernel.machine_id import this_machine
 
 _POLL_S: Final = 0.05
@@ -30,7 +30,7 @@ async def take_lock(folder: GuardFolder, clock: Clock) -> int:
         ) from None
     hand_over(folder.lock)
     began = clock.monotonic()
-    while not _try_lock(lock, fcntl.LOCK_EX):
+    while not try_lock(lock):
         if clock.monotonic() - began > _GIVE_UP_AFTER_S:
             os.close(lock)
             raise Refused(
@@ -50,7 +50,7 @@ def is_running(folder: GuardFolder) -> bool:
     except OSError:
         return False
     try:
-        return not _try_lock(lock, fcntl.LOCK_SH)
+        return not try_lock(lock, shared=True)
     finally:
         os.close(lock)
 
@@ -79,11 +79,3 @@ def _signal(folder: GuardFolder, waited_s: float) -> None:
         with suppress(OSError):
             os.kill(pid, signal.SIGKILL if waited_s > _KILL_AFTER_S else signal.SIGTERM)
             os.kill(pid, signal.SIGCONT)
-
-
-def _try_lock(file: int, kind: int) -> bool:
-    try:
-        fcntl.flock(file, kind | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True

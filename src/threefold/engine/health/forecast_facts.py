@@ -20,6 +20,7 @@ from threefold.engine.health.forecast import Forecast, PrimaryOutlook, Slot
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.replication.connection import ReplicationLink
+from threefold.postgres.server.pid_file import read_pid_file
 from threefold.postgres.sql import read_only_session
 
 _SESSION: Final = "forecast of threefold"  # a WAL sender whose name begins with ours would wake an idle leader
@@ -80,9 +81,9 @@ async def _of_primary(primary: PrimaryAddress, timeout_s: float) -> Forecast:
 
 
 def _free_bytes(folder: str, started: int) -> float | None:
-    """The free space for pg_wal, if this is the server's machine: line 3 of postmaster.pid has its start."""
-    with suppress(OSError, ValueError, IndexError):
-        if abs(int(Path(folder, "postmaster.pid").read_text().splitlines()[2]) - started) <= 1:
+    """The free space for pg_wal, if this is the server's machine: postmaster.pid has its start."""
+    with suppress(OSError, ValueError):
+        if abs(int(read_pid_file(Path(folder)).started) - started) <= 1:
             return shutil.disk_usage(Path(folder, "pg_wal")).free
     return None
 

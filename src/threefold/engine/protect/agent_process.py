@@ -8,13 +8,12 @@ the agent has ended.
 from __future__ import annotations
 
 import asyncio
-import fcntl
-import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.file_lock import is_locked
 from threefold.kernel.report import Report
 
 _POLL_S = 2.0
@@ -30,22 +29,6 @@ class AgentProgram:
     command: Sequence[str]
     lock: Path
     log: Path
-
-
-def is_locked(lock: Path) -> bool:
-    """Whether a process holds the lock."""
-    try:
-        file = os.open(lock, os.O_RDONLY | os.O_CLOEXEC)
-    except OSError:
-        return False
-    try:
-        fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return True
-    else:
-        return False
-    finally:
-        os.close(file)
 
 
 async def keep_agent(program: AgentProgram, clock: Clock, report: Report) -> None:

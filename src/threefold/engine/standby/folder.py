@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -15,6 +15,7 @@ from threefold.engine.recover.settings.configure import AUTO_CONF
 from threefold.engine.standby.tablespaces import records_in
 from threefold.engine.standby.upstream import hba_lines
 from threefold.kernel.lsn import Lsn
+from threefold.postgres.server.pid_file import read_pid_file
 from threefold.postgres.server.process import Server
 from threefold.postgres.wal.database_records import COPY_DATABASE
 from threefold.postgres.wal.layout import segment_name, segment_no
@@ -85,8 +86,9 @@ def repeated_copy(data_dir: Path, segment_size: int) -> WholeRecord | None:
 
 
 def port_of_running(server: Server) -> int | None:
-    """The port of the running server, from line 4 of postmaster.pid."""
+    """The port of the running server, from postmaster.pid."""
     if server.pid is None:
         return None
-    lines = (server.data_dir / "postmaster.pid").read_text().splitlines()
-    return int(lines[3]) if len(lines) > 3 and lines[3].strip().isdigit() else server.port
+    with suppress(ValueError):  # a server that is starting has not written its port yet
+        return int(read_pid_file(server.data_dir).port)
+    return server.port

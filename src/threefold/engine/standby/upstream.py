@@ -12,7 +12,7 @@ from pathlib import Path
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.engine.recover.conf_files.settings_files import own_rules
-from threefold.kernel.folders import sync_folder
+from threefold.kernel.atomic_file import Owner, replace_file
 from threefold.postgres.binaries import Account
 from threefold.postgres.conninfo import checked_conninfo
 
@@ -86,14 +86,4 @@ def _parts(conninfo: str) -> dict[str, str]:
 
 def _write_passfile(path: Path, password: str, owner: Account) -> None:
     escaped = password.replace("\\", "\\\\").replace(":", "\\:")
-    new = path.with_name(f"{path.name}.new")
-    new.unlink(missing_ok=True)
-    descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    with open(descriptor, "w") as file:  # noqa: PTH123 - a descriptor
-        if os.geteuid() == 0:
-            os.fchown(descriptor, owner.uid, owner.gid)
-        file.write(f"*:*:*:*:{escaped}\n")
-        file.flush()
-        os.fsync(descriptor)
-    new.replace(path)
-    sync_folder(path.parent)
+    replace_file(path, f"*:*:*:*:{escaped}\n", owner=Owner(owner.uid, owner.gid) if os.geteuid() == 0 else None)

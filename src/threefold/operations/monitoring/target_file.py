@@ -6,12 +6,14 @@ otherwise another process could answer in place of the dead one. A process whose
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
 import socket
 from itertools import count
 from pathlib import Path
+
+from threefold.kernel.atomic_file import READABLE, replace_file
+from threefold.kernel.file_lock import try_lock
 
 
 class TargetFile:
@@ -22,11 +24,9 @@ class TargetFile:
         for number in count(1):
             self._path = folder / (f"{name}.json" if number == 1 else f"{name}.{number}.json")
             self._lock = os.open(folder / f".{self._path.stem}.lock", os.O_RDONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600)
-            try:
-                fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if try_lock(self._lock):
                 return
-            except BlockingIOError:
-                os.close(self._lock)
+            os.close(self._lock)
 
     def previous_port(self) -> int | None:
         return _port_in(self._path)
@@ -40,12 +40,7 @@ class TargetFile:
         machine = socket.gethostname()
         host = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}.get(host, host)  # noqa: S104 - nothing is bound here
         group = {"targets": [f"{host}:{port}"], "labels": {"instance": f"{machine}/{self._path.stem}"}}
-        draft = self._path.with_name(f".{self._path.stem}.new")
-        draft.unlink(missing_ok=True)
-        with draft.open("x") as file:
-            os.fchmod(file.fileno(), 0o644)
-            file.write(json.dumps([group]) + "\n")
-        draft.replace(self._path)
+        replace_file(self._path, json.dumps([group]) + "\n", mode=READABLE, durable=False)
 
     def remove(self) -> None:
         self._path.unlink(missing_ok=True)

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import psutil
 
+from threefold.postgres.server.pid_file import read_pid_file
+
 
 @dataclass(frozen=True, slots=True)
 class Postmaster:
@@ -21,10 +23,9 @@ class Postmaster:
 def postmaster_of(data_dir: Path) -> Postmaster | None:
     """Read postmaster.pid. None: no server runs, although the file may have outlived one."""
     with suppress(OSError, ValueError, psutil.Error):
-        lines = [*(data_dir / "postmaster.pid").read_text(errors="replace").splitlines(), *[""] * 8]
-        pid = abs(int(lines[0]))  # a server in single-user mode writes it with a minus sign
-        if _serves(psutil.Process(pid), data_dir):
-            return Postmaster(pid, lines[3].strip(), lines[7].strip() or "starting")
+        found = read_pid_file(data_dir)
+        if _serves(psutil.Process(found.pid), data_dir):
+            return Postmaster(found.pid, found.port, found.status or "starting")
     return None
 
 

@@ -18,6 +18,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, Literal
 
@@ -26,6 +27,7 @@ import psutil
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.postgres.binaries import Account, Binaries, account
+from threefold.postgres.server.pid_file import read_pid_file
 from threefold.postgres.server.postmaster import postmaster_of
 from threefold.postgres.server.stale_locks import remove_if_stale
 from threefold.postgres.wal.layout import SEGMENT_BYTES_DEFAULT, check_segment_size
@@ -264,12 +266,12 @@ class Server:
 
     def status(self) -> str | None:
         """``starting``, ``ready``, ``standby`` (runs, accepts no connections yet), ``stopping``; None: not running."""
-        pid, lines = self.pid, self._pid_file()
-        if pid is None:
+        if (pid := self.pid) is None:
             return None
-        if len(lines) < 8 or lines[0].strip() != str(pid):
-            return "starting"
-        return lines[7].strip()
+        with suppress(OSError, ValueError):
+            if (found := read_pid_file(self.data_dir)).pid == pid and found.status:
+                return found.status
+        return "starting"
 
     def ready(self) -> bool:
         """Whether the server accepts connections."""
@@ -366,12 +368,6 @@ class Server:
             lines = []
         named = (self.data_dir / line.partition(" ")[2] for line in lines)
         return [path for path in (self.log_file, *named) if path.is_file()]
-
-    def _pid_file(self) -> list[str]:
-        try:
-            return (self.data_dir / "postmaster.pid").read_text().splitlines()
-        except OSError:
-            return []
 
     def _environment(self) -> dict[str, str]:
         """The environment for PostgreSQL's programs: the variables that they need, and English messages.

@@ -12,6 +12,8 @@ from pathlib import Path
 
 import psutil
 
+from threefold.postgres.server.pid_file import PID_FILE, parse_pid_file
+
 
 def remove_if_stale(lock: Path) -> None:
     """``lock``: postmaster.pid, or the lock of a socket. In doubt the file stays, and PostgreSQL decides."""
@@ -24,8 +26,8 @@ def remove_if_stale(lock: Path) -> None:
 def _is_stale(lock: Path, content: bytes) -> bool:
     if not content.strip(b"\0"):  # a server that starts now has an empty file for a moment
         return bool(lock.stat().st_mtime < psutil.boot_time())
-    pid, data_dir, *_ = content.decode(errors="surrogateescape").split("\n")
-    process = Path("/proc", str(abs(int(pid))))  # negative in single-user mode
+    found = parse_pid_file(content)
+    process = Path("/proc", str(found.pid))
     if not (process / "comm").read_bytes().startswith((b"postgres", b"postmaster")):
         return True
-    return not (process / "cwd").samefile(lock.parent if lock.name == "postmaster.pid" else data_dir)
+    return not (process / "cwd").samefile(lock.parent if lock.name == PID_FILE else found.data_dir)

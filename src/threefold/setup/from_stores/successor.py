@@ -16,8 +16,9 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.toml_tables import with_value
+from threefold.kernel.atomic_file import owner_of, replace_file
 from threefold.kernel.errors import BadInput
-from threefold.kernel.folders import sync_folder
+from threefold.postgres.server.pid_file import read_pid_file
 
 MARK: Final = "from-stores"
 MARK_TEXT: Final = "`threefold init --from-stores` made this folder. The first `threefold up` deletes this file.\n"
@@ -52,9 +53,9 @@ def point_at_recovered(settings: Settings, config: Path, data_dir: Path) -> str:
     if not is_new(settings):
         return ""
     try:
-        # The lines of postmaster.pid from the fourth on: the port, the first socket folder, the first listen address.
-        port, socket_folder, address = (data_dir / "postmaster.pid").read_text().split("\n")[3:6]
-        host = _ANY_ADDRESS.get(address, address) or socket_folder
+        server = read_pid_file(data_dir)
+        host = _ANY_ADDRESS.get(server.listen_address, server.listen_address) or server.socket_folder
+        port = str(int(server.port))
         dsn = change_dsn(config, "system", _at(settings.system.dsn, host, port))
         if settings.crm is not None:
             change_dsn(config, "crm", _at(settings.crm.dsn, host, port))
@@ -78,17 +79,9 @@ def change_dsn(config: Path, section: str, dsn: str) -> str:
 def replace_settings(config: Path, text: str) -> None:
     """Replace the settings file atomically, with its owner and mode. Raises BadInput."""
     file = config.resolve()
-    draft = file.with_name(f".{file.name}.new")
     try:
         before = file.stat()
-        with draft.open("w", encoding="utf-8") as opened:
-            opened.write(text)
-            opened.flush()
-            os.fchmod(opened.fileno(), before.st_mode)
-            with suppress(PermissionError):
-                os.fchown(opened.fileno(), before.st_uid, before.st_gid)
-            os.fsync(opened.fileno())
-        draft.replace(file)
-        sync_folder(file.parent)
+        may_keep = os.geteuid() == 0 or (before.st_uid == os.geteuid() and before.st_gid in os.getgroups())
+        replace_file(file, text, mode=before.st_mode, owner=owner_of(file) if may_keep else None)
     except OSError as error:
         raise BadInput(f"cannot write {file}: {error.strerror}", hint="run the command as its owner") from None

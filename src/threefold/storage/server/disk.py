@@ -5,12 +5,12 @@ A file is durable when its content *and* its folder entry are: fsync the file, t
 
 from __future__ import annotations
 
-import fcntl
 import os
 import time
 from pathlib import Path
 
 from threefold.kernel.errors import Refused, Unavailable
+from threefold.kernel.file_lock import try_lock
 from threefold.kernel.folders import sync_folder
 
 _ZEROS = bytes(1 << 20)
@@ -62,14 +62,11 @@ class FolderLock:
     def __init__(self, folder: Path) -> None:
         self._fd = os.open(folder / "LOCK", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         for attempt in range(_LOCK_ATTEMPTS):
-            try:
-                fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                if attempt + 1 < _LOCK_ATTEMPTS:
-                    # A killed process, or one whose descriptors are being listed, releases the lock slightly late.
-                    time.sleep(_LOCK_RETRY_S)
-            else:
+            if try_lock(self._fd):
                 return
+            if attempt + 1 < _LOCK_ATTEMPTS:
+                # A killed process, or one whose descriptors are being listed, releases the lock slightly late.
+                time.sleep(_LOCK_RETRY_S)
         os.close(self._fd)
         raise Refused(
             f"another process serves {folder}",

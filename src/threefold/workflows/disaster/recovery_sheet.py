@@ -21,6 +21,7 @@ from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET, store_ar
 from threefold.assembly.settings.sections import Settings, Store
 from threefold.engine.recover.machine.needs import Need, machine_needs
 from threefold.engine.snapshot.server_record import record_server
+from threefold.kernel.atomic_file import replace_file
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.sql_text import setting_list
 from threefold.kernel.version import version
@@ -194,13 +195,10 @@ def has_sheet(settings: Settings) -> bool:
 def write_sheet(settings: Settings, facts: ServerFacts, now: datetime, to: Path | None = None) -> Path:
     """Write the sheet, by default into the folder of the settings, and return its path. Raises BadInput."""
     file = to or settings.path(SHEET)
-    draft = file.with_name(f".{file.name}.{os.getpid()}")
     try:
-        draft.write_text(to_html(sheet_of(settings, facts, now)), encoding="utf-8")
-        draft.replace(file)
+        page = to_html(sheet_of(settings, facts, now))
+        replace_file(file, page, mode=None, durable=False, draft_name=f".{file.name}.{os.getpid()}")
     except OSError as error:
-        with suppress(OSError):
-            draft.unlink()
         raise BadInput(
             f"cannot write {file}: {(error.strerror or 'unknown reason').lower()}",
             hint="choose another place: threefold keys sheet --to FILE",

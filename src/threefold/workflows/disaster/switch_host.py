@@ -9,8 +9,8 @@ from pathlib import Path
 
 from threefold.assembly.bootstrap.components import agent_lock
 from threefold.assembly.settings.sections import Site
-from threefold.engine.protect.agent_process import is_locked
 from threefold.engine.recover.folder.destination import existing_parent, read_marker
+from threefold.kernel.file_lock import is_locked
 
 
 def why_no_primary_here() -> str:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from threefold.assembly.bootstrap.components import Components, agent_lock, journal_of
-from threefold.engine.protect.agent_process import is_locked
 from threefold.engine.recover.settings.original_server import sign_of_life
 from threefold.kernel.errors import Refused
+from threefold.kernel.file_lock import is_locked
 from threefold.workflows.disaster.recovery import protected_server
 
 

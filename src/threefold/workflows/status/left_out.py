@@ -1,4 +1,4 @@
-"""Collects for the status (status.py) which files the settings leave out."""
+"""Collects for the status (collector.py) which files the settings leave out."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a process keeps between two measurements of a system (status.py), so that they need few requests."""
+"""What a process keeps between two measurements of a system (collector.py), so that they need few requests."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@ the next process finds it.
 
 from __future__ import annotations
 
-import fcntl
+import errno
 import subprocess
 from collections.abc import Mapping
 from contextlib import suppress
@@ -16,8 +16,9 @@ from typing import Final
 
 import psutil
 
-from threefold.engine.protect.agent_process import AgentProgram, is_locked
+from threefold.engine.protect.agent_process import AgentProgram
 from threefold.kernel.clock import Clock
+from threefold.kernel.file_lock import is_locked, try_lock
 from threefold.kernel.report import Report
 
 _RESTART_PAUSE_S: Final = 3.0
@@ -69,7 +70,8 @@ def stop_agent(lock: Path) -> None:
 def _start(program: AgentProgram) -> subprocess.Popen[bytes]:
     program.lock.parent.mkdir(parents=True, exist_ok=True)
     with program.lock.open("ab", buffering=0) as lock, program.log.open("ab") as log:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        if not try_lock(lock.fileno()):
+            raise BlockingIOError(errno.EWOULDBLOCK, "another files agent holds the lock", str(program.lock))
         lock.truncate(0)
         child = subprocess.Popen(
             program.command,

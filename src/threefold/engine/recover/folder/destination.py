@@ -25,6 +25,7 @@ from typing import Any, Final
 
 from threefold.engine.files.volumes import ends_with_container
 from threefold.engine.recover.conf_files.overrides import PROMOTED, REPLAYING
+from threefold.kernel.atomic_file import owner_of, replace_file
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.folders import sync_folder
 from threefold.postgres.binaries import Account
@@ -342,18 +343,10 @@ def refuse_running(data_dir: Path) -> None:
 
 def write_durably(path: Path, text: str) -> None:
     """Create or replace a file atomically and sync it to disk. An existing file keeps its owner."""
-    new = path.with_name(f"{path.name}.new")
-    with new.open("w", errors="surrogateescape") as file:
-        os.fchmod(file.fileno(), 0o600)
-        if path.exists() and os.geteuid() == 0:
-            # The file may belong to PostgreSQL's user, who has to be able to read the new one.
-            before = path.stat()
-            os.fchown(file.fileno(), before.st_uid, before.st_gid)
-        file.write(text)
-        file.flush()
-        os.fsync(file.fileno())
-    new.replace(path)
-    sync_folder(path.parent)
+    owner = owner_of(path) if os.geteuid() == 0 else None  # PostgreSQL's user has to be able to read the new file
+    replace_file(
+        path, text, owner=owner, draft_name=f"{path.name}.new"
+    )  # the checks for an empty folder know this name
 
 
 @contextmanager

@@ -6,7 +6,6 @@ killed process, and the next one ends its server and deletes it.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import shutil
 import signal
@@ -18,6 +17,7 @@ from typing import Final
 import psutil
 
 from threefold.kernel.errors import BadInput
+from threefold.kernel.file_lock import try_lock
 
 _POLL_S: Final = 0.01
 _KILL_S: Final = 5.0
@@ -46,13 +46,14 @@ class TemporaryCopy:
             lock = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
             if os.fstat(lock).st_uid != os.geteuid():
                 raise BadInput(f"{self.path} belongs to another user", hint=f"remove it, or {hint}")
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if not try_lock(lock):
+                return False
             if not os.path.samestat(os.fstat(lock), self.path.lstat()):  # it was removed and created again
                 return False
             os.fchmod(lock, 0o711)  # PostgreSQL may run as another user; everything inside is private
             self._lock, lock = lock, None
             return True
-        except (BlockingIOError, FileNotFoundError):
+        except FileNotFoundError:
             return False
         finally:
             if lock is not None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
@@ -13,6 +12,7 @@ from threefold.engine.recover.folder.destination import Destination, existing_pa
 from threefold.engine.recover.folder.reservation import is_reserved
 from threefold.engine.recover.machine.addresses import check_addresses
 from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.file_lock import try_lock
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import Account, account
 from threefold.postgres.wal.layout import parse_segment_name
@@ -32,10 +32,8 @@ def sole_recovery(into: Path) -> Iterator[Callable[[], None]]:
             if not held:
                 held.append(os.open(into, os.O_RDONLY | os.O_DIRECTORY))
                 stack.callback(os.close, held[0])
-            try:
-                fcntl.flock(held[0], fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                raise Refused(f"another recovery is running in {into}", hint="wait for it, or stop it") from None
+            if not try_lock(held[0]):
+                raise Refused(f"another recovery is running in {into}", hint="wait for it, or stop it")
 
     with ExitStack() as stack:
         lock()
