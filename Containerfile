@@ -1,6 +1,7 @@
 # One image for all commands of Threefold. See docs/howto/run-as-a-service.md.
 # It has PostgreSQL 18. For another version, or for extensions, BASE names an image with those programs.
 # Both images must be of the same Debian release.
+# CRM=no leaves out the included CRM, the demo and their libraries.
 ARG BUILD_BASE=debian:bookworm-slim
 ARG BASE=${BUILD_BASE}
 
@@ -12,8 +13,15 @@ COPY requirements.lock ./
 RUN python3 -m venv /opt/threefold \
     && /opt/threefold/bin/pip wheel --no-cache-dir --require-hashes --no-deps -r requirements.lock -w /wheels
 COPY pyproject.toml ./
+ARG CRM=yes
 RUN list() { python3 -c "import tomllib; print(*tomllib.load(open('pyproject.toml', 'rb'))$1, sep='\n')"; } \
-    && list "['project']['dependencies']" > runs.txt && list "['build-system']['requires']" > builds.txt \
+    && case "$CRM" in \
+        yes) : > left-out.txt ;; \
+        no) list "['tool']['threefold']['crm-libraries']" | sed 's/.*/^&[<>=]/' > left-out.txt ;; \
+        *) echo "error: invalid CRM=$CRM; hint: use yes or no"; exit 1 ;; \
+    esac \
+    && list "['project']['dependencies']" | grep -v -f left-out.txt > runs.txt \
+    && list "['build-system']['requires']" > builds.txt \
     && /opt/threefold/bin/pip install --no-cache-dir --no-index --find-links /wheels -r runs.txt \
     && /opt/threefold/bin/pip install --no-cache-dir --no-index --find-links /wheels -r builds.txt \
         --no-compile --target /tools
@@ -28,7 +36,9 @@ COPY src/threefold/postgres/wal src/threefold/postgres/wal
 RUN touch src/threefold/__init__.py src/threefold/kernel/__init__.py src/threefold/postgres/__init__.py \
     && /opt/threefold/bin/python hatch_build.py
 COPY . ./
-RUN /opt/threefold/bin/pip install --no-cache-dir --no-index --no-deps --no-build-isolation --root /package .
+ARG CRM=yes
+RUN /opt/threefold/bin/pip install --no-cache-dir --no-index --no-deps --no-build-isolation --root /package . \
+    && if [ "$CRM" = no ]; then rm -r /package/opt/threefold/lib/*/site-packages/threefold_crm; fi
 
 # PostgreSQL admits nobody to a database whose locale is missing. The official images, also Alpine's, use en_US.utf8.
 # LOCALES adds others, such as "de_DE.UTF-8 sv_SE.UTF-8". They are compiled here, so that those of BASE stay as they are.

@@ -17,10 +17,11 @@ from tools.release.packages import PIP, ROOT, require, run
 
 # Finds a dependency that only the tests' environment has.
 _IMPORT_ALL = """
-import importlib, pkgutil, threefold
-for module in pkgutil.walk_packages(threefold.__path__, "threefold."):
-    if not module.name.endswith("__main__"):
-        importlib.import_module(module.name)
+import importlib, pkgutil, threefold, threefold_crm
+for package in (threefold, threefold_crm):
+    for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
+        if not module.name.endswith("__main__"):
+            importlib.import_module(module.name)
 import httpx
 """
 _READERS = "from threefold.postgres.wal.readers import COMPILED; print(COMPILED)"

@@ -104,6 +104,11 @@ def variant_image() -> str:
 
 
 @cache
+def image_without_crm() -> str:
+    return _build(f"{IMAGE}-without-crm", ROOT, f"--build-arg=BUILD_BASE={_base()}", "--build-arg=CRM=no")
+
+
+@cache
 def postgres_image() -> str:
     """PostgreSQL 15 to 17 in /usr/lib/postgresql, without Threefold."""
     require("micromamba")
@@ -213,7 +218,7 @@ def _one_at_a_time(name: str) -> Iterator[None]:
 
 if __name__ == "__main__":  # builds them before the tests, so that no test's duration includes that
     try:
-        for build in (threefold_image, variant_image, alpine_image, old_machine_image):
+        for build in (threefold_image, variant_image, image_without_crm, alpine_image, old_machine_image):
             print(f"built {build()}", flush=True)
     except pytest.skip.Exception as reason:
         raise SystemExit(f"error: {reason}") from None

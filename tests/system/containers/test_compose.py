@@ -15,7 +15,7 @@ import psutil
 import pytest
 
 from tests.support.containers.compose import STORES, UID, Compose
-from tests.support.containers.images import threefold_image, variant_image
+from tests.support.containers.images import image_without_crm, threefold_image, variant_image
 from tests.support.containers.network import APPLICATION_UID, PASSWORD, Network, Shop, inspect, log, network
 from tests.support.containers.podman import attempt, podman, require
 from tests.support.service.host import http_get
@@ -104,6 +104,17 @@ def test_a_database_and_its_files_are_destroyed_and_recovered(net: Network) -> N
     assert shop.sql("SHOW synchronous_standby_names") == [("FIRST 2 (threefold, threefold_files)",)]
     shop.order()
     _wait_for_one_entry_each(compose, "up")
+
+
+def test_the_image_without_the_crm_protects_and_passes_a_drill(net: Network) -> None:
+    shop = Shop(net, 18)
+    compose = Compose(net, image_without_crm(), shop.files)
+    _protect_with_three_stores(compose)
+    shop.order()
+    assert compose.threefold("up", "drill", "run")["outcome"] == "passed"
+    up = compose.container("up")
+    for module in ("threefold_crm", "mimesis", "webauthn"):
+        assert "No module named" in attempt("exec", up, "python", "-c", f"import {module}").stderr
 
 
 def test_the_single_services_protect_a_database_and_stop_at_a_signal(net: Network) -> None:

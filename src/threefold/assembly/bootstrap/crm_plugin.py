@@ -54,7 +54,9 @@ class CrmPlugin(Protocol):
 @cache
 def installed_crm() -> CrmPlugin | None:
     """Return the CRM's side of the interface, or None if its package is not installed."""
-    return cast("CrmPlugin", resolve_name(f"{_PACKAGE}.plugin:PLUGIN")) if find_spec(_PACKAGE) else None
+    found = find_spec(_PACKAGE)
+    is_installed = found is not None and found.origin is not None  # a folder that is left behind has no origin
+    return cast("CrmPlugin", resolve_name(f"{_PACKAGE}.plugin:PLUGIN")) if is_installed else None
 
 
 def required_crm(purpose: str, alternative: str = "") -> CrmPlugin:
