@@ -420,7 +420,7 @@ def _with_console_folder(service: Service, folder: Path) -> Service:
 def _merge_consoles(services: Sequence[Service], systems_dir: Path) -> Service:
     """Replace the systems' consoles by one service for all of them.
 
-    It finds new systems without a reload, and uses no system's [console].
+    That console finds new systems without a reload. It uses no system's [console] section.
     """
     may_write = tuple(path for each in services for path in each.may_write)
     merged = _merge(Role.CONSOLE, services, systems_dir)

@@ -122,6 +122,17 @@ def test_modules_and_make_targets_in_the_documentation_exist(page: Path) -> None
         assert target in targets, target
 
 
+def test_the_tour_names_code_that_exists() -> None:
+    """test_modules_and_make_targets_in_the_documentation_exist checks its files."""
+    text, source = (ROOT / "ARCHITECTURE.md").read_text(), "".join(path.read_text() for path in SOURCES)
+    members = re.findall(r"`([A-Z][a-z]\w+)\.(\w+)`", text)
+    assert members
+    for owner, member in members:
+        assert re.search(rf"(?ms)^class {owner}\b(?:(?!^class ).)*?(def |self\.){member}\b", source), (
+            f"{owner}.{member}"
+        )
+
+
 def test_the_glossary_has_the_core_terms() -> None:
     glossary = (ROOT / "docs/reference/glossary.md").read_text()
     for word in (

@@ -1,4 +1,4 @@
 """The status of a system as typed values and as JSON, for the command line and for a web console.
 
-status/collector.py collects it; this package derives it from the answers.
+workflows/status/collector.py asks the stores and the primary; this package derives the status from their answers.
 """
