@@ -19,7 +19,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
-RELEASE: Final = "0.2.0"
+RELEASE: Final = "0.3.0"
 BUILT: Final = Path(__file__).resolve().with_name("version.txt")
 _ARCHIVED: Final = "$Format:%ct %H$"  # `git archive` fills it in (.gitattributes)
 _PACKAGE: Final = BUILT.parents[1]

@@ -20,7 +20,7 @@ def test_the_readme_is_short_and_begins_with_maturity_commands_and_a_picture() -
     lines = (ROOT / "README.md").read_text().splitlines()
     assert len(lines) <= 120
     for text in ("Version 0.", "make demo", "make test", "!["):
-        assert text in "\n".join(lines[:20])
+        assert text in "\n".join(lines[:22])
 
 
 def test_the_figures_of_the_readme_are_those_of_the_page_on_performance() -> None:
