@@ -14,7 +14,7 @@ from pydantic import Field as Constraint
 
 from threefold_crm.api import params, replies
 from threefold_crm.api.models import KIND, ResponseModel
-from threefold_crm.api.operations import Call, Operation, Param, SuccessResponse, add
+from threefold_crm.api.operations import Call, Param, SuccessResponse, operation
 from threefold_crm.datalog import feed
 from threefold_crm.model import permissions
 from threefold_crm.model.actor import Role
@@ -69,14 +69,37 @@ class Changes(ResponseModel):
     next: Annotated[str, Constraint(description="The cursor for `after`. It is always present, even without changes.")]
 
 
-async def _me(call: Call) -> Response:
+Q: Final = Param(
+    "q",
+    "The words to search for. A word also matches longer words that begin with it.",
+    params.Words,
+    required=True,
+)
+SEARCH_LIMIT: Final = replace(params.LIMIT, default=20)
+SINCE: Final = Param("after", "`next` of the previous response. `now`: only future changes.", params.Cursor)
+WAIT: Final = Param("wait", "Wait up to this many seconds for a change.", params.whole(0, 30), default=0)
+FEED_LIMIT: Final = Param("limit", "The maximum number of changes.", params.whole(1, feed.MAX_CHANGES), default=100)
+
+
+@operation(
+    "GET",
+    "/me",
+    name="me",
+    summary="Read the authenticated user and its permissions",
+    tag="about",
+    needs=permissions.Permission.SELF,
+    responses=(SuccessResponse(200, "The user.", Me),),
+)
+async def _get_user(call: Call) -> Response:
     actor = call.ctx.actor
     may = {
-        operation.value: [kind for kind in RECORD_TYPES if permissions.allows(actor, operation, kind)]
-        for operation in permissions.Permission
+        permission.value: [kind for kind in RECORD_TYPES if permissions.allows(actor, permission, kind)]
+        for permission in permissions.Permission
     }
     may |= {
-        operation.value: ["*"] for operation in permissions.GENERAL_PERMISSIONS if permissions.allows(actor, operation)
+        permission.value: ["*"]
+        for permission in permissions.GENERAL_PERMISSIONS
+        if permissions.allows(actor, permission)
     }
     return replies.response(
         replies.value(
@@ -92,6 +115,17 @@ async def _me(call: Call) -> Response:
     )
 
 
+@operation(
+    "GET",
+    "/search",
+    name="search",
+    summary="Search records of all types",
+    about="Customers find only their own records, and products.",
+    tag="search",
+    needs=permissions.Permission.SEARCH,
+    params=(Q, SEARCH_LIMIT),
+    responses=(SuccessResponse(200, "The matching records, best match first.", Search),),
+)
 async def _search(call: Call) -> Response:
     text = call.query["q"]
     async with call.ctx.read() as connection:
@@ -102,7 +136,19 @@ async def _search(call: Call) -> Response:
     return replies.response(replies.value({"items": found}))
 
 
-async def _changes(call: Call) -> Response:
+@operation(
+    "GET",
+    "/changes",
+    name="changes",
+    summary="List the changes since a cursor",
+    about="Omit `after` to start with the oldest change, or start with `after=now` for future changes only. "
+    "Then repeat with `next` of each response. Each change is returned once; those of one record are in order.",
+    tag="changes",
+    needs=permissions.Permission.FEED,
+    params=(SINCE, WAIT, FEED_LIMIT),
+    responses=(SuccessResponse(200, "All changes since the cursor, in the order in which they were saved.", Changes),),
+)
+async def _list_changes(call: Call) -> Response:
     """The changes since a cursor. With `wait`, the response is delayed until there are any (long polling).
 
     The database is queried again after each saved change, and every second, because a long-running transaction can
@@ -138,59 +184,4 @@ def _changes_page(rows: list[Row], cursor: str) -> Response:
     return replies.response(replies.value({"items": rows, "next": cursor}))
 
 
-Q: Final = Param(
-    "q",
-    "The words to search for. A word also matches longer words that begin with it.",
-    params.Words,
-    required=True,
-)
-SEARCH_LIMIT: Final = replace(params.LIMIT, default=20)
-SINCE: Final = Param("after", "`next` of the previous response. `now`: only future changes.", params.Cursor)
-WAIT: Final = Param("wait", "Wait up to this many seconds for a change.", params.whole(0, 30), default=0)
-FEED_LIMIT: Final = Param("limit", "The maximum number of changes.", params.whole(1, feed.MAX_CHANGES), default=100)
-
-
-def describe() -> None:
-    add(
-        Operation(
-            "GET",
-            "/me",
-            "me",
-            "Read the authenticated user and its permissions",
-            tag="about",
-            handler=_me,
-            needs=permissions.Permission.SELF,
-            responses=(SuccessResponse(200, "The user.", Me),),
-        )
-    )
-    add(
-        Operation(
-            "GET",
-            "/search",
-            "search",
-            "Search records of all types",
-            tag="search",
-            handler=_search,
-            needs=permissions.Permission.SEARCH,
-            params=(Q, SEARCH_LIMIT),
-            responses=(SuccessResponse(200, "The matching records, best match first.", Search),),
-            about="Customers find only their own records, and products.",
-        )
-    )
-    add(
-        Operation(
-            "GET",
-            "/changes",
-            "changes",
-            "List the changes since a cursor",
-            tag="changes",
-            handler=_changes,
-            needs=permissions.Permission.FEED,
-            params=(SINCE, WAIT, FEED_LIMIT),
-            responses=(
-                SuccessResponse(200, "All changes since the cursor, in the order in which they were saved.", Changes),
-            ),
-            about="Omit `after` to start with the oldest change, or start with `after=now` for future changes only. "
-            "Then repeat with `next` of each response. Each change is returned once; those of one record are in order.",
-        )
-    )
+OPERATIONS: Final = (_get_user, _search, _list_changes)

@@ -6,16 +6,16 @@ A download always has ``Content-Disposition: attachment`` and ``nosniff``, becau
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 from urllib.parse import quote
 from uuid import UUID
 
 from fastapi import Response
 from pydantic import Field as Constraint
 
-from threefold_crm.api import params, preconditions, replies, uploads
+from threefold_crm.api import intake, params, preconditions, replies, uploads
 from threefold_crm.api.models import ResponseModel
-from threefold_crm.api.operations import Call, Handler, Operation, Raw, SuccessResponse, add
+from threefold_crm.api.operations import Call, Operation, Raw, SuccessResponse, operation
 from threefold_crm.api.shapes import Next, Prev
 from threefold_crm.model import permissions
 from threefold_crm.model.errors import Invalid
@@ -65,7 +65,18 @@ class DeletedPage(ResponseModel):
     prev: Prev
 
 
-async def _deleted(call: Call) -> Response:
+@operation(
+    "GET",
+    "/attachments/deleted",
+    name="listDeletedFiles",
+    summary="List the files in the recycle bin, last deleted first",
+    about="The files that are not deleted are listed at their records.",
+    tag="attachments",
+    needs=permissions.Permission.HISTORY,
+    params=(params.LIMIT, params.AFTER, params.BEFORE),
+    responses=(SuccessResponse(200, "One page of files, without their content.", DeletedPage),),
+)
+async def _list_deleted_files(call: Call) -> Response:
     query = call.query
     async with call.ctx.read() as connection:
         rows, before, following = await attachments.deleted(
@@ -74,17 +85,41 @@ async def _deleted(call: Call) -> Response:
     return replies.response(replies.value({"items": rows, "next": following, "prev": before}))
 
 
-def _list_handler(kind: RecordType) -> Handler:
-    async def listing(call: Call) -> Response:
+def _list_operation(kind: RecordType) -> Operation:
+    @operation(
+        "GET",
+        f"/{kind.name}/{{id}}/attachments",
+        name=f"filesOf{kind.one.capitalize()}",
+        summary=f"List the files of one {kind.one}, oldest first",
+        tag=kind.name,
+        needs=permissions.Permission.ATTACH,
+        kind=kind.name,
+        responses=(SuccessResponse(200, "The files, without their content.", Attachments),),
+    )
+    async def list_files(call: Call) -> Response:
         async with call.ctx.read() as connection:
             rows = await attachments.of(connection, call.ctx.actor, kind, call.id)
         return replies.response(replies.value({"items": rows}))
 
-    return listing
+    return list_files
 
 
-def _upload_handler(kind: RecordType) -> Handler:
-    async def uploading(call: Call) -> Response:
+def _upload_operation(kind: RecordType) -> Operation:
+    @operation(
+        "POST",
+        f"/{kind.name}/{{id}}/attachments",
+        name=f"attachTo{kind.one.capitalize()}",
+        summary=f"Attach a file to one {kind.one}",
+        about="The number and total size of a customer's files are limited (`/settings`); 422 above the limits.",
+        tag=kind.name,
+        needs=permissions.Permission.ATTACH,
+        kind=kind.name,
+        params=(params.NAME,),
+        request_body=FILE,
+        responses=(SuccessResponse(201, "The file is saved.", Attachment, headers=("Location",)), intake.DEFERRED),
+        writes=True,
+    )
+    async def upload_file(call: Call) -> Response:
         sent = await uploads.read(call.request, attachments.MAX_SIZE)
         if not sent.data:
             raise Invalid("the file is empty", {"file": "is empty"}, hint="send a file with content")
@@ -96,9 +131,28 @@ def _upload_handler(kind: RecordType) -> Handler:
 
         return replies.response(await call.ctx.write(work))
 
-    return uploading
+    return upload_file
 
 
+@operation(
+    "GET",
+    "/attachments/{id}",
+    name="readFile",
+    summary="Download a file",
+    tag="attachments",
+    needs=permissions.Permission.ATTACH,
+    headers=("If-None-Match",),
+    responses=(
+        SuccessResponse(
+            200,
+            "The content, with the sender's media type.",
+            media="*/*",
+            schema={"type": "string", "format": "binary"},
+            headers=("ETag", "Content-Disposition", "X-Content-Type-Options"),
+        ),
+        SuccessResponse(304, "The file has not changed.", headers=("ETag",)),
+    ),
+)
 async def _download_file(call: Call) -> Response:
     async with call.ctx.read() as connection:
         row, data = await attachments.get(connection, call.ctx.actor, call.id)
@@ -113,6 +167,16 @@ async def _download_file(call: Call) -> Response:
     return Response(data, headers=headers, media_type=row["media_type"])
 
 
+@operation(
+    "DELETE",
+    "/attachments/{id}",
+    name="deleteFile",
+    summary="Move a file to the recycle bin",
+    tag="attachments",
+    needs=permissions.Permission.ATTACH,
+    responses=(SuccessResponse(204, "Done."),),
+    writes=True,
+)
 async def _delete_file(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         await attachments.delete(tx, call.id)
@@ -121,6 +185,16 @@ async def _delete_file(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
+@operation(
+    "POST",
+    "/attachments/{id}/restore",
+    name="restoreFile",
+    summary="Restore a file from the recycle bin",
+    tag="attachments",
+    needs=permissions.Permission.ATTACH,
+    responses=(SuccessResponse(204, "Done."),),
+    writes=True,
+)
 async def _restore_file(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         await attachments.restore(tx, call.id)
@@ -129,96 +203,15 @@ async def _restore_file(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
-def _describe(kind: RecordType) -> None:
-    title = kind.one.capitalize()
-    common: dict[str, Any] = {"tag": kind.name, "kind": kind.name, "needs": permissions.Permission.ATTACH}
-    add(
-        Operation(
-            "GET",
-            f"/{kind.name}/{{id}}/attachments",
-            f"filesOf{title}",
-            f"List the files of one {kind.one}, oldest first",
-            handler=_list_handler(kind),
-            responses=(SuccessResponse(200, "The files, without their content.", Attachments),),
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "POST",
-            f"/{kind.name}/{{id}}/attachments",
-            f"attachTo{title}",
-            f"Attach a file to one {kind.one}",
-            handler=_upload_handler(kind),
-            request_body=FILE,
-            params=(params.NAME,),
-            responses=(SuccessResponse(201, "The file is saved.", Attachment, headers=("Location",)),),
-            writes=True,
-            about="The number and total size of a customer's files are limited (`/settings`); 422 above the limits.",
-            **common,
-        )
-    )
+def _operations_of(kind: RecordType) -> list[Operation]:
+    """Return the operations on the files of one record type."""
+    return [_list_operation(kind), _upload_operation(kind)]
 
 
-def describe() -> None:
-    for name in LINKABLE:
-        _describe(RECORD_TYPES[name])
-    common: dict[str, Any] = {"tag": "attachments", "needs": permissions.Permission.ATTACH}
-    anything = {"type": "string", "format": "binary"}
-    as_file = ("ETag", "Content-Disposition", "X-Content-Type-Options")
-    add(
-        Operation(
-            "GET",
-            "/attachments/{id}",
-            "readFile",
-            "Download a file",
-            handler=_download_file,
-            headers=("If-None-Match",),
-            responses=(
-                SuccessResponse(
-                    200, "The content, with the sender's media type.", media="*/*", schema=anything, headers=as_file
-                ),
-                SuccessResponse(304, "The file has not changed.", headers=("ETag",)),
-            ),
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "GET",
-            "/attachments/deleted",
-            "listDeletedFiles",
-            "List the files in the recycle bin, last deleted first",
-            handler=_deleted,
-            needs=permissions.Permission.HISTORY,
-            tag="attachments",
-            params=(params.LIMIT, params.AFTER, params.BEFORE),
-            responses=(SuccessResponse(200, "One page of files, without their content.", DeletedPage),),
-            about="The files that are not deleted are listed at their records.",
-        )
-    )
-    done = (SuccessResponse(204, "Done."),)
-    add(
-        Operation(
-            "DELETE",
-            "/attachments/{id}",
-            "deleteFile",
-            "Move a file to the recycle bin",
-            handler=_delete_file,
-            responses=done,
-            writes=True,
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "POST",
-            "/attachments/{id}/restore",
-            "restoreFile",
-            "Restore a file from the recycle bin",
-            handler=_restore_file,
-            responses=done,
-            writes=True,
-            **common,
-        )
-    )
+OPERATIONS: Final = (
+    *(each for name in LINKABLE for each in _operations_of(RECORD_TYPES[name])),
+    _download_file,
+    _list_deleted_files,
+    _delete_file,
+    _restore_file,
+)

@@ -12,7 +12,7 @@ from pydantic import Field as Constraint
 
 from threefold_crm.api import models, params, replies
 from threefold_crm.api.models import CHANGE, Id, RequestModel, ResponseModel
-from threefold_crm.api.operations import Body, Call, Handler, Operation, SuccessResponse, add
+from threefold_crm.api.operations import Body, Call, Operation, SuccessResponse, operation
 from threefold_crm.api.shapes import Version
 from threefold_crm.model import permissions
 from threefold_crm.model.record_types import LINKABLE, RECORD_TYPES, RecordType
@@ -90,22 +90,55 @@ async def _apply(tx: Tx, kind: RecordType, batch: Any) -> Row:
     return await batches.tag(tx, kind, items, batch.tag_id, remove=batch.what == "untag")
 
 
-def _apply_handler(kind: RecordType) -> Handler:
-    async def applying(call: Call) -> Response:
+def _apply_operation(kind: RecordType) -> Operation:
+    @operation(
+        "POST",
+        f"/{kind.name}/batches",
+        name=f"batch{kind.one.capitalize()}",
+        summary=f"Apply one change to many {kind.name}, all or none",
+        tag=kind.name,
+        needs=permissions.Permission.BULK,
+        kind=kind.name,
+        request_body=Body(_model(kind)),
+        responses=(SuccessResponse(201, "The changes are saved. The batch can be undone.", Batch),),
+        error_statuses=(412,),
+        writes=True,
+    )
+    async def apply_batch(call: Call) -> Response:
         async def work(tx: Tx) -> Reply:
             return replies.value(await _apply(tx, kind, call.body.root), status=201)
 
         return replies.response(await call.ctx.write(work))
 
-    return applying
+    return apply_batch
 
 
+@operation(
+    "GET",
+    "/batches",
+    name="listBatches",
+    summary="List batches, newest first",
+    tag="batches",
+    needs=permissions.Permission.BULK,
+    params=(params.LIMIT,),
+    responses=(SuccessResponse(200, "The batches.", Batches),),
+)
 async def _list_batches(call: Call) -> Response:
     async with call.ctx.read() as connection:
         rows = await batches.batches(connection, call.query["limit"])
     return replies.response(replies.value({"items": rows}))
 
 
+@operation(
+    "POST",
+    "/batches/{id}/undo",
+    name="undoBatch",
+    summary="Undo a batch",
+    tag="batches",
+    needs=permissions.Permission.BULK,
+    responses=(SuccessResponse(200, "The unchanged records are restored; `left_over` lists the others.", Batch),),
+    writes=True,
+)
 async def _undo_batch(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         return replies.value(await batches.undo(tx, call.id))
@@ -113,50 +146,4 @@ async def _undo_batch(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
-def describe() -> None:
-    for kind in RECORD_TYPES.values():
-        title = kind.one.capitalize()
-        add(
-            Operation(
-                "POST",
-                f"/{kind.name}/batches",
-                f"batch{title}",
-                f"Apply one change to many {kind.name}, all or none",
-                tag=kind.name,
-                kind=kind.name,
-                handler=_apply_handler(kind),
-                needs=permissions.Permission.BULK,
-                request_body=Body(_model(kind)),
-                responses=(SuccessResponse(201, "The changes are saved. The batch can be undone.", Batch),),
-                writes=True,
-                error_statuses=(412,),
-            )
-        )
-    common: dict[str, Any] = {"tag": "batches", "needs": permissions.Permission.BULK}
-    listed = (SuccessResponse(200, "The batches.", Batches),)
-    undone = (SuccessResponse(200, "The unchanged records are restored; `left_over` lists the others.", Batch),)
-    one = (params.LIMIT,)
-    add(
-        Operation(
-            "GET",
-            "/batches",
-            "listBatches",
-            "List batches, newest first",
-            handler=_list_batches,
-            params=one,
-            responses=listed,
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "POST",
-            "/batches/{id}/undo",
-            "undoBatch",
-            "Undo a batch",
-            handler=_undo_batch,
-            responses=undone,
-            writes=True,
-            **common,
-        )
-    )
+OPERATIONS: Final = (*(_apply_operation(kind) for kind in RECORD_TYPES.values()), _list_batches, _undo_batch)

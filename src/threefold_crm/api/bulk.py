@@ -13,7 +13,7 @@ from fastapi import Response
 
 from threefold.kernel.errors import BadInput, NotFound
 from threefold_crm.api import models, replies, shapes
-from threefold_crm.api.operations import Body, Call, Handler, Operation, SuccessResponse, add
+from threefold_crm.api.operations import Body, Call, Operation, SuccessResponse, operation
 from threefold_crm.model import permissions
 from threefold_crm.model.database_errors import translate_error
 from threefold_crm.model.errors import Conflict, Forbidden, Invalid, Stale
@@ -93,34 +93,30 @@ async def all_or_nothing(tx: Tx, kind: RecordType, items: list[Any]) -> list[dic
     raise Invalid(message, problems, hint="see `fields`; correct or omit these items")
 
 
-def _bulk(kind: RecordType) -> Handler:
-    async def bulk(call: Call) -> Response:
+def _bulk_operation(kind: RecordType) -> Operation:
+    @operation(
+        "POST",
+        f"/{kind.name}/bulk",
+        name=f"bulk{kind.one.capitalize()}",
+        summary=f"Create, change and delete many {kind.name}, all or none",
+        about=f"Runs up to {shapes.MAX_BULK_ITEMS} items in one transaction. If an item fails, nothing is "
+        "changed, and `fields` gives the reason for each failed item (`items.3.email`).",
+        tag=kind.name,
+        needs=permissions.Permission.BULK,
+        kind=kind.name,
+        request_body=Body(shapes.BULK[kind.name]),
+        responses=(SuccessResponse(200, "All changes are saved.", shapes.BulkDone),),
+        error_statuses=(412,),
+        writes=True,
+    )
+    async def run_items(call: Call) -> Response:
         async def work(tx: Tx) -> Reply:
             async with delivery.together(tx):
                 return replies.value({"items": await all_or_nothing(tx, kind, call.body.items)})
 
         return replies.response(await call.ctx.write(work))
 
-    return bulk
+    return run_items
 
 
-def describe() -> None:
-    for kind in RECORD_TYPES.values():
-        add(
-            Operation(
-                "POST",
-                f"/{kind.name}/bulk",
-                f"bulk{kind.one.capitalize()}",
-                f"Create, change and delete many {kind.name}, all or none",
-                tag=kind.name,
-                kind=kind.name,
-                handler=_bulk(kind),
-                needs=permissions.Permission.BULK,
-                request_body=Body(shapes.BULK[kind.name]),
-                responses=(SuccessResponse(200, "All changes are saved.", shapes.BulkDone),),
-                writes=True,
-                error_statuses=(412,),
-                about=f"Runs up to {shapes.MAX_BULK_ITEMS} items in one transaction. If an item fails, nothing is "
-                "changed, and `fields` gives the reason for each failed item (`items.3.email`).",
-            )
-        )
+OPERATIONS: Final = tuple(_bulk_operation(kind) for kind in RECORD_TYPES.values())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated
 from uuid import UUID
 
 from fastapi import Response
@@ -10,7 +10,7 @@ from pydantic import Field as Constraint
 
 from threefold_crm.api import replies
 from threefold_crm.api.models import PATTERNS, RequestModel, ResponseModel
-from threefold_crm.api.operations import Body, Call, Operation, SuccessResponse, add
+from threefold_crm.api.operations import Body, Call, Operation, SuccessResponse, operation
 from threefold_crm.cases import case_mail
 from threefold_crm.mail_in import stored
 from threefold_crm.mail_out import copies
@@ -65,8 +65,20 @@ def _shown(model: type[ResponseModel], row: Row) -> Row:
     return {name: row[name] for name in model.model_fields}
 
 
-def describe(kind: RecordType) -> None:
-    async def read(call: Call) -> Response:
+def operations_of(kind: RecordType) -> list[Operation]:
+    """Return the e-mail operations of one type of case. cases.py lists them with its own."""
+
+    @operation(
+        "GET",
+        f"/{kind.name}/{{id}}/mail",
+        name=f"read{kind.one.capitalize()}Mail",
+        summary=f"Read the recipients and the e-mails of a {kind.one}",
+        tag=kind.name,
+        needs=permissions.Permission.WORK,
+        kind=kind.name,
+        responses=(SuccessResponse(200, "The recipients and the e-mails.", CaseMail),),
+    )
+    async def read_mail(call: Call) -> Response:
         async with call.ctx.read() as connection:
             case = await records.get(connection, call.ctx.actor, kind, call.id)
             ids = [call.id, *(each["id"] for each in await related.conversation(connection, kind, call.id))]
@@ -76,34 +88,22 @@ def describe(kind: RecordType) -> None:
         found["sent"] = [_shown(SentMail, each) for id_ in ids for each in sent.get(id_, ())]
         return replies.response(replies.value(found))
 
-    async def change(call: Call) -> Response:
+    @operation(
+        "POST",
+        f"/{kind.name}/{{id}}/cc",
+        name=f"change{kind.one.capitalize()}Cc",
+        summary=f"Add or remove addresses in the Cc of a {kind.one}",
+        tag=kind.name,
+        needs=permissions.Permission.WORK,
+        kind=kind.name,
+        request_body=Body(CcChange),
+        responses=(SuccessResponse(200, "The recipients of the next answer.", Recipients),),
+        writes=True,
+    )
+    async def change_cc(call: Call) -> Response:
         async def work(tx: Tx) -> Reply:
             return replies.value(await case_mail.change_cc(tx, kind, call.id, call.body.add, call.body.remove))
 
         return replies.response(await call.ctx.write(work))
 
-    common: dict[str, Any] = {"tag": kind.name, "kind": kind.name, "needs": permissions.Permission.WORK}
-    add(
-        Operation(
-            "GET",
-            f"/{kind.name}/{{id}}/mail",
-            f"read{kind.one.capitalize()}Mail",
-            f"Read the recipients and the e-mails of a {kind.one}",
-            handler=read,
-            responses=(SuccessResponse(200, "The recipients and the e-mails.", CaseMail),),
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "POST",
-            f"/{kind.name}/{{id}}/cc",
-            f"change{kind.one.capitalize()}Cc",
-            f"Add or remove addresses in the Cc of a {kind.one}",
-            handler=change,
-            request_body=Body(CcChange),
-            responses=(SuccessResponse(200, "The recipients of the next answer.", Recipients),),
-            writes=True,
-            **common,
-        )
-    )
+    return [read_mail, change_cc]

@@ -10,6 +10,7 @@ The order of the checks: path and method (404, 405), permission (404, 403), quer
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 from uuid import UUID
@@ -41,7 +42,7 @@ class Node:
 class Dispatch:
     """The ASGI application for /api/v1. It raises errors; the outer application converts them to problem documents."""
 
-    def __init__(self, operations: list[Operation]) -> None:
+    def __init__(self, operations: Sequence[Operation]) -> None:
         self._root: Final = Node()
         for operation in operations:
             self._add(operation)

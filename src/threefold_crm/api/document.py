@@ -1,19 +1,15 @@
-"""Generates the OpenAPI document from the table of operations and the models.
-
-The document depends on the code only, so it is generated once for each process.
-"""
+"""Generates the OpenAPI document from the declarations of the operations and their models."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from functools import cache
 from typing import Any, Final
 
 from pydantic import BaseModel
 from pydantic.json_schema import JsonSchemaMode, models_json_schema
 
 from threefold.kernel.version import version
-from threefold_crm.api.operations import OPERATIONS, Body, Operation, Param, Raw, SuccessResponse
+from threefold_crm.api.operations import Body, Operation, Param, Raw, SuccessResponse
 from threefold_crm.api.replies import PREFIX
 
 PROBLEM: Final[dict[str, Any]] = {
@@ -146,7 +142,9 @@ def _used_models(operations: Sequence[Operation]) -> list[tuple[type[BaseModel],
     return list(models)
 
 
-def _response(success: SuccessResponse, refs: Refs, *, writes: bool) -> dict[str, Any]:
+def _response(
+    success: SuccessResponse, refs: Refs, by_name: Mapping[str, Operation], *, writes: bool
+) -> dict[str, Any]:
     response: dict[str, Any] = {"description": success.about}
     schema = success.schema if success.model is None else refs[success.model, "serialization"]
     if schema is not None:
@@ -157,16 +155,16 @@ def _response(success: SuccessResponse, refs: Refs, *, writes: bool) -> dict[str
     if headers:
         response["headers"] = headers
     if success.links:
-        response["links"] = {name: _link(name) for name in success.links}
+        response["links"] = {name: _link(by_name[name]) for name in success.links}
     return response
 
 
-def _link(name: str) -> dict[str, Any]:
+def _link(target: Operation) -> dict[str, Any]:
     """An OpenAPI link from a response with an id to an operation on that record."""
     parameters = {"path.id": "$response.body#/id"}
-    if "If-Match" in next(operation.headers for operation in OPERATIONS if operation.name == name):
+    if "If-Match" in target.headers:
         parameters["header.If-Match"] = "$response.header.ETag"
-    return {"operationId": name, "parameters": parameters}
+    return {"operationId": target.name, "parameters": parameters}
 
 
 def _request_body(request_body: Body | Raw, refs: Refs) -> dict[str, Any]:
@@ -196,7 +194,7 @@ def _parameter(param: Param) -> dict[str, Any]:
     }
 
 
-def _operation(operation: Operation, refs: Refs) -> dict[str, Any]:
+def _operation(operation: Operation, refs: Refs, by_name: Mapping[str, Operation]) -> dict[str, Any]:
     errors = {*operation.error_statuses}
     if operation.needs is not None:
         errors |= {*ALWAYS}
@@ -222,7 +220,8 @@ def _operation(operation: Operation, refs: Refs) -> dict[str, Any]:
     parameters += [_parameter(param) for param in operation.params]
     parameters += [{"$ref": f"#/components/parameters/{name}"} for name in headers]
     responses = {
-        str(success.status): _response(success, refs, writes=operation.writes) for success in operation.responses
+        str(success.status): _response(success, refs, by_name, writes=operation.writes)
+        for success in operation.responses
     }
     responses |= {str(status): {"$ref": f"#/components/responses/{status}"} for status in sorted(errors)}
     described: dict[str, Any] = {
@@ -251,15 +250,15 @@ def _error_response(status: int, about: str) -> dict[str, Any]:
     return response
 
 
-@cache
-def document() -> dict[str, Any]:
-    """The whole document, OpenAPI 3.1."""
-    refs, definitions = models_json_schema(_used_models(OPERATIONS), ref_template="#/components/schemas/{model}")
+def build_document(operations: Sequence[Operation]) -> dict[str, Any]:
+    """Generate the OpenAPI 3.1 document. Its paths and tags have the order of ``operations``."""
+    refs, definitions = models_json_schema(_used_models(operations), ref_template="#/components/schemas/{model}")
+    by_name = {operation.name: operation for operation in operations}
     paths: dict[str, dict[str, Any]] = {}
-    for operation in OPERATIONS:
+    for operation in operations:
         item = paths.setdefault(f"{PREFIX}{operation.path}", {})
-        item[operation.method.lower()] = _operation(operation, refs)
-    tags = list(dict.fromkeys(operation.tag for operation in OPERATIONS))
+        item[operation.method.lower()] = _operation(operation, refs, by_name)
+    tags = list(dict.fromkeys(operation.tag for operation in operations))
     return {
         "openapi": "3.1.0",
         "info": {"title": "Threefold CRM", "version": version(), "description": ABOUT},

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Annotated
+from typing import Annotated, Final
 from uuid import UUID
 
 from fastapi import Response
@@ -11,7 +11,7 @@ from pydantic import Field as Constraint
 
 from threefold_crm.api import replies
 from threefold_crm.api.models import LINE, RequestModel, ResponseModel
-from threefold_crm.api.operations import Body, Call, Operation, SuccessResponse, add
+from threefold_crm.api.operations import Body, Call, SuccessResponse, operation
 from threefold_crm.model import permissions
 from threefold_crm.request_context import Reply, Tx
 from threefold_crm.services import services_of
@@ -48,6 +48,20 @@ class Erasure(ResponseModel):
     ]
 
 
+@operation(
+    "POST",
+    "/contacts/{id}/erasure",
+    name="eraseContact",
+    summary="Permanently erase a person",
+    about="The records stay, without the personal data. The hash chains of the data log stay verifiable. After "
+    "a recovery, the erasure is repeated from the ledger. It cannot be undone.",
+    tag="contacts",
+    needs=permissions.Permission.ERASE,
+    kind="contacts",
+    request_body=Body(Erase, optional=True),
+    responses=(SuccessResponse(200, "The person is erased and recorded in the erasure ledger.", Erasure),),
+    writes=True,
+)
 async def _erase_contact(call: Call) -> Response:
     reason = call.body.reason if call.body is not None else ""
 
@@ -59,21 +73,4 @@ async def _erase_contact(call: Call) -> Response:
     return replies.response(reply)
 
 
-def describe() -> None:
-    add(
-        Operation(
-            "POST",
-            "/contacts/{id}/erasure",
-            "eraseContact",
-            "Permanently erase a person",
-            tag="contacts",
-            kind="contacts",
-            handler=_erase_contact,
-            needs=permissions.Permission.ERASE,
-            request_body=Body(Erase, optional=True),
-            responses=(SuccessResponse(200, "The person is erased and recorded in the erasure ledger.", Erasure),),
-            writes=True,
-            about="The records stay, without the personal data. The hash chains of the data log stay verifiable. After "
-            "a recovery, the erasure is repeated from the ledger. It cannot be undone.",
-        )
-    )
+OPERATIONS: Final = (_erase_contact,)

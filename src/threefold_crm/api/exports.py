@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 from fastapi import Response
 from pydantic import BeforeValidator, WithJsonSchema
 from starlette.responses import StreamingResponse
 
 from threefold_crm.api import params, request_parsing
-from threefold_crm.api.operations import Call, Handler, Operation, Param, SuccessResponse, add
+from threefold_crm.api.operations import Call, Operation, Param, SuccessResponse, operation
 from threefold_crm.exchange import exports
 from threefold_crm.model import list_query, permissions
 from threefold_crm.model.errors import Invalid
@@ -19,6 +19,12 @@ from threefold_crm.model.record_types import COMMON_FIELDS, RECORD_TYPES, Record
 
 MEDIA: Final = "text/csv; charset=utf-8"
 _PAGE_PARAMETERS: Final = ("after", "before", "limit")
+BOM: Final = Param(
+    "bom",
+    "Start the file with a byte order mark. Some spreadsheet programs need it to recognise UTF-8.",
+    params.YesNo,
+    default=False,
+)
 
 
 async def _rows(
@@ -29,11 +35,42 @@ async def _rows(
             yield piece
 
 
-def _export_handler(kind: RecordType) -> Handler:
+def _columns(kind: RecordType) -> Param:
+    names = [field.name for field in (*COMMON_FIELDS, *kind.fields)]
+    about = "The fields to export, in order. Default: the id and all fields that an import accepts."
+    schema = {"type": "array", "items": {"type": "string", "enum": names}, "uniqueItems": True, "minItems": 1}
+    columns = Annotated[list[str], BeforeValidator(lambda text: text.split(",")), WithJsonSchema(schema)]
+    return Param("columns", about, columns, listed=True)
+
+
+def _export_operation(kind: RecordType) -> Operation:
+    of_list = [param for param in params.of_list(kind) if param.name not in _PAGE_PARAMETERS]
     own = (_columns(kind), BOM)
     names = {param.name for param in own}
 
-    async def exporting(call: Call) -> Response:
+    @operation(
+        "GET",
+        f"/exports/{kind.name}.csv",
+        name=f"export{kind.one.capitalize()}",
+        summary=f"Export {kind.name} as CSV",
+        about="Cells that a spreadsheet program would read as a formula or change, such as 007, "
+        "start with an apostrophe.",
+        tag="exports",
+        needs=permissions.Permission.EXPORT,
+        kind=kind.name,
+        params=(*of_list, *own),
+        own_query=True,
+        responses=(
+            SuccessResponse(
+                200,
+                "The file.",
+                headers=("Content-Disposition", "X-Content-Type-Options"),
+                media=MEDIA,
+                schema={"type": "string"},
+            ),
+        ),
+    )
+    async def export_records(call: Call) -> Response:
         if invalid := [name for name, _ in call.pairs if name in _PAGE_PARAMETERS]:
             raise Invalid("an export has no pages", dict.fromkeys(invalid, "is not supported; use filters"))
         query = request_parsing.query([pair for pair in call.pairs if pair[0] in names], own)
@@ -58,47 +95,7 @@ def _export_handler(kind: RecordType) -> Handler:
         }
         return StreamingResponse(whole(), headers=headers, media_type=MEDIA)
 
-    return exporting
+    return export_records
 
 
-def _columns(kind: RecordType) -> Param:
-    names = [field.name for field in (*COMMON_FIELDS, *kind.fields)]
-    about = "The fields to export, in order. Default: the id and all fields that an import accepts."
-    schema = {"type": "array", "items": {"type": "string", "enum": names}, "uniqueItems": True, "minItems": 1}
-    columns = Annotated[list[str], BeforeValidator(lambda text: text.split(",")), WithJsonSchema(schema)]
-    return Param("columns", about, columns, listed=True)
-
-
-BOM: Final = Param(
-    "bom",
-    "Start the file with a byte order mark. Some spreadsheet programs need it to recognise UTF-8.",
-    params.YesNo,
-    default=False,
-)
-
-
-def describe() -> None:
-    for kind in RECORD_TYPES.values():
-        of_list = tuple(param for param in params.of_list(kind) if param.name not in _PAGE_PARAMETERS)
-        given: dict[str, Any] = {"media": MEDIA, "schema": {"type": "string"}}
-        add(
-            Operation(
-                "GET",
-                f"/exports/{kind.name}.csv",
-                f"export{kind.one.capitalize()}",
-                f"Export {kind.name} as CSV",
-                tag="exports",
-                kind=kind.name,
-                handler=_export_handler(kind),
-                needs=permissions.Permission.EXPORT,
-                params=(*of_list, _columns(kind), BOM),
-                own_query=True,
-                responses=(
-                    SuccessResponse(
-                        200, "The file.", headers=("Content-Disposition", "X-Content-Type-Options"), **given
-                    ),
-                ),
-                about="Cells that a spreadsheet program would read as a formula or change, such as 007, "
-                "start with an apostrophe.",
-            )
-        )
+OPERATIONS: Final = tuple(_export_operation(kind) for kind in RECORD_TYPES.values())

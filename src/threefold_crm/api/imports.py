@@ -20,7 +20,7 @@ from starlette.responses import StreamingResponse
 from threefold.kernel.errors import NotFound
 from threefold_crm.api import models, params, replies, uploads
 from threefold_crm.api.models import RequestModel, ResponseModel
-from threefold_crm.api.operations import Body, Call, Handler, Operation, Param, Raw, SuccessResponse, add
+from threefold_crm.api.operations import Body, Call, Operation, Param, Raw, SuccessResponse, operation
 from threefold_crm.api.settings import Zone
 from threefold_crm.exchange import (
     csv_reading,
@@ -213,6 +213,25 @@ class Imports(ResponseModel):
     items: list[Listed]
 
 
+_UPLOAD_PARAMETERS: Final = (
+    Param("dry_run", "Check the file without importing it.", params.YesNo, default=False),
+    params.NAME,
+    Param("encoding", "The encoding, if it cannot be detected.", params.choice(*text_encoding.ENCODINGS)),
+    Param("delimiter", "The delimiter, if it cannot be detected.", params.choice(*_DELIMITERS)),
+    *(Param(name, about, params.choice(*import_rules.OPTIONS[name])) for name, about in _OPTIONS.items()),
+    Param("other_kind", _OTHER_KIND, params.choice(*import_kinds.OTHER_KIND)),
+)
+CSV: Final = Raw(
+    {
+        "text/csv": {"type": "string", "minLength": 1},
+        "application/octet-stream": uploads.AS_BYTES,
+        uploads.FORM: uploads.AS_FORM,
+    },
+    f"The file, of at most {MAX_FILE_BYTES // 2**20} MiB: either the body itself, or the part `file` of a form. "
+    "CSV, an Excel workbook (.xlsx) or vCard. Tickets also as JSON, XML, or a ZIP archive of these.",
+)
+
+
 def _import_error(row: Row) -> Invalid:
     if losses := [fault for fault in row["faults"] if fault["row"] == 0]:
         what = "; ".join(fault["what"] for fault in losses)
@@ -236,10 +255,39 @@ def _choices(given: dict[str, Any]) -> Choices:
     return Choices(given.get("columns"), given.get("mapping"), given.get("duplicates"), options, meanings=meanings)
 
 
-def _upload_handler(kind: RecordType) -> Handler:
+def _upload_parameters(kind: RecordType) -> tuple[Param, ...]:
+    """Return the query parameters of an upload: those of all record types, then those that depend on the type."""
+    # SKUs are unique, so "create" cannot add a second product with the same SKU.
+    policies = [each for each in import_rules.POLICIES if (kind.name, each) != ("products", "create")]
+    duplicates = Param("duplicates", "How to handle a row whose record already exists.", params.choice(*policies))
+    own = [Param("meanings", f"JSON. {_MEANINGS}", Json[_Meanings])] if kind.name in import_answers.KINDS else []
+    if kind.name == import_kinds.TICKETS:
+        own += [Param("zone", _ZONE, Zone), Param("incomplete", _INCOMPLETE, params.choice(*import_kinds.OTHER_KIND))]
+    return (*_UPLOAD_PARAMETERS, duplicates, *own)
+
+
+def _upload_operation(kind: RecordType) -> Operation:
     types = _FILE_TYPES + (_TICKET_TYPES if kind.name == import_kinds.TICKETS else ())
 
-    async def uploading(call: Call) -> Response:
+    @operation(
+        "POST",
+        f"/imports/{kind.name}",
+        name=f"import{kind.one.capitalize()}",
+        summary=f"Import {kind.name} from a file",
+        about="If rows have errors, the status is 422 and `fields` lists them, unless `bad_rows` is `skip`. "
+        "With `dry_run=true` the file is "
+        "stored: change the mapping with POST /imports/{id}/check, then import it with POST /imports/{id}/run.",
+        tag="imports",
+        needs=permissions.Permission.BULK,
+        kind=kind.name,
+        params=_upload_parameters(kind),
+        request_body=CSV,
+        responses=(
+            SuccessResponse(201, "The rows are imported, or checked by a dry run.", Import, headers=("Location",)),
+        ),
+        writes=True,
+    )
+    async def upload_file(call: Call) -> Response:
         query = call.query
         async with uploads.spooled(call.request, MAX_FILE_BYTES, also=types) as (name, file):
             delimiter = _DELIMITERS.get(query["delimiter"], "")
@@ -255,21 +303,51 @@ def _upload_handler(kind: RecordType) -> Handler:
             with opened.file:
                 return replies.response(await call.ctx.write(work))
 
-    return uploading
+    return upload_file
 
 
+@operation(
+    "GET",
+    "/imports",
+    name="listImports",
+    summary="List imports, newest first",
+    tag="imports",
+    needs=permissions.Permission.BULK,
+    params=(params.LIMIT,),
+    responses=(SuccessResponse(200, "The imports, without their errors.", Imports),),
+)
 async def _list_imports(call: Call) -> Response:
     async with call.ctx.read() as connection:
         rows = await imports.imports(connection, call.ctx.actor, call.query["limit"])
     return replies.response(replies.value({"items": rows}))
 
 
+@operation(
+    "GET",
+    "/imports/{id}",
+    name="readImport",
+    summary="Read the progress of an import",
+    tag="imports",
+    needs=permissions.Permission.BULK,
+    responses=(SuccessResponse(200, "The import.", Import),),
+)
 async def _get_import(call: Call) -> Response:
     async with call.ctx.read() as connection:
         row = await imports.get(connection, call.ctx.actor, call.id)
     return replies.response(replies.value(row))
 
 
+@operation(
+    "POST",
+    "/imports/{id}/check",
+    name="checkImport",
+    summary="Check an uploaded file again, with another mapping",
+    tag="imports",
+    needs=permissions.Permission.BULK,
+    request_body=Body(Map, optional=True),
+    responses=(SuccessResponse(200, "The import.", Import),),
+    writes=True,
+)
 async def _check_import(call: Call) -> Response:
     options = models.provided_fields(call.body) if call.body is not None else {}
 
@@ -282,6 +360,15 @@ async def _check_import(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
+@operation(
+    "POST",
+    "/imports/{id}/run",
+    name="runImport",
+    summary="Import an uploaded file, as last checked",
+    tag="imports",
+    needs=permissions.Permission.BULK,
+    responses=(SuccessResponse(202, "The import has started; read its progress with GET.", Import),),
+)
 async def _start_import(call: Call) -> Response:
     async with call.ctx.read() as connection:
         row = await imports.get(connection, call.ctx.actor, call.id)
@@ -291,6 +378,19 @@ async def _start_import(call: Call) -> Response:
     return replies.response(replies.value(row, status=202))
 
 
+@operation(
+    "POST",
+    "/imports/{id}/undo",
+    name="undoImport",
+    summary=f"Undo an import, for {import_files.KEPT_DAYS} days",
+    tag="imports",
+    needs=permissions.Permission.BULK,
+    responses=(
+        SuccessResponse(200, "The import is undone; `undo` lists what is kept.", Import),
+        SuccessResponse(202, "The undo continues; read its progress with GET.", Import),
+    ),
+    writes=True,
+)
 async def _undo_import(call: Call) -> Response:
     started: list[Row] = []
 
@@ -308,7 +408,7 @@ async def _undo_import(call: Call) -> Response:
     return replies.response(replies.value(row, status=200 if row["undone_at"] else 202))
 
 
-def _rows_handler(name: str) -> Handler:
+def _rows_operation(name: str) -> Operation:
     async def pieces(call: Call) -> AsyncIterator[bytes]:
         number = 0
         while True:
@@ -319,7 +419,24 @@ def _rows_handler(name: str) -> Handler:
             yield data
             number += 1
 
-    async def downloading(call: Call) -> Response:
+    @operation(
+        "GET",
+        f"/imports/{{id}}/{name}.csv",
+        name=f"download{name.title().replace('-', '')}",
+        summary=f"Download the {name.replace('-', ' ')} of an import, each with its reason",
+        tag="imports",
+        needs=permissions.Permission.BULK,
+        responses=(
+            SuccessResponse(
+                200,
+                "The file.",
+                media=_CSV_MEDIA,
+                schema={"type": "string"},
+                headers=("Content-Disposition", "X-Content-Type-Options"),
+            ),
+        ),
+    )
+    async def download_rows(call: Call) -> Response:
         async with call.ctx.read() as connection:
             row = await imports.get(connection, call.ctx.actor, call.id)
         if name not in row["files"]:
@@ -329,9 +446,19 @@ def _rows_handler(name: str) -> Handler:
         headers = {"Content-Disposition": f'attachment; filename="{name}.csv"', "X-Content-Type-Options": "nosniff"}
         return StreamingResponse(pieces(call), headers=headers, media_type=_CSV_MEDIA)
 
-    return downloading
+    return download_rows
 
 
+@operation(
+    "POST",
+    "/imports/{id}/cancel",
+    name="cancelImport",
+    summary="Cancel an import and delete its file",
+    tag="imports",
+    needs=permissions.Permission.BULK,
+    responses=(SuccessResponse(200, "The import.", Import),),
+    writes=True,
+)
 async def _cancel_import(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         return replies.value(await imports.cancel(tx, call.id))
@@ -339,151 +466,13 @@ async def _cancel_import(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
-_UPLOAD_PARAMETERS: Final = (
-    Param("dry_run", "Check the file without importing it.", params.YesNo, default=False),
-    params.NAME,
-    Param("encoding", "The encoding, if it cannot be detected.", params.choice(*text_encoding.ENCODINGS)),
-    Param("delimiter", "The delimiter, if it cannot be detected.", params.choice(*_DELIMITERS)),
-    *(Param(name, about, params.choice(*import_rules.OPTIONS[name])) for name, about in _OPTIONS.items()),
-    Param("other_kind", _OTHER_KIND, params.choice(*import_kinds.OTHER_KIND)),
+OPERATIONS: Final = (
+    *(_upload_operation(RECORD_TYPES[name]) for name in file_kinds.IMPORTED),
+    _list_imports,
+    _get_import,
+    _check_import,
+    _start_import,
+    _cancel_import,
+    _undo_import,
+    *(_rows_operation(name) for name in import_files.ROW_FILES.values()),
 )
-CSV: Final = Raw(
-    {
-        "text/csv": {"type": "string", "minLength": 1},
-        "application/octet-stream": uploads.AS_BYTES,
-        uploads.FORM: uploads.AS_FORM,
-    },
-    f"The file, of at most {MAX_FILE_BYTES // 2**20} MiB: either the body itself, or the part `file` of a form. "
-    "CSV, an Excel workbook (.xlsx) or vCard. Tickets also as JSON, XML, or a ZIP archive of these.",
-)
-
-
-def _describe(kind: RecordType) -> None:
-    # SKUs are unique, so "create" cannot add a second product with the same SKU.
-    policies = [each for each in import_rules.POLICIES if (kind.name, each) != ("products", "create")]
-    duplicates = Param("duplicates", "How to handle a row whose record already exists.", params.choice(*policies))
-    own = [Param("meanings", f"JSON. {_MEANINGS}", Json[_Meanings])] if kind.name in import_answers.KINDS else []
-    if kind.name == import_kinds.TICKETS:
-        own += [Param("zone", _ZONE, Zone), Param("incomplete", _INCOMPLETE, params.choice(*import_kinds.OTHER_KIND))]
-    add(
-        Operation(
-            "POST",
-            f"/imports/{kind.name}",
-            f"import{kind.one.capitalize()}",
-            f"Import {kind.name} from a file",
-            tag="imports",
-            kind=kind.name,
-            handler=_upload_handler(kind),
-            needs=permissions.Permission.BULK,
-            request_body=CSV,
-            params=(*_UPLOAD_PARAMETERS, duplicates, *own),
-            responses=(
-                SuccessResponse(201, "The rows are imported, or checked by a dry run.", Import, headers=("Location",)),
-            ),
-            writes=True,
-            about="If rows have errors, the status is 422 and `fields` lists them, unless `bad_rows` is `skip`. "
-            "With `dry_run=true` the file is "
-            "stored: change the mapping with POST /imports/{id}/check, then import it with POST /imports/{id}/run.",
-        )
-    )
-
-
-def describe() -> None:
-    for name in file_kinds.IMPORTED:
-        _describe(RECORD_TYPES[name])
-    common: dict[str, Any] = {"tag": "imports", "needs": permissions.Permission.BULK}
-    one = (SuccessResponse(200, "The import.", Import),)
-    listed = (SuccessResponse(200, "The imports, without their errors.", Imports),)
-    limit = (params.LIMIT,)
-    add(
-        Operation(
-            "GET",
-            "/imports",
-            "listImports",
-            "List imports, newest first",
-            handler=_list_imports,
-            params=limit,
-            responses=listed,
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "GET",
-            "/imports/{id}",
-            "readImport",
-            "Read the progress of an import",
-            handler=_get_import,
-            responses=one,
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "POST",
-            "/imports/{id}/check",
-            "checkImport",
-            "Check an uploaded file again, with another mapping",
-            handler=_check_import,
-            request_body=Body(Map, optional=True),
-            responses=one,
-            writes=True,
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "POST",
-            "/imports/{id}/run",
-            "runImport",
-            "Import an uploaded file, as last checked",
-            handler=_start_import,
-            responses=(SuccessResponse(202, "The import has started; read its progress with GET.", Import),),
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "POST",
-            "/imports/{id}/cancel",
-            "cancelImport",
-            "Cancel an import and delete its file",
-            handler=_cancel_import,
-            responses=one,
-            writes=True,
-            **common,
-        )
-    )
-    _describe_results(common)
-
-
-def _describe_results(common: dict[str, Any]) -> None:
-    add(
-        Operation(
-            "POST",
-            "/imports/{id}/undo",
-            "undoImport",
-            f"Undo an import, for {import_files.KEPT_DAYS} days",
-            handler=_undo_import,
-            responses=(
-                SuccessResponse(200, "The import is undone; `undo` lists what is kept.", Import),
-                SuccessResponse(202, "The undo continues; read its progress with GET.", Import),
-            ),
-            writes=True,
-            **common,
-        )
-    )
-    headers = ("Content-Disposition", "X-Content-Type-Options")
-    file = SuccessResponse(200, "The file.", media=_CSV_MEDIA, schema={"type": "string"}, headers=headers)
-    for name in import_files.ROW_FILES.values():
-        add(
-            Operation(
-                "GET",
-                f"/imports/{{id}}/{name}.csv",
-                f"download{name.title().replace('-', '')}",
-                f"Download the {name.replace('-', ' ')} of an import, each with its reason",
-                handler=_rows_handler(name),
-                responses=(file,),
-                **common,
-            )
-        )

@@ -11,7 +11,7 @@ from pydantic import Field as Constraint
 
 from threefold_crm.api import replies
 from threefold_crm.api.models import ResponseModel
-from threefold_crm.api.operations import Call, Operation, SuccessResponse, add
+from threefold_crm.api.operations import Call, SuccessResponse, operation
 from threefold_crm.model import permissions
 from threefold_crm.readiness.incidents import incidents, review
 
@@ -73,42 +73,36 @@ class IncidentReview(ResponseModel):
     actions: list[IncidentStep]
 
 
-async def _list(call: Call) -> Response:
+@operation(
+    "GET",
+    "/incidents",
+    name="listIncidents",
+    summary="List incidents",
+    about=f"Returns at most {_MAX_LISTED} incidents, without duplicates.",
+    tag="incidents",
+    needs=permissions.Permission.WORK,
+    responses=(SuccessResponse(200, "The open incidents, then the others, each newest first.", Incidents),),
+)
+async def _list_incidents(call: Call) -> Response:
     async with call.ctx.read() as connection:
         rows = await incidents.listed(connection, _MAX_LISTED)
     return replies.response(replies.value({"items": [review.facts(row) for row in rows]}))
 
 
-async def _review(call: Call) -> Response:
+@operation(
+    "GET",
+    "/incidents/{id}/review",
+    name="getIncidentReview",
+    summary="Read the review of an incident",
+    about="Also works while the incident is open. A duplicate has the review of the other incident.",
+    tag="incidents",
+    needs=permissions.Permission.WORK,
+    responses=(SuccessResponse(200, "The figures. What the timeline does not show is null.", IncidentReview),),
+)
+async def _get_review(call: Call) -> Response:
     async with call.ctx.read() as connection:
         figures = await review.figures(connection, await incidents.leading(connection, call.id))
     return replies.response(replies.value(figures))
 
 
-def describe() -> None:
-    add(
-        Operation(
-            "GET",
-            "/incidents",
-            "listIncidents",
-            "List incidents",
-            tag="incidents",
-            handler=_list,
-            needs=permissions.Permission.WORK,
-            responses=(SuccessResponse(200, "The open incidents, then the others, each newest first.", Incidents),),
-            about=f"Returns at most {_MAX_LISTED} incidents, without duplicates.",
-        )
-    )
-    add(
-        Operation(
-            "GET",
-            "/incidents/{id}/review",
-            "getIncidentReview",
-            "Read the review of an incident",
-            tag="incidents",
-            handler=_review,
-            needs=permissions.Permission.WORK,
-            responses=(SuccessResponse(200, "The figures. What the timeline does not show is null.", IncidentReview),),
-            about="Also works while the incident is open. A duplicate has the review of the other incident.",
-        )
-    )
+OPERATIONS: Final = (_list_incidents, _get_review)

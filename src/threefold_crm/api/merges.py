@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Final, Literal
 from uuid import UUID
 
 from fastapi import Response
@@ -12,7 +12,7 @@ from pydantic import create_model
 
 from threefold_crm.api import models, params, replies
 from threefold_crm.api.models import READ, Id, RequestModel, ResponseModel
-from threefold_crm.api.operations import Body, Call, Handler, Operation, SuccessResponse, add
+from threefold_crm.api.operations import Body, Call, Operation, SuccessResponse, operation
 from threefold_crm.api.shapes import list_of
 from threefold_crm.model import permissions
 from threefold_crm.model.record_types import CASES, MERGEABLE, RECORD_TYPES, RecordType
@@ -75,18 +75,41 @@ def _duplicates_model(kind: RecordType) -> type[ResponseModel]:
     return create_model(f"{title}DuplicatesPage", __base__=ResponseModel, **fields)
 
 
-def _duplicates_handler(kind: RecordType) -> Handler:
-    async def finding(call: Call) -> Response:
+def _duplicates_operation(kind: RecordType) -> Operation:
+    @operation(
+        "GET",
+        f"/{kind.name}/duplicates",
+        name=f"duplicatesOf{kind.one.capitalize()}",
+        summary=f"Find probable duplicates of {kind.name}",
+        tag=kind.name,
+        needs=permissions.Permission.MERGE,
+        kind=kind.name,
+        params=(params.LIMIT,),
+        responses=(SuccessResponse(200, "Groups of duplicates, with the reason for each.", _duplicates_model(kind)),),
+    )
+    async def find_duplicates(call: Call) -> Response:
         async with call.ctx.read() as connection:
             groups = await merge.duplicates(connection, kind, call.query["limit"])
         items = [{"why": group.why, "rows": group.rows} for group in groups]
         return replies.response(replies.value({"items": items}))
 
-    return finding
+    return find_duplicates
 
 
-def _merge_handler(kind: RecordType) -> Handler:
-    async def merging(call: Call) -> Response:
+def _merge_operation(kind: RecordType) -> Operation:
+    @operation(
+        "POST",
+        f"/{kind.name}/merge",
+        name=f"merge{kind.one.capitalize()}",
+        summary=f"Merge two {kind.name}",
+        tag=kind.name,
+        needs=permissions.Permission.MERGE,
+        kind=kind.name,
+        request_body=Body(_merge_model(kind)),
+        responses=(SuccessResponse(201, "The records are merged.", Merged),),
+        writes=True,
+    )
+    async def merge_records(call: Call) -> Response:
         sent = call.body
         choices = models.provided_fields(sent.choices) if sent.choices is not None else {}
 
@@ -96,18 +119,40 @@ def _merge_handler(kind: RecordType) -> Handler:
 
         return replies.response(await call.ctx.write(work))
 
-    return merging
+    return merge_records
 
 
-def _list_handler(kind: RecordType) -> Handler:
-    async def listing(call: Call) -> Response:
+def _list_operation(kind: RecordType) -> Operation:
+    @operation(
+        "GET",
+        f"/{kind.name}/merges",
+        name=f"mergesOf{kind.one.capitalize()}",
+        summary=f"List the merges of {kind.name}, newest first",
+        tag=kind.name,
+        needs=permissions.Permission.HISTORY,
+        kind=kind.name,
+        params=(params.LIMIT,),
+        responses=(SuccessResponse(200, "The merges.", Merges),),
+    )
+    async def list_merges(call: Call) -> Response:
         async with call.ctx.read() as connection:
             rows = await merge.merges(connection, kind, call.query["limit"])
         return replies.response(replies.value({"items": rows}))
 
-    return listing
+    return list_merges
 
 
+@operation(
+    "POST",
+    "/merges/{id}/undo",
+    name="undoMerge",
+    summary="Undo a merge",
+    about="409 if a value that the merge set has changed since; the message names these values.",
+    tag="merges",
+    needs=permissions.Permission.MERGE,
+    responses=(SuccessResponse(200, "The merge is undone.", Merged),),
+    writes=True,
+)
 async def _undo_merge(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         row = await merge.undo(tx, call.id)
@@ -116,65 +161,14 @@ async def _undo_merge(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
-def describe() -> None:
-    for name in (*MERGEABLE, *CASES):
-        kind = RECORD_TYPES[name]
-        title = kind.one.capitalize()
-        common: dict[str, Any] = {"tag": name, "kind": name}
-        add(
-            Operation(
-                "GET",
-                f"/{name}/merges",
-                f"mergesOf{title}",
-                f"List the merges of {name}, newest first",
-                handler=_list_handler(kind),
-                needs=permissions.Permission.HISTORY,
-                params=(params.LIMIT,),
-                responses=(SuccessResponse(200, "The merges.", Merges),),
-                **common,
-            )
-        )
-        if name in CASES:  # cases.py has their merge operation: POST /{name}/{id}/merge
-            continue
-        common["needs"] = permissions.Permission.MERGE
-        add(
-            Operation(
-                "GET",
-                f"/{name}/duplicates",
-                f"duplicatesOf{title}",
-                f"Find probable duplicates of {name}",
-                handler=_duplicates_handler(kind),
-                params=(params.LIMIT,),
-                responses=(
-                    SuccessResponse(200, "Groups of duplicates, with the reason for each.", _duplicates_model(kind)),
-                ),
-                **common,
-            )
-        )
-        add(
-            Operation(
-                "POST",
-                f"/{name}/merge",
-                f"merge{title}",
-                f"Merge two {name}",
-                handler=_merge_handler(kind),
-                request_body=Body(_merge_model(kind)),
-                responses=(SuccessResponse(201, "The records are merged.", Merged),),
-                writes=True,
-                **common,
-            )
-        )
-    add(
-        Operation(
-            "POST",
-            "/merges/{id}/undo",
-            "undoMerge",
-            "Undo a merge",
-            tag="merges",
-            handler=_undo_merge,
-            needs=permissions.Permission.MERGE,
-            responses=(SuccessResponse(200, "The merge is undone.", Merged),),
-            writes=True,
-            about="409 if a value that the merge set has changed since; the message names these values.",
-        )
-    )
+def _operations_of(kind: RecordType) -> list[Operation]:
+    """Return the merge operations of one record type, in the order of the OpenAPI document."""
+    if kind.name in CASES:  # cases.py has their merge operation: POST /{name}/{id}/merge
+        return [_list_operation(kind)]
+    return [_list_operation(kind), _duplicates_operation(kind), _merge_operation(kind)]
+
+
+OPERATIONS: Final = (
+    *(each for name in (*MERGEABLE, *CASES) for each in _operations_of(RECORD_TYPES[name])),
+    _undo_merge,
+)

@@ -1,8 +1,8 @@
-"""The table of all API operations: path, permission, parameters, body, responses and handler of each.
+"""Declares API operations: the decorator `operation`, and the types of its arguments.
 
-The router (dispatch.py) and the OpenAPI document (document.py) are both generated from this table, so they always
-agree. Before a handler runs, the router has checked the permission, parsed the query, and read and validated the JSON
-body.
+The router (dispatch.py) and the OpenAPI document (document.py) are both generated from these declarations, so they
+always agree. Before a handler runs, the router has checked the permission, parsed the query, and read and validated the
+JSON body.
 """
 
 from __future__ import annotations
@@ -92,32 +92,79 @@ Handler = Callable[[Call], Awaitable[Response]]
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """One API operation.
-
-    ``path``: below /api/v1, with {id} for record ids. ``needs``: the required permission; None: no authentication.
-    ``error_statuses``: error statuses in addition to those that every operation has.
-    """
+    """A handler together with its declaration. The decorator `operation` creates it, and explains the fields."""
 
     method: str
     path: str
     name: str
     summary: str
+    about: str
     tag: str
-    handler: Handler
     needs: permissions.Permission | None
+    kind: str
+    params: tuple[Param, ...]
+    own_query: bool
+    headers: tuple[str, ...]
+    request_body: Body | Raw | None
     responses: tuple[SuccessResponse, ...]
-    kind: str = ""
-    about: str = ""
-    request_body: Body | Raw | None = None
-    params: tuple[Param, ...] = ()
-    own_query: bool = False  # the handler parses the query itself (Call.pairs)
-    headers: tuple[str, ...] = ()
-    error_statuses: tuple[int, ...] = ()
-    writes: bool = False
+    error_statuses: tuple[int, ...]
+    writes: bool
+    handler: Handler
 
 
-OPERATIONS: Final[list[Operation]] = []
+def operation(  # noqa: PLR0913 - one argument for each field of an Operation
+    method: str,
+    path: str,
+    *,
+    name: str,
+    summary: str,
+    about: str = "",
+    tag: str,
+    needs: permissions.Permission | None,
+    kind: str = "",
+    params: tuple[Param, ...] = (),
+    own_query: bool = False,
+    headers: tuple[str, ...] = (),
+    request_body: Body | Raw | None = None,
+    responses: tuple[SuccessResponse, ...],
+    error_statuses: tuple[int, ...] = (),
+    writes: bool = False,
+) -> Callable[[Handler], Operation]:
+    """Declare the API operation that the decorated handler answers.
 
+    The decorated name becomes an `Operation`, which is served once its module lists it in ``OPERATIONS``.
 
-def add(operation: Operation) -> None:
-    OPERATIONS.append(operation)
+    - ``path`` is below /api/v1. A segment in braces, such as {id}, is a record's id, and arrives in `Call.ids`.
+    - ``name``, ``summary``, ``about`` and ``tag`` are OpenAPI's operationId, summary, description and tag.
+    - ``needs`` is the permission that the router checks, for the record type ``kind`` if that is given.
+      model/permissions.py says which roles have it. With None, the operation needs no authentication.
+    - ``params`` are parsed into `Call.query`. With ``own_query`` they are only documented, and the handler parses
+      `Call.pairs` itself.
+    - ``headers`` names the request headers that the handler reads, such as If-Match.
+    - ``request_body`` is validated into `Call.body` if it is a `Body`. The handler reads a `Raw` body itself.
+    - ``responses`` are the successful responses. ``error_statuses`` adds errors to those that document.py derives
+      from the other arguments.
+    - ``writes`` documents the Idempotency-Key header and the status 409.
+    """
+
+    def declare(handler: Handler) -> Operation:
+        return Operation(
+            method=method,
+            path=path,
+            name=name,
+            summary=summary,
+            about=about,
+            tag=tag,
+            needs=needs,
+            kind=kind,
+            params=params,
+            own_query=own_query,
+            headers=headers,
+            request_body=request_body,
+            responses=responses,
+            error_statuses=error_statuses,
+            writes=writes,
+            handler=handler,
+        )
+
+    return declare

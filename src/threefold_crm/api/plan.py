@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import date, datetime
-from typing import Annotated, Literal
+from typing import Annotated, Final, Literal
 from uuid import UUID
 
 from fastapi import Response
@@ -11,7 +11,7 @@ from pydantic import Field as Constraint
 
 from threefold_crm.api import replies
 from threefold_crm.api.models import ResponseModel
-from threefold_crm.api.operations import Call, Operation, SuccessResponse, add
+from threefold_crm.api.operations import Call, SuccessResponse, operation
 from threefold_crm.model import permissions
 from threefold_crm.readiness.plan import export, reading
 from threefold_crm.readiness.plan.contents import agreement_state
@@ -105,7 +105,17 @@ class WholePlan(ResponseModel):
     seats: list[PlanSeat]
 
 
-async def _read(call: Call) -> Response:
+@operation(
+    "GET",
+    "/plan",
+    name="readPlan",
+    summary="Read the plan for the day of a disaster",
+    about="Board, priorities and steps are in their order. Drafts of scripts are left out.",
+    tag="plan",
+    needs=permissions.Permission.WORK,
+    responses=(SuccessResponse(200, "The current plan, including changes since its approval.", WholePlan),),
+)
+async def _get_plan(call: Call) -> Response:
     async with call.ctx.read() as connection:
         plan = await reading.read_plan(connection)
     agreements = [{**row, "state": agreement_state(row, plan.today)} for row in plan.agreements]
@@ -122,17 +132,4 @@ async def _read(call: Call) -> Response:
     return replies.response(replies.value(summary | shown | {"findings": [*measured, *summary["findings"]]}))
 
 
-def describe() -> None:
-    add(
-        Operation(
-            "GET",
-            "/plan",
-            "readPlan",
-            "Read the plan for the day of a disaster",
-            tag="plan",
-            handler=_read,
-            needs=permissions.Permission.WORK,
-            responses=(SuccessResponse(200, "The current plan, including changes since its approval.", WholePlan),),
-            about="Board, priorities and steps are in their order. Drafts of scripts are left out.",
-        )
-    )
+OPERATIONS: Final = (_get_plan,)

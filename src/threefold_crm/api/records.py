@@ -6,20 +6,40 @@ PostgreSQL generates the JSON of lists; the handler only adds the surrounding ob
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
+from typing import Final
 from uuid import UUID
 
 from fastapi import Response
 
-from threefold_crm.api import models, params, preconditions, replies, shapes
-from threefold_crm.api.operations import Body, Call, Handler, Operation, SuccessResponse, add
+from threefold_crm.api import intake, models, params, preconditions, replies, shapes
+from threefold_crm.api.operations import Body, Call, Operation, SuccessResponse, operation
 from threefold_crm.model import list_query, permissions
 from threefold_crm.model.record_types import RECORD_TYPES, RecordType
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Reply, Tx
 
+# The edge accepts new records of these types while the database is not available (edge/deferrable.py).
+_DEFERRABLE_KINDS: Final = ("queries", "requests", "interactions")
 
-def _list_handler(kind: RecordType) -> Handler:
+
+def _list_operation(kind: RecordType) -> Operation:
+    @operation(
+        "GET",
+        f"/{kind.name}",
+        name=f"list{kind.one.capitalize()}",
+        summary=f"List {kind.name}",
+        about="Customers see only their own records." if kind.owner else "",
+        tag=kind.name,
+        needs=permissions.Permission.READ,
+        kind=kind.name,
+        params=params.of_list(kind),
+        own_query=True,
+        responses=(
+            SuccessResponse(
+                200, f"One page of {kind.name}, with cursors to the next and the previous page.", shapes.PAGE[kind.name]
+            ),
+        ),
+    )
     async def list_records(call: Call) -> Response:
         query = list_query.parse(kind, call.pairs)
         if query.deleted:
@@ -33,7 +53,27 @@ def _list_handler(kind: RecordType) -> Handler:
     return list_records
 
 
-def _create_handler(kind: RecordType) -> Handler:
+def _create_operation(kind: RecordType) -> Operation:
+    links = tuple(f"{what}{kind.one.capitalize()}" for what in ("read", "change", "delete", "timelineOf"))
+    deferred = (intake.DEFERRED,) if kind.name in _DEFERRABLE_KINDS else ()
+
+    @operation(
+        "POST",
+        f"/{kind.name}",
+        name=f"create{kind.one.capitalize()}",
+        summary=f"Create a new {kind.one}",
+        tag=kind.name,
+        needs=permissions.Permission.CREATE,
+        kind=kind.name,
+        request_body=Body(models.CREATE[kind.name], models.REPORT.get(kind.name)),
+        responses=(
+            SuccessResponse(
+                201, f"The new {kind.one}.", models.READ[kind.name], headers=("ETag", "Location"), links=links
+            ),
+            *deferred,
+        ),
+        writes=True,
+    )
     async def create_record(call: Call) -> Response:
         values = models.provided_fields(call.body)
 
@@ -46,7 +86,22 @@ def _create_handler(kind: RecordType) -> Handler:
     return create_record
 
 
-def _get_handler(kind: RecordType) -> Handler:
+def _get_operation(kind: RecordType) -> Operation:
+    @operation(
+        "GET",
+        f"/{kind.name}/{{id}}",
+        name=f"read{kind.one.capitalize()}",
+        summary=f"Read one {kind.one}, in its current or an earlier state",
+        tag=kind.name,
+        needs=permissions.Permission.READ,
+        kind=kind.name,
+        params=(params.AS_OF, params.DELETED),
+        headers=("If-None-Match",),
+        responses=(
+            SuccessResponse(200, f"The {kind.one}.", models.READ[kind.name], headers=("ETag",)),
+            SuccessResponse(304, f"The {kind.one} has not changed.", headers=("ETag",)),
+        ),
+    )
     async def get_record(call: Call) -> Response:
         ctx, query = call.ctx, call.query
         as_of = query["as_of"]
@@ -73,7 +128,20 @@ async def _version(tx: Tx, kind: RecordType, id_: UUID) -> int:
     return version
 
 
-def _update_handler(kind: RecordType) -> Handler:
+def _update_operation(kind: RecordType) -> Operation:
+    @operation(
+        "PATCH",
+        f"/{kind.name}/{{id}}",
+        name=f"change{kind.one.capitalize()}",
+        summary=f"Change fields of one {kind.one}",
+        tag=kind.name,
+        needs=permissions.Permission.CHANGE,
+        kind=kind.name,
+        headers=("If-Match",),
+        request_body=Body(models.CHANGE[kind.name]),
+        responses=(SuccessResponse(200, f"The updated {kind.one}.", models.READ[kind.name], headers=("ETag",)),),
+        writes=True,
+    )
     async def update_record(call: Call) -> Response:
         expected = preconditions.require_if_match(call.request)
         changes = models.provided_fields(call.body)
@@ -87,7 +155,19 @@ def _update_handler(kind: RecordType) -> Handler:
     return update_record
 
 
-def _delete_handler(kind: RecordType) -> Handler:
+def _delete_operation(kind: RecordType) -> Operation:
+    @operation(
+        "DELETE",
+        f"/{kind.name}/{{id}}",
+        name=f"delete{kind.one.capitalize()}",
+        summary=f"Move one {kind.one} to the recycle bin",
+        tag=kind.name,
+        needs=permissions.Permission.DELETE,
+        kind=kind.name,
+        headers=("If-Match",),
+        responses=(SuccessResponse(204, f"The {kind.one} is in the recycle bin."),),
+        writes=True,
+    )
     async def delete_record(call: Call) -> Response:
         expected = preconditions.require_if_match(call.request)
 
@@ -101,7 +181,18 @@ def _delete_handler(kind: RecordType) -> Handler:
     return delete_record
 
 
-def _restore_handler(kind: RecordType) -> Handler:
+def _restore_operation(kind: RecordType) -> Operation:
+    @operation(
+        "POST",
+        f"/{kind.name}/{{id}}/restore",
+        name=f"restore{kind.one.capitalize()}",
+        summary=f"Restore one {kind.one} and all records that were deleted with it",
+        tag=kind.name,
+        needs=permissions.Permission.DELETE,
+        kind=kind.name,
+        responses=(SuccessResponse(200, f"The updated {kind.one}.", models.READ[kind.name], headers=("ETag",)),),
+        writes=True,
+    )
     async def restore_record(call: Call) -> Response:
         async def work(tx: Tx) -> Reply:
             return replies.record(await records.restore(tx, kind, call.id))
@@ -111,131 +202,39 @@ def _restore_handler(kind: RecordType) -> Handler:
     return restore_record
 
 
-def _timeline(kind: RecordType) -> Handler:
-    async def timeline(call: Call) -> Response:
+def _timeline_operation(kind: RecordType) -> Operation:
+    @operation(
+        "GET",
+        f"/{kind.name}/{{id}}/timeline",
+        name=f"timelineOf{kind.one.capitalize()}",
+        summary=f"List all changes of one {kind.one}, newest first",
+        tag=kind.name,
+        needs=permissions.Permission.HISTORY,
+        kind=kind.name,
+        params=(params.LIMIT, params.AFTER_VERSION),
+        responses=(SuccessResponse(200, "The changes, with the time and the user of each.", shapes.Timeline),),
+    )
+    async def list_changes(call: Call) -> Response:
         limit, after = call.query["limit"], call.query["after"]
         async with call.ctx.read() as connection:
             entries = await records.timeline(connection, call.ctx.actor, kind, call.id, after=after, limit=limit)
         following = entries[-1]["version"] if len(entries) == limit and entries[-1]["version"] > 1 else None
         return replies.response(replies.value({"items": entries, "next": following}))
 
-    return timeline
+    return list_changes
 
 
-def _describe(kind: RecordType) -> None:
-    name, one = kind.name, kind.one
-    title = one.capitalize()
-    given = models.READ[name]
-    about = "Customers see only their own records." if kind.owner else ""
-    common: dict[str, Any] = {"tag": name, "kind": name}
-    links = tuple(f"{what}{title}" for what in ("read", "change", "delete", "timelineOf"))
-    add(
-        Operation(
-            "GET",
-            f"/{name}",
-            f"list{title}",
-            f"List {name}",
-            handler=_list_handler(kind),
-            needs=permissions.Permission.READ,
-            responses=(
-                SuccessResponse(
-                    200, f"One page of {name}, with cursors to the next and the previous page.", shapes.PAGE[name]
-                ),
-            ),
-            params=params.of_list(kind),
-            own_query=True,
-            about=about,
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "POST",
-            f"/{name}",
-            f"create{title}",
-            f"Create a new {one}",
-            handler=_create_handler(kind),
-            needs=permissions.Permission.CREATE,
-            request_body=Body(models.CREATE[name], models.REPORT.get(name)),
-            responses=(SuccessResponse(201, f"The new {one}.", given, headers=("ETag", "Location"), links=links),),
-            writes=True,
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "GET",
-            f"/{name}/{{id}}",
-            f"read{title}",
-            f"Read one {one}, in its current or an earlier state",
-            handler=_get_handler(kind),
-            needs=permissions.Permission.READ,
-            params=(params.AS_OF, params.DELETED),
-            headers=("If-None-Match",),
-            responses=(
-                SuccessResponse(200, f"The {one}.", given, headers=("ETag",)),
-                SuccessResponse(304, f"The {one} has not changed.", headers=("ETag",)),
-            ),
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "PATCH",
-            f"/{name}/{{id}}",
-            f"change{title}",
-            f"Change fields of one {one}",
-            handler=_update_handler(kind),
-            needs=permissions.Permission.CHANGE,
-            request_body=Body(models.CHANGE[name]),
-            responses=(SuccessResponse(200, f"The updated {one}.", given, headers=("ETag",)),),
-            headers=("If-Match",),
-            writes=True,
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "DELETE",
-            f"/{name}/{{id}}",
-            f"delete{title}",
-            f"Move one {one} to the recycle bin",
-            handler=_delete_handler(kind),
-            needs=permissions.Permission.DELETE,
-            responses=(SuccessResponse(204, f"The {one} is in the recycle bin."),),
-            headers=("If-Match",),
-            writes=True,
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "POST",
-            f"/{name}/{{id}}/restore",
-            f"restore{title}",
-            f"Restore one {one} and all records that were deleted with it",
-            handler=_restore_handler(kind),
-            needs=permissions.Permission.DELETE,
-            responses=(SuccessResponse(200, f"The updated {one}.", given, headers=("ETag",)),),
-            writes=True,
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "GET",
-            f"/{name}/{{id}}/timeline",
-            f"timelineOf{title}",
-            f"List all changes of one {one}, newest first",
-            handler=_timeline(kind),
-            needs=permissions.Permission.HISTORY,
-            params=(params.LIMIT, params.AFTER_VERSION),
-            responses=(SuccessResponse(200, "The changes, with the time and the user of each.", shapes.Timeline),),
-            **common,
-        )
-    )
+def _operations_of(kind: RecordType) -> list[Operation]:
+    """Return the operations of one record type, in the order of the OpenAPI document."""
+    return [
+        _list_operation(kind),
+        _create_operation(kind),
+        _get_operation(kind),
+        _update_operation(kind),
+        _delete_operation(kind),
+        _restore_operation(kind),
+        _timeline_operation(kind),
+    ]
 
 
-def describe() -> None:
-    for kind in RECORD_TYPES.values():
-        _describe(kind)
+OPERATIONS: Final = tuple(each for kind in RECORD_TYPES.values() for each in _operations_of(kind))

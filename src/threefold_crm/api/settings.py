@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import time
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 from zoneinfo import available_timezones
 
 from fastapi import Response
@@ -12,7 +12,7 @@ from pydantic import Field as Constraint
 
 from threefold_crm.api import models, preconditions, replies
 from threefold_crm.api.models import WHOLE, RequestModel, ResponseModel
-from threefold_crm.api.operations import Body, Call, Operation, SuccessResponse, add
+from threefold_crm.api.operations import Body, Call, SuccessResponse, operation
 from threefold_crm.clocks import policies
 from threefold_crm.clocks.sla import Office
 from threefold_crm.model import permissions
@@ -97,6 +97,13 @@ class SettingsGiven(ResponseModel):
     version: int
 
 
+_HOURS_RESPONSE: Final = SuccessResponse(
+    200, "The office hours. Some issue clocks run only during these hours.", OfficeHours, headers=("ETag",)
+)
+_SETTINGS_RESPONSE: Final = SuccessResponse(200, "The settings.", SettingsGiven, headers=("ETag",))
+_UNCHANGED_RESPONSE: Final = SuccessResponse(304, "The settings have not changed.", headers=("ETag",))
+
+
 def _office(found: policies.VersionedOfficeHours) -> Reply:
     office = found.office
     shown = {
@@ -120,11 +127,34 @@ def _conditional(call: Call, reply: Reply) -> Response:
     return replies.response(reply)
 
 
+@operation(
+    "GET",
+    "/office",
+    name="readOffice",
+    summary="Read the office hours",
+    tag="settings",
+    needs=permissions.Permission.WORK,
+    headers=("If-None-Match",),
+    responses=(_HOURS_RESPONSE, _UNCHANGED_RESPONSE),
+)
 async def _get_office_hours(call: Call) -> Response:
     async with call.ctx.read() as connection:
         return _conditional(call, _office(await policies.office_hours(connection)))
 
 
+@operation(
+    "PUT",
+    "/office",
+    name="setOffice",
+    summary="Set the office hours",
+    about="For administrators only. Existing due times do not change.",
+    tag="settings",
+    needs=permissions.Permission.ADMINISTER,
+    headers=("If-Match",),
+    request_body=Body(OfficeSet),
+    responses=(_HOURS_RESPONSE,),
+    writes=True,
+)
 async def _set_office_hours(call: Call) -> Response:
     expected, sent = preconditions.require_if_match(call.request), call.body
     office = Office(sent.zone, time.fromisoformat(sent.opens), time.fromisoformat(sent.closes), tuple(sent.days))
@@ -138,11 +168,34 @@ async def _set_office_hours(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
+@operation(
+    "GET",
+    "/settings",
+    name="readSettings",
+    summary="Read the settings of the whole CRM",
+    tag="settings",
+    needs=permissions.Permission.ADMINISTER,
+    headers=("If-None-Match",),
+    responses=(_SETTINGS_RESPONSE, _UNCHANGED_RESPONSE),
+)
 async def _get_settings(call: Call) -> Response:
     async with call.ctx.read() as connection:
         return _conditional(call, _settings(await settings.read(connection)))
 
 
+@operation(
+    "PUT",
+    "/settings",
+    name="setSettings",
+    summary="Change the settings of the whole CRM",
+    about="For administrators only. The data log records every change.",
+    tag="settings",
+    needs=permissions.Permission.ADMINISTER,
+    headers=("If-Match",),
+    request_body=Body(SettingsSet),
+    responses=(_SETTINGS_RESPONSE,),
+    writes=True,
+)
 async def _update_settings(call: Call) -> Response:
     expected, values = preconditions.require_if_match(call.request), models.provided_fields(call.body)
 
@@ -155,67 +208,4 @@ async def _update_settings(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
-def describe() -> None:
-    same = SuccessResponse(304, "The settings have not changed.", headers=("ETag",))
-    common: dict[str, Any] = {"tag": "settings"}
-    reads: dict[str, Any] = {"headers": ("If-None-Match",), **common}
-    changes: dict[str, Any] = {
-        "needs": permissions.Permission.ADMINISTER,
-        "headers": ("If-Match",),
-        "writes": True,
-        **common,
-    }
-    hours = SuccessResponse(
-        200, "The office hours. Some issue clocks run only during these hours.", OfficeHours, headers=("ETag",)
-    )
-    add(
-        Operation(
-            "GET",
-            "/office",
-            "readOffice",
-            "Read the office hours",
-            handler=_get_office_hours,
-            needs=permissions.Permission.WORK,
-            responses=(hours, same),
-            **reads,
-        )
-    )
-    add(
-        Operation(
-            "PUT",
-            "/office",
-            "setOffice",
-            "Set the office hours",
-            handler=_set_office_hours,
-            request_body=Body(OfficeSet),
-            responses=(hours,),
-            about="For administrators only. Existing due times do not change.",
-            **changes,
-        )
-    )
-    found = SuccessResponse(200, "The settings.", SettingsGiven, headers=("ETag",))
-    add(
-        Operation(
-            "GET",
-            "/settings",
-            "readSettings",
-            "Read the settings of the whole CRM",
-            handler=_get_settings,
-            needs=permissions.Permission.ADMINISTER,
-            responses=(found, same),
-            **reads,
-        )
-    )
-    add(
-        Operation(
-            "PUT",
-            "/settings",
-            "setSettings",
-            "Change the settings of the whole CRM",
-            handler=_update_settings,
-            request_body=Body(SettingsSet),
-            responses=(found,),
-            about="For administrators only. The data log records every change.",
-            **changes,
-        )
-    )
+OPERATIONS: Final = (_get_office_hours, _set_office_hours, _get_settings, _update_settings)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 from uuid import UUID
 
 from fastapi import Response
@@ -11,7 +11,7 @@ from pydantic import Field as Constraint
 
 from threefold_crm.api import params, replies
 from threefold_crm.api.models import PATTERNS, KindName, RequestModel, ResponseModel
-from threefold_crm.api.operations import Body, Call, Operation, Param, SuccessResponse, add
+from threefold_crm.api.operations import Body, Call, Param, SuccessResponse, operation
 from threefold_crm.model import permissions
 from threefold_crm.model.record_types import RECORD_TYPES, FieldType
 from threefold_crm.records import views
@@ -69,12 +69,33 @@ class Views(ResponseModel):
     items: list[View]
 
 
+@operation(
+    "GET",
+    "/views",
+    name="listViews",
+    summary="List saved views",
+    tag="views",
+    needs=permissions.Permission.VIEW,
+    params=(_KIND_PARAMETER,),
+    responses=(SuccessResponse(200, "The shared views and the user's own ones, ordered by name.", Views),),
+)
 async def _list_views(call: Call) -> Response:
     async with call.ctx.read() as connection:
         rows = await views.views(connection, call.ctx.actor, RECORD_TYPES[call.query["kind"]])
     return replies.response(replies.value({"items": rows}))
 
 
+@operation(
+    "POST",
+    "/views",
+    name="saveView",
+    summary="Save a view, or replace the one with the same name",
+    tag="views",
+    needs=permissions.Permission.VIEW,
+    request_body=Body(ViewSave),
+    responses=(SuccessResponse(200, "The saved view.", View),),
+    writes=True,
+)
 async def _save_view(call: Call) -> Response:
     sent = call.body
 
@@ -85,6 +106,17 @@ async def _save_view(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
+@operation(
+    "DELETE",
+    "/views/{id}",
+    name="removeView",
+    summary="Remove a view",
+    about="Only its creator or an administrator can remove a shared view.",
+    tag="views",
+    needs=permissions.Permission.VIEW,
+    responses=(SuccessResponse(204, "Removed."),),
+    writes=True,
+)
 async def _delete_view(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         await views.remove(tx, call.id)
@@ -93,45 +125,4 @@ async def _delete_view(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
-def describe() -> None:
-    common: dict[str, Any] = {"tag": "views", "needs": permissions.Permission.VIEW}
-    seen = (SuccessResponse(200, "The shared views and the user's own ones, ordered by name.", Views),)
-    saved = (SuccessResponse(200, "The saved view.", View),)
-    add(
-        Operation(
-            "GET",
-            "/views",
-            "listViews",
-            "List saved views",
-            handler=_list_views,
-            params=(_KIND_PARAMETER,),
-            responses=seen,
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "POST",
-            "/views",
-            "saveView",
-            "Save a view, or replace the one with the same name",
-            handler=_save_view,
-            request_body=Body(ViewSave),
-            responses=saved,
-            writes=True,
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "DELETE",
-            "/views/{id}",
-            "removeView",
-            "Remove a view",
-            handler=_delete_view,
-            responses=(SuccessResponse(204, "Removed."),),
-            writes=True,
-            about="Only its creator or an administrator can remove a shared view.",
-            **common,
-        )
-    )
+OPERATIONS: Final = (_list_views, _save_view, _delete_view)

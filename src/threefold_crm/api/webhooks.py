@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import datetime
 from functools import partial
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Final, Literal
 from uuid import UUID
 
 from fastapi import Response
@@ -13,7 +13,7 @@ from pydantic import StringConstraints, WithJsonSchema
 
 from threefold_crm.api import models, params, preconditions, replies
 from threefold_crm.api.models import LINE, KindName, RequestModel, ResponseModel
-from threefold_crm.api.operations import Body, Call, Operation, Param, SuccessResponse, add
+from threefold_crm.api.operations import Body, Call, Param, SuccessResponse, operation
 from threefold_crm.api.shapes import Next, Prev
 from threefold_crm.exchange import webhooks
 from threefold_crm.exchange.webhook_rules import MAX_URL_LENGTH
@@ -119,12 +119,43 @@ class Deliveries(ResponseModel):
     prev: Prev
 
 
+_LINKS: Final = ("readWebhook", "changeWebhook", "deleteWebhook", "listDeliveries")
+_STATUS: Final = Param("status", "Only deliveries with this status.", webhooks.DeliveryStatus)
+
+
+@operation(
+    "GET",
+    "/webhooks",
+    name="listWebhooks",
+    summary="List webhooks",
+    tag="webhooks",
+    needs=permissions.Permission.ADMINISTER,
+    responses=(SuccessResponse(200, "All webhooks, without their secrets.", Webhooks),),
+)
 async def _list_webhooks(call: Call) -> Response:
     async with call.ctx.read() as connection:
         rows = await webhooks.subscriptions(connection)
     return replies.response(replies.value({"items": rows}))
 
 
+@operation(
+    "POST",
+    "/webhooks",
+    name="createWebhook",
+    summary="Create a webhook",
+    about="Deliveries are signed with the secret. In `Webhook-Signature: t=...,v1=...`, `v1` is the "
+    "HMAC-SHA256 of `t.body`. With `signing` set to `standard`, the Standard Webhooks specification applies. "
+    "Addresses in private networks are refused unless the settings allow them.",
+    tag="webhooks",
+    needs=permissions.Permission.ADMINISTER,
+    request_body=Body(WebhookCreate),
+    responses=(
+        SuccessResponse(
+            201, "The new webhook, with its secret.", WebhookMade, headers=("ETag", "Location"), links=_LINKS
+        ),
+    ),
+    writes=True,
+)
 async def _create_webhook(call: Call) -> Response:
     sent, private = call.body, services_of(call.request).webhooks_private
 
@@ -137,6 +168,15 @@ async def _create_webhook(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
+@operation(
+    "GET",
+    "/webhooks/{id}",
+    name="readWebhook",
+    summary="Read one webhook",
+    tag="webhooks",
+    needs=permissions.Permission.ADMINISTER,
+    responses=(SuccessResponse(200, "The webhook.", Webhook, headers=("ETag",)),),
+)
 async def _get_webhook(call: Call) -> Response:
     async with call.ctx.read() as connection:
         row = await webhooks.subscription(connection, call.id)
@@ -148,6 +188,18 @@ async def _version(tx: Tx, webhook: UUID) -> int:
     return version
 
 
+@operation(
+    "PATCH",
+    "/webhooks/{id}",
+    name="changeWebhook",
+    summary="Change one webhook",
+    tag="webhooks",
+    needs=permissions.Permission.ADMINISTER,
+    headers=("If-Match",),
+    request_body=Body(WebhookChange),
+    responses=(SuccessResponse(200, "The webhook.", Webhook, headers=("ETag",)),),
+    writes=True,
+)
 async def _update_webhook(call: Call) -> Response:
     expected = preconditions.require_if_match(call.request)
     changes, private = models.provided_fields(call.body), services_of(call.request).webhooks_private
@@ -159,6 +211,17 @@ async def _update_webhook(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
+@operation(
+    "DELETE",
+    "/webhooks/{id}",
+    name="deleteWebhook",
+    summary="Delete one webhook and its deliveries",
+    tag="webhooks",
+    needs=permissions.Permission.ADMINISTER,
+    headers=("If-Match",),
+    responses=(SuccessResponse(204, "The webhook is deleted."),),
+    writes=True,
+)
 async def _delete_webhook(call: Call) -> Response:
     expected = preconditions.require_if_match(call.request)
 
@@ -169,12 +232,32 @@ async def _delete_webhook(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
-async def _deliveries(call: Call) -> Response:
+@operation(
+    "GET",
+    "/webhooks/{id}/deliveries",
+    name="listDeliveries",
+    summary="List the deliveries of one webhook, newest first",
+    tag="webhooks",
+    needs=permissions.Permission.ADMINISTER,
+    params=(_STATUS, params.LIMIT, params.AFTER, params.BEFORE),
+    responses=(SuccessResponse(200, "One page of deliveries.", Deliveries),),
+)
+async def _list_deliveries(call: Call) -> Response:
     async with call.ctx.read() as connection:
         rows, before, following = await webhooks.deliveries(connection, call.id, **call.query)
     return replies.response(replies.value({"items": rows, "next": following, "prev": before}))
 
 
+@operation(
+    "POST",
+    "/webhooks/{id}/deliveries/{delivery}/resend",
+    name="resendDelivery",
+    summary="Resend one delivery",
+    tag="webhooks",
+    needs=permissions.Permission.ADMINISTER,
+    responses=(SuccessResponse(202, "The delivery is scheduled to be sent immediately.", Delivery),),
+    writes=True,
+)
 async def _resend_delivery(call: Call) -> Response:
     hook, delivery = call.ids
 
@@ -184,6 +267,23 @@ async def _resend_delivery(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
+@operation(
+    "POST",
+    "/webhooks/{id}/secret",
+    name="newSecret",
+    summary="Replace the secret of a webhook",
+    tag="webhooks",
+    needs=permissions.Permission.ADMINISTER,
+    responses=(
+        SuccessResponse(
+            200,
+            "The webhook with its new secret, which signs all further deliveries.",
+            WebhookMade,
+            headers=("ETag",),
+        ),
+    ),
+    writes=True,
+)
 async def _new_secret(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         return replies.record(await webhooks.new_secret(tx, call.id))
@@ -191,6 +291,16 @@ async def _new_secret(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
+@operation(
+    "POST",
+    "/webhooks/{id}/resend",
+    name="resendDead",
+    summary="Resend all dead deliveries",
+    tag="webhooks",
+    needs=permissions.Permission.ADMINISTER,
+    responses=(SuccessResponse(202, "The deliveries are scheduled to be sent immediately.", Resent),),
+    writes=True,
+)
 async def _resend_dead_deliveries(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         return replies.value({"resent": await webhooks.resend_dead(tx, call.id)}, status=202)
@@ -198,128 +308,14 @@ async def _resend_dead_deliveries(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
-_LINKS: Final = ("readWebhook", "changeWebhook", "deleteWebhook", "listDeliveries")
-_STATUS: Final = Param("status", "Only deliveries with this status.", webhooks.DeliveryStatus)
-
-
-def describe() -> None:
-    common: dict[str, Any] = {"tag": "webhooks", "needs": permissions.Permission.ADMINISTER}
-    one = SuccessResponse(200, "The webhook.", Webhook, headers=("ETag",))
-    add(
-        Operation(
-            "GET",
-            "/webhooks",
-            "listWebhooks",
-            "List webhooks",
-            handler=_list_webhooks,
-            responses=(SuccessResponse(200, "All webhooks, without their secrets.", Webhooks),),
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "POST",
-            "/webhooks",
-            "createWebhook",
-            "Create a webhook",
-            handler=_create_webhook,
-            request_body=Body(WebhookCreate),
-            responses=(
-                SuccessResponse(
-                    201, "The new webhook, with its secret.", WebhookMade, headers=("ETag", "Location"), links=_LINKS
-                ),
-            ),
-            writes=True,
-            about="Deliveries are signed with the secret. In `Webhook-Signature: t=...,v1=...`, `v1` is the "
-            "HMAC-SHA256 of `t.body`. With `signing` set to `standard`, the Standard Webhooks specification applies. "
-            "Addresses in private networks are refused unless the settings allow them.",
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "GET", "/webhooks/{id}", "readWebhook", "Read one webhook", handler=_get_webhook, responses=(one,), **common
-        )
-    )
-    add(
-        Operation(
-            "PATCH",
-            "/webhooks/{id}",
-            "changeWebhook",
-            "Change one webhook",
-            handler=_update_webhook,
-            request_body=Body(WebhookChange),
-            responses=(one,),
-            headers=("If-Match",),
-            writes=True,
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "DELETE",
-            "/webhooks/{id}",
-            "deleteWebhook",
-            "Delete one webhook and its deliveries",
-            handler=_delete_webhook,
-            responses=(SuccessResponse(204, "The webhook is deleted."),),
-            headers=("If-Match",),
-            writes=True,
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "GET",
-            "/webhooks/{id}/deliveries",
-            "listDeliveries",
-            "List the deliveries of one webhook, newest first",
-            handler=_deliveries,
-            params=(_STATUS, params.LIMIT, params.AFTER, params.BEFORE),
-            responses=(SuccessResponse(200, "One page of deliveries.", Deliveries),),
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "POST",
-            "/webhooks/{id}/deliveries/{delivery}/resend",
-            "resendDelivery",
-            "Resend one delivery",
-            handler=_resend_delivery,
-            responses=(SuccessResponse(202, "The delivery is scheduled to be sent immediately.", Delivery),),
-            writes=True,
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "POST",
-            "/webhooks/{id}/resend",
-            "resendDead",
-            "Resend all dead deliveries",
-            handler=_resend_dead_deliveries,
-            responses=(SuccessResponse(202, "The deliveries are scheduled to be sent immediately.", Resent),),
-            writes=True,
-            **common,
-        )
-    )
-    add(
-        Operation(
-            "POST",
-            "/webhooks/{id}/secret",
-            "newSecret",
-            "Replace the secret of a webhook",
-            handler=_new_secret,
-            responses=(
-                SuccessResponse(
-                    200,
-                    "The webhook with its new secret, which signs all further deliveries.",
-                    WebhookMade,
-                    headers=("ETag",),
-                ),
-            ),
-            writes=True,
-            **common,
-        )
-    )
+OPERATIONS: Final = (
+    _list_webhooks,
+    _create_webhook,
+    _get_webhook,
+    _update_webhook,
+    _delete_webhook,
+    _list_deliveries,
+    _resend_delivery,
+    _resend_dead_deliveries,
+    _new_secret,
+)

@@ -8,8 +8,8 @@ import pytest
 
 from threefold.kernel.errors import NotFound
 from threefold_crm.api import document
-from threefold_crm.api.operations import OPERATIONS
 from threefold_crm.api.params import COMPARED
+from threefold_crm.api.routes import OPERATIONS
 from threefold_crm.model import list_query, permissions
 from threefold_crm.model.actor import Actor, Role
 from threefold_crm.model.errors import Forbidden, Invalid
