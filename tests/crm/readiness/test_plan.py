@@ -21,12 +21,12 @@ from threefold.ui.printing.document import Document
 from threefold_crm.datalog import verification
 from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.protection import ProtectionState
+from threefold_crm.readiness.incidents.opening import planned_steps
 from threefold_crm.readiness.plan import reminders
 from threefold_crm.readiness.plan.export import export_plan
 from threefold_crm.readiness.plan.parts import MAX_ENTRIES, PARTS
 from threefold_crm.readiness.plan.scenarios import SCENARIOS
 from threefold_crm.readiness.plan.scripts import approved_scripts
-from threefold_crm.readiness.plan.steps import planned_steps
 from threefold_crm.sample.company import load_company
 from threefold_crm.sql.database import Database
 

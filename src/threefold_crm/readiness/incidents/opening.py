@@ -15,8 +15,7 @@ from threefold_crm.model.errors import Conflict
 from threefold_crm.readiness.incidents import tables
 from threefold_crm.readiness.incidents.entries import restores_service
 from threefold_crm.readiness.plan.scenarios import SCENARIOS
-from threefold_crm.readiness.plan.steps import planned_steps
-from threefold_crm.request_context import Row, Tx
+from threefold_crm.request_context import Connection, Row, Tx
 
 # People often cannot tell a lost site from a database that is down.
 _SAME_DISASTER: Final = """
@@ -79,6 +78,15 @@ async def add_planned_steps(tx: Tx, incident_id: UUID, scenario: str) -> None:
                WHERE NOT EXISTS (SELECT FROM crm.incident_steps WHERE incident_id = %(of)s AND text = %(text)s)""",
             {"id": tx.new_id(), "of": incident_id, "text": step["text"], "owner": step["owner"] or ""},
         )
+
+
+async def planned_steps(connection: Connection, scenario: str) -> list[Row]:
+    """Return the plan's steps for a scenario in their order, each with its text and owner."""
+    cursor = await connection.execute(
+        "SELECT text, owner FROM crm.plan_steps WHERE scenario = %s AND deleted_at IS NULL ORDER BY position, id",
+        [scenario],
+    )
+    return await cursor.fetchall()
 
 
 async def join(tx: Tx, duplicate_id: UUID, kept_id: UUID) -> None:
