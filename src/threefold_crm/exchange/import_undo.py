@@ -118,7 +118,8 @@ def _deletion(kind: RecordType) -> str:
 
 
 def _in_use(kind: RecordType) -> str:
-    """SQL: whether a record refers to the record ``t``."""
+    """Return the SQL condition that another record refers to the record ``t``, so that the undo must keep ``t``."""
+    # For each table and column that can refer to ``t``: the further condition under which such a row counts.
     references = {
         (other.name, each.name): "true"
         for other in RECORD_TYPES.values()
@@ -133,8 +134,8 @@ def _in_use(kind: RecordType) -> str:
         }
     references |= {(name, "record_id"): "true" for name in ("tasks", "taggings", "attachments")}
     uses = [
-        f"EXISTS (SELECT FROM crm.{name} WHERE {column} = t.id AND deleted_at IS NULL AND {counts})"
-        for (name, column), counts in references.items()
+        f"EXISTS (SELECT FROM crm.{name} WHERE {column} = t.id AND deleted_at IS NULL AND {condition})"
+        for (name, column), condition in references.items()
     ]
     return " OR ".join([*uses, "EXISTS (SELECT FROM crm.merges WHERE kept_id = t.id AND undone_at IS NULL)"])
 
