@@ -149,7 +149,7 @@ async def _search(call: Call) -> Response:
     responses=(SuccessResponse(200, "All changes since the cursor, in the order in which they were saved.", Changes),),
 )
 async def _list_changes(call: Call) -> Response:
-    """The changes since a cursor. With `wait`, the response is delayed until there are any (long polling).
+    """Return the changes since a cursor. With `wait`, delay the response until there are any (long polling).
 
     The database is queried again after each saved change, and every second, because a long-running transaction can
     delay the visibility of newer changes. No connection is held while waiting.

@@ -67,6 +67,7 @@ _AT_LEAST_ONE_FIELD: Final = ConfigDict(json_schema_extra={"minProperties": 1})
 
 
 def _model(kind: RecordType) -> Any:
+    """Generate the request model of a batch: set fields, delete, or tag if the record type can have tags."""
     title = kind.one.capitalize()
     changes = type(f"{title}BatchChanges", (CHANGE[kind.name],), {"model_config": _AT_LEAST_ONE_FIELD})
     set_: dict[str, Any] = {"what": (Literal["set"], ...), "items": _ITEMS, "changes": (changes, ...)}
@@ -82,6 +83,7 @@ def _model(kind: RecordType) -> Any:
 
 
 async def _apply(tx: Tx, kind: RecordType, batch: Any) -> Row:
+    """Make the change that a batch request asks for, and return the saved batch."""
     items = [(item.id, item.version) for item in batch.items]
     if batch.what == "set":
         return await batches.apply(tx, kind, items, models.provided_fields(batch.changes))

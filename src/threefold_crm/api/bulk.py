@@ -28,6 +28,7 @@ _ITEM_ERRORS: Final = (BadInput, Forbidden, Conflict, Stale, NotFound)
 
 
 async def _run_item(tx: Tx, kind: RecordType, item: Any) -> dict[str, Any]:
+    """Create, change or delete the record of one item, and return the item's entry in the response."""
     if item.do == "create":
         row = await records.create(tx, kind, models.provided_fields(item.record))
         return {"do": "create", "id": row["id"], "version": row["version"]}
@@ -54,6 +55,7 @@ async def _lock_records(tx: Tx, kind: RecordType, items: list[Any]) -> None:
 
 
 def _add_problems(error: Exception, number: int, problems: dict[str, str]) -> None:
+    """Add the reasons why an item failed to ``problems``, under keys such as ``items.3.email``."""
     item = f"items.{number}"
     if isinstance(error, Invalid) and error.fields:
         problems.update({f"{item}.{name}": reason for name, reason in error.fields.items()})

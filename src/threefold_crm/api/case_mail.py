@@ -62,6 +62,7 @@ class CaseMail(Recipients):
 
 
 def _shown(model: type[ResponseModel], row: Row) -> Row:
+    """Reduce a row to the fields of a response model."""
     return {name: row[name] for name in model.model_fields}
 
 

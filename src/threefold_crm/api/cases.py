@@ -106,6 +106,7 @@ class Queue(ResponseModel):
 
 
 def _states(kind: RecordType) -> Any:
+    """Return the type that accepts the statuses of this type of case."""
     return Literal[STATES[kind.name]]
 
 

@@ -48,6 +48,7 @@ class Dispatch:
             self._add(operation)
 
     def _add(self, operation: Operation) -> None:
+        """Insert an operation into the path tree. Raises ValueError if its method and path are taken."""
         node = self._root
         for segment in operation.path.strip("/").split("/"):
             if segment.startswith("{"):
@@ -60,7 +61,7 @@ class Dispatch:
         node.methods[operation.method] = operation
 
     def find(self, method: str, path: str) -> tuple[Operation, list[str]]:
-        """The operation for a path below the prefix, and the values of its path parameters.
+        """Return the operation for a path below the prefix, and the values of its path parameters.
 
         Raises NotFound (404), or 405 with the allowed methods.
         """
@@ -98,6 +99,7 @@ class Dispatch:
 
 
 async def _parse_call(operation: Operation, request: Request, ctx: Any, parameters: list[str]) -> Call:
+    """Validate the ids, the query and the JSON body of a request, as its operation declares them."""
     ids: tuple[UUID, ...] = tuple(request_parsing.record_id(text) for text in parameters)
     pairs = request_parsing.pairs(request.scope["query_string"])
     query = {} if operation.own_query else request_parsing.query(pairs, operation.params)

@@ -130,6 +130,7 @@ ABOUT: Final = (
 
 
 def _used_models(operations: Sequence[Operation]) -> list[tuple[type[BaseModel], JsonSchemaMode]]:
+    """List the models of all request and response bodies, each with the mode in which its schema is generated."""
     models: dict[tuple[type[BaseModel], JsonSchemaMode], None] = {}  # a dict keeps the order
     for operation in operations:
         if isinstance(operation.request_body, Body):
@@ -145,6 +146,7 @@ def _used_models(operations: Sequence[Operation]) -> list[tuple[type[BaseModel],
 def _response(
     success: SuccessResponse, refs: Refs, by_name: Mapping[str, Operation], *, writes: bool
 ) -> dict[str, Any]:
+    """Return the OpenAPI object of a successful response. ``by_name`` has the operations that it can link to."""
     response: dict[str, Any] = {"description": success.about}
     schema = success.schema if success.model is None else refs[success.model, "serialization"]
     if schema is not None:
@@ -160,7 +162,7 @@ def _response(
 
 
 def _link(target: Operation) -> dict[str, Any]:
-    """An OpenAPI link from a response with an id to an operation on that record."""
+    """Return the OpenAPI link from a response with an id to an operation on that record."""
     parameters = {"path.id": "$response.body#/id"}
     if "If-Match" in target.headers:
         parameters["header.If-Match"] = "$response.header.ETag"
@@ -195,6 +197,7 @@ def _parameter(param: Param) -> dict[str, Any]:
 
 
 def _operation(operation: Operation, refs: Refs, by_name: Mapping[str, Operation]) -> dict[str, Any]:
+    """Return the OpenAPI object of an operation, with the headers and errors that follow from its declaration."""
     errors = {*operation.error_statuses}
     if operation.needs is not None:
         errors |= {*ALWAYS}

@@ -30,12 +30,14 @@ BOM: Final = Param(
 async def _rows(
     call: Call, kind: RecordType, asked: ListQuery, columns: Sequence[str], *, bom: bool
 ) -> AsyncIterator[bytes]:
+    """Yield the pieces of the CSV file. One database connection is held until the last piece."""
     async with call.ctx.read() as connection:
         async for piece in exports.export(connection, call.ctx.actor, kind, asked, columns, bom=bom):
             yield piece
 
 
 def _columns(kind: RecordType) -> Param:
+    """Return the query parameter that selects the exported fields of a record type."""
     names = [field.name for field in (*COMMON_FIELDS, *kind.fields)]
     about = "The fields to export, in order. Default: the id and all fields that an import accepts."
     schema = {"type": "array", "items": {"type": "string", "enum": names}, "uniqueItems": True, "minItems": 1}

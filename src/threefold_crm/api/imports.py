@@ -233,6 +233,7 @@ CSV: Final = Raw(
 
 
 def _import_error(row: Row) -> Invalid:
+    """Return the error for a refused import: the faults of the whole file if there are any, else those of rows."""
     if losses := [fault for fault in row["faults"] if fault["row"] == 0]:
         what = "; ".join(fault["what"] for fault in losses)
         return Invalid(what, {losses[0]["column"]: what}, hint=losses[0]["hint"])
@@ -248,6 +249,7 @@ def _import_error(row: Row) -> Invalid:
 
 
 def _choices(given: dict[str, Any]) -> Choices:
+    """Convert the query parameters of an upload, or the body of a check, to the choices of an import."""
     options = {name: given[name] for name in import_kinds.OPTIONS if given.get(name)}
     if given.get("columns") or given.get("mapping"):  # the client knows the file
         options.setdefault("other_kind", "import")

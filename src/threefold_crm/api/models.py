@@ -112,6 +112,7 @@ KindName = Annotated[str, Constraint(pattern=KIND, examples=["queries"])]
 
 
 def _example(field: Field) -> Any:
+    """Return a value of the field for the examples in the OpenAPI document."""
     by_type: dict[FieldType, Any] = {
         FieldType.EMAIL: "ada@example.com",
         FieldType.INTEGER: max(field.minimum, 1),
@@ -131,6 +132,7 @@ def _example(field: Field) -> Any:
 
 
 def _described(field: Field) -> str:
+    """Return the field's description for the OpenAPI document."""
     words = [field.title]
     if field.refers:
         words.append(f"the id of a record in {field.refers}")
@@ -142,7 +144,7 @@ def _described(field: Field) -> str:
 
 
 def _type(field: Field, *, sent: bool) -> Any:  # noqa: C901, PLR0911 - one case for each type
-    """The Python type of the field's values, without null. ``sent``: for a request body."""
+    """Return the Python type of the field's values, without null. ``sent`` selects the type for a request body."""
     match field.type:
         case FieldType.TEXT | FieldType.LONG | FieldType.EMAIL:
             pattern = NAMED_PATTERNS.get(field.name, PATTERNS.get((field.type, field.required), LINE))
@@ -181,6 +183,7 @@ def no_default(schema: JsonDict) -> None:
 
 
 def _field(field: Field, *, sent: bool, optional: bool) -> tuple[Any, Any]:
+    """Return the type and the constraints of a field, as pydantic's `create_model` takes them."""
     shape = _type(field, sent=sent)
     if nullable(field):
         shape = shape | None
@@ -213,6 +216,7 @@ ALWAYS_THERE: Final = ("id", "version", "created_at", "updated_at", "paused_seco
 
 
 def _create(kind: RecordType) -> type[RequestModel]:
+    """Generate the model of the body with which an employee creates a record."""
     fields: dict[str, Any] = {
         field.name: _field(field, sent=True, optional=not field.required) for field in kind.fields if not field.kept
     }
@@ -220,6 +224,7 @@ def _create(kind: RecordType) -> type[RequestModel]:
 
 
 def _report(kind: RecordType) -> type[RequestModel]:
+    """Generate the model of the body with which a customer creates a record."""
     fields: dict[str, Any] = {
         field.name: _field(field, sent=True, optional=not field.required)
         for field in kind.fields
@@ -229,6 +234,7 @@ def _report(kind: RecordType) -> type[RequestModel]:
 
 
 def _change(kind: RecordType) -> type[RequestModel]:
+    """Generate the model of the body that changes a record. Each of its fields is optional."""
     fields: dict[str, Any] = {
         field.name: _field(field, sent=True, optional=True) for field in kind.fields if not field.kept
     }
@@ -236,6 +242,7 @@ def _change(kind: RecordType) -> type[RequestModel]:
 
 
 def _read(kind: RecordType) -> type[ResponseModel]:
+    """Generate the model of a record in responses."""
     fields: dict[str, Any] = {}
     for field in (*COMMON_FIELDS, *kind.fields):
         shape = _type(field, sent=False)
@@ -252,5 +259,5 @@ READ: Final = {name: _read(kind) for name, kind in RECORD_TYPES.items()}
 
 
 def provided_fields(body: RequestModel) -> dict[str, Any]:
-    """The fields that the request body contains, without defaults."""
+    """Return the fields that the request body contains, without defaults."""
     return {name: getattr(body, name) for name in body.model_fields_set}

@@ -13,13 +13,14 @@ from threefold_crm.model.record_types import COMMON_FIELDS, Field, FieldType, Re
 
 
 def whole(minimum: int, maximum: int) -> Any:
-    """The type of a whole number. Pydantic alone would also accept ``1_0`` and ``5.0``."""
+    """Return the type of a whole number within limits. Pydantic alone would also accept ``1_0`` and ``5.0``."""
     return Annotated[
         int, Constraint(ge=minimum, le=maximum), models.written(r"[0-9]{1,10}", "must be a whole number in digits")
     ]
 
 
 def choice(*choices: str) -> Any:
+    """Return the type that accepts exactly these texts."""
     return Literal[choices]
 
 
@@ -79,7 +80,7 @@ _DAY: Final = r"(19|[2-8][0-9])[0-9]{2}-(0[1-9]|1[0-2])-(0[1-9]|1[0-9]|2[0-8])"
 
 
 def _value_schema(field: Field, operator: str) -> dict[str, Any]:  # noqa: PLR0911 - a case for each type
-    """The schema of a filter's value."""
+    """Return the schema of a filter's value."""
     if operator == ".empty":
         return {"type": "boolean"}
     if operator == ".in":
@@ -104,6 +105,7 @@ def _value_schema(field: Field, operator: str) -> dict[str, Any]:  # noqa: PLR09
 
 
 def _list_schema(field: Field) -> dict[str, Any]:
+    """Return the schema of the comma-separated values of an ``.in`` filter."""
     one = {
         FieldType.INTEGER: "(0|[1-9][0-9]{0,8})",
         FieldType.CENTS: "(0|[1-9][0-9]{0,14})",
@@ -119,7 +121,10 @@ def _list_schema(field: Field) -> dict[str, Any]:
 
 
 def filters(kind: RecordType) -> dict[str, Any]:
-    """The schema of all filters as one object. With `style: form` and `explode: true`, each property is a parameter."""
+    """Return the schema of all filters of a record type as one object.
+
+    With `style: form` and `explode: true`, each property is a parameter.
+    """
     return {
         "type": "object",
         "additionalProperties": False,
@@ -133,7 +138,7 @@ def filters(kind: RecordType) -> dict[str, Any]:
 
 
 def of_list(kind: RecordType) -> tuple[Param, ...]:
-    """The parameters of a list, for the document. model/list_query.py validates them."""
+    """Return the query parameters of a list, for the OpenAPI document. model/list_query.py validates them."""
     sortable = [
         field.name
         for field in (*kind.fields, *COMMON_FIELDS)

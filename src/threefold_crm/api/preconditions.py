@@ -31,7 +31,10 @@ class IfMatch:
     versions: tuple[int, ...]
 
     async def version(self, current: Callable[[], Awaitable[int]]) -> int:
-        """The version to compare with the record's. ``current`` is called only if the header allows several."""
+        """Return the version to compare with the record's.
+
+        ``current`` reads the record's version. It is called only if the header allows several versions.
+        """
         if len(self.versions) == 1:
             return self.versions[0]
         actual = await current()
@@ -54,11 +57,11 @@ def require_if_match(request: Request) -> IfMatch:
 
 
 def unchanged(request: Request, etag: str) -> bool:
-    """Whether If-None-Match contains this ETag, so that the response can be 304."""
+    """Decide whether If-None-Match contains this ETag, so that the response can be 304."""
     text = ", ".join(request.headers.getlist("if-none-match")).strip()
     return text == "*" or etag.strip('"') in parse_etags(text)
 
 
 def parse_etags(text: str) -> Sequence[str]:
-    """The ETags of a header without quotes, weak prefix and encoding suffix; empty if the header is invalid."""
+    """Return the ETags of a header without quotes, weak prefix and encoding suffix; none if it is invalid."""
     return [_ENCODING.sub("", tag) for tag in _TAG.findall(text)] if _ETAG_LIST.fullmatch(text) else []

@@ -124,6 +124,7 @@ def _get_operation(kind: RecordType) -> Operation:
 
 
 async def _version(tx: Tx, kind: RecordType, id_: UUID) -> int:
+    """Read the current version of a record, for an If-Match header that allows several versions."""
     version: int = (await records.get(tx.connection, tx.actor, kind, id_))["version"]
     return version
 

@@ -17,6 +17,7 @@ PREFIX: Final = "/api/v1"
 
 
 def _plain(value: Any) -> Any:
+    """Convert a value that the JSON encoder does not know, such as an id or a time."""
     if isinstance(value, UUID):
         return str(value)
     if isinstance(value, datetime):
@@ -41,12 +42,12 @@ def encoded(value: Any) -> bytes:
 
 
 def tag(version: int) -> str:
-    """The ETag of a record's version."""
+    """Return the ETag of a record's version."""
     return f'"{version}"'
 
 
 def record(row: Row, *, status: int = 200, kind: str = "") -> Reply:
-    """A response with a record and its ETag. ``kind``: also add the Location header of a new record of this type."""
+    """Build a reply with a record and its ETag. With ``kind``, add the Location of a new record of that type."""
     headers = {"ETag": tag(row["version"])}
     if kind:
         headers["Location"] = f"{PREFIX}/{kind}/{row['id']}"
@@ -54,6 +55,7 @@ def record(row: Row, *, status: int = 200, kind: str = "") -> Reply:
 
 
 def value(content: Any, *, status: int = 200, headers: Mapping[str, str] | None = None) -> Reply:
+    """Build a reply with any content as JSON."""
     return Reply(status, encoded(content), headers=headers or {})
 
 
@@ -61,6 +63,7 @@ NOTHING: Final = Reply(204)
 
 
 def response(reply: Reply) -> Response:
+    """Convert a reply to the HTTP response that a handler returns."""
     if reply.status == 204:
         return Response(status_code=204, headers=dict(reply.headers))
     return Response(reply.body, reply.status, dict(reply.headers), reply.media_type)

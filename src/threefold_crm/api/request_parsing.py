@@ -109,7 +109,7 @@ def pairs(raw: bytes) -> Pairs:
 
 
 def query(pairs: Pairs, params: Sequence[Param]) -> dict[str, Any]:
-    """The values of an operation's parameters, with the defaults of missing ones.
+    """Return the values of an operation's query parameters, with the defaults of missing ones.
 
     Unknown, repeated and invalid parameters are errors.
     """

@@ -24,6 +24,7 @@ _TIME_ZONES: Final = frozenset(available_timezones())
 
 
 def _zone(name: str) -> str:
+    """Check that a text is the name of a time zone, and return it."""
     if name not in _TIME_ZONES:
         raise ValueError("must be a time zone like Europe/Berlin")
     return name
@@ -105,6 +106,7 @@ _UNCHANGED_RESPONSE: Final = SuccessResponse(304, "The settings have not changed
 
 
 def _office(found: policies.VersionedOfficeHours) -> Reply:
+    """Build the reply that shows the office hours, with their ETag."""
     office = found.office
     shown = {
         "zone": office.zone,
@@ -117,11 +119,13 @@ def _office(found: policies.VersionedOfficeHours) -> Reply:
 
 
 def _settings(found: settings.CompanySettings) -> Reply:
+    """Build the reply that shows the settings, with their ETag."""
     shown = {name: getattr(found, name) for name in SettingsGiven.model_fields}
     return replies.value(shown, headers={"ETag": replies.tag(found.version)})
 
 
 def _conditional(call: Call, reply: Reply) -> Response:
+    """Respond with the reply, or with 304 if the client already has its version."""
     if preconditions.unchanged(call.request, reply.headers["ETag"]):
         return Response(status_code=304, headers={"ETag": reply.headers["ETag"]})
     return replies.response(reply)

@@ -34,12 +34,13 @@ def list_of(model: Any) -> Any:
 
 
 def page_of(kind: RecordType) -> type[ResponseModel]:
+    """Generate the model of one page of a list of records."""
     fields: dict[str, Any] = {"items": (list_of(READ[kind.name]), ...), "next": (Next, ...), "prev": (Prev, ...)}
     return create_model(f"{kind.one.capitalize()}Page", __base__=ResponseModel, **fields)
 
 
 def bulk_of(kind: RecordType) -> type[RequestModel]:
-    """The model of a bulk request: a list of records to create, change and delete."""
+    """Generate the model of a bulk request: a list of records to create, change and delete."""
     name = kind.one.capitalize()
     new: dict[str, Any] = {"do": (Literal["create"], ...), "record": (CREATE[kind.name], ...)}
     change: dict[str, Any] = {

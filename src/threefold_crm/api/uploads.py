@@ -56,7 +56,7 @@ async def read(request: Request, max_bytes: int, *, also: tuple[str, ...] = ()) 
 async def spooled(
     request: Request, max_bytes: int, *, also: tuple[str, ...] = ()
 ) -> AsyncIterator[tuple[str, IO[bytes]]]:
-    """Like `read`, for large files: yields the declared name and a temporary file without a path."""
+    """Read a large upload as `read` does, and yield its declared name and a temporary file without a path."""
     media_type = request_parsing.media_type(request)
     if media_type not in (FORM, "application/octet-stream", *also):
         raise HTTPException(415, f"send the file as application/octet-stream or in a form ({FORM})")
@@ -77,6 +77,7 @@ async def spooled(
 
 
 async def _limited(request: Request, max_bytes: int, overhead: int) -> AsyncGenerator[bytes, None]:
+    """Yield the parts of the request's body, and refuse it (413) beyond ``max_bytes`` plus ``overhead``."""
     declared, left = request.headers.get("content-length", ""), max_bytes + overhead
     if declared.isascii() and declared.isdigit() and int(declared[:20]) > left:
         raise _too_large(max_bytes)

@@ -184,6 +184,7 @@ async def _get_webhook(call: Call) -> Response:
 
 
 async def _version(tx: Tx, webhook: UUID) -> int:
+    """Read the current version of a webhook, for an If-Match header that allows several versions."""
     version: int = (await webhooks.subscription(tx.connection, webhook))["version"]
     return version
 
