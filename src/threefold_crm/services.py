@@ -61,7 +61,10 @@ class Services:
 
 
 def provide(app: FastAPI, services: Services | None, edge: EdgeServices) -> None:
-    """``services``: None for an application without the CRM's routes."""
+    """Attach the services to the application, where its routes find them.
+
+    ``services`` is None for an application without the CRM's routes.
+    """
     app.state.services, app.state.edge_services = services, edge
 
 

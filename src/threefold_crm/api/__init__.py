@@ -3,7 +3,7 @@
 An application includes `router` like any other router. `document` returns the OpenAPI document, which is also served at
 /api/v1/openapi.json.
 
-Begin with operations.py. Its decorator `operation` stands on each handler, and declares the method, the path, the
+Begin with operations.py. Its decorator `operation` is on each handler, and declares the method, the path, the
 permission, the parameters, the body and the responses; views.py is a short example. An operation that exists for
 several record types is declared in the same way, inside a function that takes the record type; records.py has those
 that every type has. A module of handlers ends with ``OPERATIONS``, the list of its operations. routes.py joins these
@@ -16,7 +16,7 @@ those of pages and bulk requests, and params.py has the shared query parameters.
 
 The other modules hold the handlers of one subject each:
 
-- bulk.py and batches.py change many records at once, merges.py merges duplicates, and erasures.py erases a person.
+- bulk.py and batches.py change many records together, merges.py merges duplicates, and erasures.py erases a person.
 - cases.py and case_mail.py work on cases, and attachments.py on the files of records.
 - imports.py, exports.py and webhooks.py exchange data with other programs.
 - about.py has the user's identity, the search and the feed of changes.

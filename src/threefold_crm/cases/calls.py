@@ -23,7 +23,10 @@ _MAX_SUBJECT: Final = 200
 
 @dataclass(frozen=True, slots=True)
 class NewCaller:
-    """``searched``: the employee saw the matching contacts and chose none of them."""
+    """A caller for whom the employee has chosen no existing contact.
+
+    ``searched`` means that the employee saw the matching contacts and chose none of them.
+    """
 
     name: str = ""
     phone: str = ""
@@ -34,9 +37,10 @@ class NewCaller:
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """``case``: the issue of type ``kind`` that the call continues; None for a new issue.
+    """A telephone call, as an employee has entered it.
 
-    ``values``: for a new issue, its further fields; otherwise the fields to change.
+    ``case`` is the issue of type ``kind`` that the call continues, or None for a new issue. ``values`` holds the
+    further fields of a new issue, or the fields to change in an existing one.
     """
 
     caller: UUID | NewCaller

@@ -97,7 +97,10 @@ def edge_migrations() -> list[Migration]:
 
 
 def create_app(parts: AppDeps) -> FastAPI:
-    """Raises BadInput for a public address at which browsers provide neither key storage nor secure cookies."""
+    """Build the CRM's web application: the edge, with the API and the pages behind it.
+
+    Raises BadInput for a public address at which browsers provide neither key storage nor secure cookies.
+    """
     origin = origin_of(parts.public_url)
     if origin is None:
         raise BadInput(

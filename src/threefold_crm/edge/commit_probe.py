@@ -35,7 +35,10 @@ _UNKNOWN_AFTER_S: Final = 6.0  # the server monitor needs up to 5 s to notice a 
 
 
 class CommitProbe:
-    """``cause``: returns the outage that the monitors see."""
+    """Tests whether the database accepts a commit, with one probe at a time.
+
+    ``cause`` returns the outage that the monitors see.
+    """
 
     def __init__(self, database: Database, clock: Clock, cause: Callable[[], Outage | None]) -> None:
         self._database = database

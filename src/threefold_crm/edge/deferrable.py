@@ -157,7 +157,7 @@ class Envelope:
 
     @classmethod
     def decode(cls, body: bytes) -> Envelope:
-        """Raises Damaged."""
+        """Read an envelope from its stored bytes. Raises Damaged if they are invalid or of an unknown version."""
         try:
             record: dict[str, Any] = json.loads(body)
             if record.pop("version") not in {1, 2}:
@@ -207,7 +207,10 @@ def title_of(media_type: str, body: bytes, target: str = "") -> str:
 
 
 def check_same(mine: Envelope, stands: Envelope) -> None:
-    """Raises Invalid if the key was used for another request."""
+    """Check that a repeated request is the same as the stored request ``stands``, and from the same user.
+
+    Raises Invalid if the Idempotency-Key was used for another request.
+    """
     if (mine.user, mine.asked) != (stands.user, stands.asked):
         raise Invalid(
             "this Idempotency-Key was used for another request",

@@ -99,7 +99,10 @@ class ProofResult:
 
 
 class ProofLedger:
-    """``connect``: connects to the server that currently answers reads."""
+    """Spends proofs in the database, and remembers the accepted ones, so that a replayed proof is rejected.
+
+    ``connect`` connects to the server that currently answers reads.
+    """
 
     def __init__(self, connect: Callable[[], Awaitable[Connection]], clock: Clock) -> None:
         self.connection: Connection | None = None

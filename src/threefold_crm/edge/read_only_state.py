@@ -27,7 +27,10 @@ _DEFAULT_WAIT_S: Final = 30.0
 
 @dataclass(frozen=True, slots=True)
 class ReadOnlyState:
-    """``by_flag``: set by a flag of this process, for this process only and as long as it runs."""
+    """Says whether the CRM is in read-only mode, why, and until when.
+
+    ``by_flag`` means that a flag of this process set the mode, for this process only and as long as it runs.
+    """
 
     on: bool = False
     reason: str = ""
@@ -36,7 +39,7 @@ class ReadOnlyState:
 
     @property
     def sentence(self) -> str:
-        """``maintenance until 2026-11-24 22:00 UTC``."""
+        """Return the reason and the end as one text, such as ``maintenance until 2026-11-24 22:00 UTC``."""
         return self.reason + (f" until {self.until:%Y-%m-%d %H:%M} UTC" if self.until else "")
 
     def as_json(self) -> dict[str, Any]:
@@ -60,7 +63,7 @@ def of_row(row: Row | None) -> ReadOnlyState:
 
 
 def checked(reason: str, until: datetime | None) -> ReadOnlyState:
-    """Raises Invalid."""
+    """Validate a reason and an end, and return the read-only mode switched on with them. Raises Invalid."""
     text = " ".join(reason.split()) or _REASON
     if len(text) > _MAX_REASON_LENGTH or not text.isprintable():
         raise Invalid("invalid reason", {"reason": f"one line, at most {_MAX_REASON_LENGTH} characters"})

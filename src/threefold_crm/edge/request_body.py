@@ -39,7 +39,10 @@ class RequestBody:
     """
 
     def __init__(self, receive: Receive, max_bytes: int, announced: str, hold: int = 0) -> None:
-        """``announced``: the Content-Length. ``hold``: keep bodies shorter than this many bytes, for `held`."""
+        """Prepare to read a body of at most ``max_bytes``, and refuse it immediately if it is announced as larger.
+
+        ``announced`` is the Content-Length. A body shorter than ``hold`` bytes is kept for `held`.
+        """
         self._receive = receive
         self._hold = hold
         self._held: SpooledTemporaryFile[bytes] | None = None

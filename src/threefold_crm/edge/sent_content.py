@@ -22,7 +22,10 @@ _MAX_TITLE: Final = 80
 
 @dataclass(frozen=True, slots=True)
 class SentFile:
-    """``pieces``: views of the request's body, so that a file is not copied until its content is needed."""
+    """A file in the body of a deferred request.
+
+    ``pieces`` are views of the request's body, so that the file is not copied until its content is needed.
+    """
 
     name: str
     media_type: str
@@ -35,7 +38,10 @@ class SentFile:
 
 @dataclass(frozen=True, slots=True)
 class SentContent:
-    """``text``: the body without its files, in the format ``media_type``."""
+    """The body of a deferred request, separated into its text and its files.
+
+    ``text`` is the body without its files, in the format ``media_type``.
+    """
 
     media_type: str
     text: str

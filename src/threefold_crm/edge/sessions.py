@@ -21,7 +21,7 @@ COOKIE: Final = "__Host-threefold"
 
 @dataclass(frozen=True, slots=True)
 class Lifetimes:
-    """``idle``: how long a session lasts without a request. ``whole``: how long it lasts at most."""
+    """The time limits of a session: it lasts for ``idle`` without a request, and for ``whole`` at most."""
 
     idle: timedelta = timedelta(days=3)
     whole: timedelta = timedelta(days=30)

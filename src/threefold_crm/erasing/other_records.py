@@ -47,7 +47,11 @@ _SHOWN_WITH: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Search:
-    """``related``: the ids of the person's accounts and deals, and of their records. ``certain``: terms to replace."""
+    """Says what an erasure looks for in the records that are not the person's own.
+
+    ``related`` holds the ids of the person's accounts and deals, and of their records. All ``terms`` are searched for,
+    but only the ``certain`` ones are replaced.
+    """
 
     related: list[UUID]
     terms: frozenset[str]

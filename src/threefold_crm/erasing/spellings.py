@@ -46,7 +46,10 @@ def as_word(pattern: str) -> str:
 
 
 def exactly(term: str) -> str:
-    """Not as part of a double name, a longer address, or a number with an extension."""
+    """Return a regular expression that matches the spellings of a term where it stands alone.
+
+    It does not match a part of a double name, of a longer address, or of a number with an extension.
+    """
     joint = "[._+-]" if "@" in term else "-"
     return f"(?<!{_LETTER}{joint}?)(?:{any_of([term])})(?!{joint}?{_LETTER})"
 

@@ -70,7 +70,10 @@ _SIGNS_OF_KIND: Final[Mapping[str, Mapping[str, float]]] = {
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """``field``: empty if the column is left out. ``question``: a field that the user must give or deny it."""
+    """The field that one column of a file is mapped to, with the reason.
+
+    ``field`` is empty if the column is left out. ``question`` is a field that the user must give or deny the column.
+    """
 
     field: str = ""
     reason: str = ""

@@ -200,7 +200,10 @@ _SOURCES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Meaning:
-    """``rank``: 0 for the best names of the field. ``vague``: the name counts only if the values fit."""
+    """A field that a column's name can stand for.
+
+    ``rank`` is 0 for the best names of the field. A ``vague`` name counts only if the column's values fit.
+    """
 
     target: str
     rank: int = 0

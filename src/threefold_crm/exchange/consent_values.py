@@ -51,7 +51,7 @@ class Doubt(IntEnum):
 
 
 class Suggestion(NamedTuple):
-    """``meaning``: empty if there is no suggestion."""
+    """The suggested meaning of a value in a consent column. ``meaning`` is empty if there is no suggestion."""
 
     meaning: str
     is_clear: bool

@@ -190,7 +190,11 @@ def _repaired(number: int, taken: list[str], delimiter: str) -> tuple[Record, in
 
 
 def _plain_quotes(source: Iterator[str], delimiter: str) -> Iterator[str]:
-    """In lines without plain quotes, replace typographic quotes around cells, and single quotes around all cells."""
+    """Yield the lines of a CSV file with plain double quotes in place of other quotes around cells.
+
+    Only lines without plain quotes are changed. Typographic quotes are replaced around any cell, and single quotes only
+    if all cells of the line have them.
+    """
     edge = re.escape(delimiter)
     quoted = re.compile(rf"(^|{edge}) *[{_TYPOGRAPHIC}]([^{_TYPOGRAPHIC}]*)[{_TYPOGRAPHIC}] *(?={edge}|\r|$)")
     single = re.compile(rf"'[^']*'(?:{edge} ?'[^']*')+\s*")

@@ -70,7 +70,10 @@ def too_large() -> str:
 
 
 def open_file(file: IO[bytes], encoding: str = "", delimiter: str = "") -> OpenedFile:
-    """Raises Invalid for a file that is over a limit or is no table. The caller closes ``file`` of the result."""
+    """Open an uploaded file as a table: recognise its format, convert it to CSV if needed, and count its rows.
+
+    Raises Invalid for a file that is over a limit or is no table. The caller closes ``file`` of the result.
+    """
     if file.seek(0, io.SEEK_END) > csv_reading.MAX_BYTES:
         raise Invalid(too_large(), hint=csv_reading.SPLIT_HINT)
     notes: list[str] = []
@@ -115,7 +118,7 @@ def _tickets(file: IO[bytes], export: ticket_reading.TicketExport) -> IO[bytes] 
 
 
 def _is_workbook(file: IO[bytes]) -> bool:
-    """Raises Invalid for other binary formats."""
+    """Decide whether the file is an Excel workbook (.xlsx). Raises Invalid for other binary formats."""
     file.seek(0)
     head = file.read(16)
     for signature, what, hint in _SIGNATURES:
@@ -135,7 +138,7 @@ def _is_workbook(file: IO[bytes]) -> bool:
 
 
 def _is_vcard(file: IO[bytes], encoding: str) -> bool:
-    """Raises Invalid for other text formats."""
+    """Decide whether a text file is a vCard file. Raises Invalid for known text formats that cannot be imported."""
     file.seek(0)
     start = file.read(400).decode(encoding, "replace").lstrip("\ufeff \r\n").replace("\r", "").lower()
     for signatures, what, hint in _TEXT_SIGNATURES:

@@ -45,7 +45,10 @@ class Choices:
 
 @dataclass(frozen=True, slots=True)
 class Configured:
-    """``row``: the import with the choices applied. ``changes``: the columns of that row that must be stored."""
+    """The result of applying a user's choices to an import.
+
+    ``row`` is the import with the choices applied. ``changes`` holds the columns of that row that must be stored.
+    """
 
     row: Row
     changes: dict[str, Any]

@@ -30,7 +30,10 @@ def has_opt_out(values: Mapping[str, Any]) -> bool:
 
 
 class ConsentReader:
-    """``columns``: the field of each column. ``meanings``: by position, the meaning of each value's key."""
+    """Reads the consents and opt-outs from the rows of one file.
+
+    ``columns`` has the field of each column. ``meanings`` has, by a column's position, the meaning of each value's key.
+    """
 
     def __init__(
         self,

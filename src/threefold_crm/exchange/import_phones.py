@@ -33,7 +33,10 @@ _MAX_CELL: Final = 2_000
 
 
 class PhoneReader:
-    """``positions``: the columns, the best first. ``others``: the field for further numbers."""
+    """Reads a contact's telephone numbers from the rows of one file.
+
+    ``positions`` lists the columns with numbers, the best first. ``others`` is the field for further numbers.
+    """
 
     def __init__(self, header: Sequence[str], positions: Sequence[int], others: Field, notes: Counter[str]) -> None:
         self._header, self._others, self._notes = header, others, notes

@@ -159,7 +159,10 @@ class ImportPlan:
             self.passed.append((number, why))
 
     async def _pass_over_companies(self) -> None:
-        """Without a column that tells, a row is a company if other rows name it as theirs."""
+        """Leave out the rows that are companies, in a file without a column that marks them.
+
+        A row counts as a company if other rows name it as theirs.
+        """
         if self.reading.source == "Threefold" or "is_company" in self.reading.columns:
             return
         for each in await self.run(_DELETE_COMPANIES):

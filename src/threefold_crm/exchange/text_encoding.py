@@ -104,7 +104,10 @@ def _phrases(file: IO[bytes]) -> list[bytes]:
 
 
 def _code_page(phrases: list[bytes], *, old_mac: bool) -> str:
-    """``old_mac``: the lines end as in Excel's "CSV (Macintosh)"."""
+    """Guess the code page of a file from some of its phrases. Returns "" if none fits, or for damaged UTF-8.
+
+    ``old_mac`` says that the lines end as in Excel's "CSV (Macintosh)".
+    """
     if sum(_is_utf8(phrase) for phrase in phrases) * 2 >= len(phrases):
         return ""  # UTF-8 with some damaged bytes
     sample = b"\n".join(phrases)

@@ -62,7 +62,10 @@ class NoTickets(Exception):
 
 
 class TicketExport:
-    """``source`` and ``notes`` are complete after the last row."""
+    """Converts one export of Zendesk or Freshdesk to the rows of a table.
+
+    ``source`` and ``notes`` are complete after the last row.
+    """
 
     def __init__(self) -> None:
         self.source = ""
@@ -70,7 +73,10 @@ class TicketExport:
         self._named: dict[tuple[bool, str], Item] = {}  # people (True) and companies by id
 
     def rows(self, file: IO[bytes]) -> Iterator[list[str]]:
-        """Raises NoTickets, or Invalid for an export that is damaged or over a limit."""
+        """Yield the header, and then a row for each ticket and each message of the export.
+
+        Raises NoTickets if the file has no tickets, or Invalid for an export that is damaged or over a limit.
+        """
         yield [ticket_columns.TARGETS[name].title for name in _COLUMNS]
         try:
             for item in _items(file):

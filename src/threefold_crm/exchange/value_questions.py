@@ -34,7 +34,10 @@ Basis = Literal["answer", "remembered", "clear", "suggestion", ""]
 
 @dataclass(frozen=True, slots=True)
 class Value:
-    """``basis``: where the meaning comes from. Both are empty if there is not even a suggestion."""
+    """One distinct value of a column, with its count and its meaning.
+
+    ``basis`` says where the meaning comes from. Both are empty if there is not even a suggestion.
+    """
 
     value: str
     count: int
@@ -69,7 +72,11 @@ class Survey:
 
     @cached_property
     def name_digests(self) -> list[tuple[bytes, bytes]]:
-        """For each column, a digest of its name alone, and one of its place among all the names."""
+        """Return the two digests by which the answers about each column are remembered.
+
+        The first is of the column's name alone, and the second of its place among all the names. A column whose name is
+        empty or repeated gets the second digest twice.
+        """
         layout, uses = _digest(*self.header).hex(), Counter(self.header)
         placed = [_digest(layout, str(at)) for at in range(len(self.header))]
         return [

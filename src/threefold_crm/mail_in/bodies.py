@@ -47,10 +47,11 @@ class File:
 
 @dataclass(slots=True)
 class Content:
-    """``notes``: what an employee should know about the files. ``copies``: texts that usually repeat ``texts``.
+    """The texts and files that are collected from the parts of a message.
 
-    ``html``: the texts as HTML, not cleaned. ``has_html``: the sender wrote one of them as HTML.
-    ``pictures``: the data of the parts to which the HTML can refer, by Content-ID in lower case.
+    ``notes`` says what an employee should know about the files. ``copies`` are texts that usually repeat ``texts``.
+    ``html`` holds the texts as HTML, not cleaned, and ``has_html`` says that the sender wrote one of them as HTML.
+    ``pictures`` holds the data of the parts to which the HTML can refer, by Content-ID in lower case.
     """
 
     texts: list[str] = field(default_factory=list)

@@ -78,7 +78,10 @@ def has_null_path(message: Part) -> bool:
 
 
 def bounce_of(message: Part, subject: str, text: str, *, is_automatic_reply: bool) -> Bounce | None:
-    """``is_automatic_reply``: its subject says so."""
+    """Read a message as a mail server's delivery report. Returns None if it is not such a report.
+
+    ``is_automatic_reply`` says that the subject is that of an automatic reply; then only the standard format counts.
+    """
     parts, text = list(message.walk()), text[:_MAX_REPORT_SIZE]
     status = next((_text(each) for each in parts if each.media_type in _STATUS_TYPES), None)
     start = found.start() if (found := _RETURNED.search(text)) else len(text)

@@ -160,7 +160,10 @@ codecs.register_error(_ERRORS, _extension)
 
 
 def _guess(sample: bytes) -> str:
-    """In western languages most accented letters stand alone. Other scripts have long runs of bytes above 127."""
+    """Guess the character set of a text from its bytes.
+
+    In western languages most accented letters stand alone. Other scripts have long runs of bytes above 127.
+    """
     runs = re.findall(rb"[\x80-\xff]+", sample)
     if sum(map(len, runs)) < 2 * len(runs) + 2:
         return "cp1252"

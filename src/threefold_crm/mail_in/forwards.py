@@ -263,7 +263,11 @@ def _is_continued(value: str, line: str, following: str) -> bool:
 
 
 def _are_headers(fields: dict[str, str], *, is_announced: bool) -> bool:
-    """In an unknown language, the first line must have the author's address."""
+    """Decide whether lines of the form "label: value" are the headers of a forwarded message.
+
+    ``is_announced`` says that a line before them marks a forward. In an unknown language, the first line must have the
+    author's address.
+    """
     labels, values = list(fields), list(fields.values())
     is_dated = any(map(quotes.DATE.search, values))
     if _FROM.isdisjoint(labels):

@@ -55,7 +55,7 @@ class Kind(Enum):
 
 
 class Token(NamedTuple):
-    """``source``: the text, or the attributes of a tag, as written."""
+    """A text or a tag of an HTML document. ``source`` is the text, or the attributes of the tag, as written."""
 
     kind: Kind
     name: str = ""

@@ -156,7 +156,7 @@ def _lacks_words(shown: str, text: str) -> bool:
 
 
 def _limited(tokens: Iterator[Token]) -> list[Token]:
-    """Raises TooComplex."""
+    """Collect the tokens of a document. Raises TooComplex if they are too many, too deep or too costly to parse."""
     found = list(islice(tokens, MAX_TOKENS + 1))
     open_sizes, repeated = [0], 0  # at each depth, the size of all open formatting tags
     for token in found:

@@ -27,7 +27,10 @@ _RETRY: Final = "the CRM tries again; if the error stays, see the mail server's 
 
 @dataclass(frozen=True, slots=True)
 class Mailbox:
-    """``tls``: "tls", "starttls" or "none". ``password`` is called for each connection, unless there are ``tokens``."""
+    """The settings for reading one IMAP folder.
+
+    ``tls`` is "tls", "starttls" or "none". ``password`` is called for each connection, unless there are ``tokens``.
+    """
 
     host: str
     port: int
@@ -46,7 +49,11 @@ class Mailbox:
 
 @dataclass(frozen=True, slots=True)
 class Fetched:
-    """``raw``: only the start, if ``size`` exceeds the limit. ``answered``: a person replied in a mail program."""
+    """A message as the IMAP server has returned it.
+
+    ``raw`` is only the start of the message if ``size`` exceeds the limit. ``answered`` says that a person replied in a
+    mail program.
+    """
 
     raw: bytes = field(repr=False)
     size: int

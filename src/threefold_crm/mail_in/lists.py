@@ -58,7 +58,10 @@ class MailingList:
 
 
 def list_of(headers: Part, sender: Person, label: str) -> MailingList | None:
-    """None if the headers show no list. ``sender``: the person in From. ``label``: the character set of the headers."""
+    """Return the mailing list that passed a message on, or None if the headers show no list.
+
+    ``sender`` is the person in From. ``label`` is the character set of the headers.
+    """
     sign = screening.sign_of_list(headers)
     if not sign:
         return None

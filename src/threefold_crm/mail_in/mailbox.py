@@ -58,7 +58,10 @@ class MailboxReader:
         allowed: Callable[[], bool] = lambda: True,
         erased: Callable[[], Collection[bytes]] = frozenset,
     ) -> None:
-        """``allowed``: False in read-only mode. ``erased``: reads the fingerprints in the erasure ledger."""
+        """Prepare to read the mailbox, without connecting to it.
+
+        ``allowed`` returns False in read-only mode. ``erased`` reads the fingerprints in the erasure ledger.
+        """
         self.allowed = allowed
         self._database = database
         self._clock = clock

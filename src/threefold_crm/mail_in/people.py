@@ -19,7 +19,7 @@ _ENTRY: Final = re.compile(r'(?>"(?>\\.|[^"\\]){0,300}+"|\([^()]*+\)|[^,;])++')
 
 
 class Person(NamedTuple):
-    """``address`` is in lower case."""
+    """A name and an e-mail address from a header. The address is in lower case."""
 
     name: str
     address: str

@@ -45,7 +45,7 @@ class Category(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """``reason``: a sentence for employees."""
+    """The category and the reason with which a message is set aside. ``reason`` is a sentence for employees."""
 
     category: Category
     reason: str
@@ -132,7 +132,11 @@ def _word(message: Part, name: str) -> str:
 
 
 def _sign_of_program(message: Part, subject: str, *, is_passed_on: bool) -> str:
-    """``is_passed_on``: by a rule of Exchange, which marks a person's message as generated."""
+    """Name the first sign that a program wrote the message, or return "" if there is none.
+
+    ``is_passed_on`` says that a rule of Exchange passed the message on. Such a rule marks a person's message as
+    generated.
+    """
     harmless = ("no", "auto-forwarded", *(["auto-generated"] if is_passed_on else []))
     submitted = (str(each).lower() for each in message.get_all("auto-submitted", []))
     signs = {

@@ -52,7 +52,10 @@ _DROP_SOURCES: Final = """
 
 @dataclass(frozen=True, slots=True)
 class Accepted:
-    """``filed``: the number of messages of the list that are now filed. ``left``: of those still set aside."""
+    """The result of accepting a mailing list.
+
+    ``filed`` counts the list's messages that are now filed, and ``left`` those that are still set aside.
+    """
 
     name: str
     filed: int

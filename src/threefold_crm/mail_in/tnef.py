@@ -29,7 +29,11 @@ _GUID_SIZE: Final = 16
 
 @dataclass(slots=True)
 class Unpacked:
-    """``files``: name, media type and data. ``is_whole``: False after damage, and with more than text and files."""
+    """The text and the files of a winmail.dat.
+
+    Each of ``files`` has a name, a media type and data. ``is_whole`` is False if the winmail.dat is damaged, or holds
+    more than text and files.
+    """
 
     text: str = ""
     files: list[tuple[str, str, bytes]] = field(default_factory=list)

@@ -23,7 +23,10 @@ _UU_BEGIN: Final = re.compile(rb"^begin .*", re.MULTILINE)
 
 
 def decode(data: bytes, encoding: str) -> bytes:
-    """Raises ValueError if the encoding is unknown or the data does not fit it."""
+    """Remove a transfer encoding, such as base64, from the data of a part.
+
+    Raises ValueError if the encoding is unknown or the data does not fit it.
+    """
     name = re.sub(r"[\W_]", "", encoding.lower()).removeprefix("x")
     if name.startswith("base64"):
         return _base64(_without_footer(data))

@@ -71,7 +71,11 @@ class Composed:
 
 
 def compose(mail: Mapping[str, Any], files: Sequence[File], identity: Identity) -> Composed:
-    """``mail``: a row of crm.outgoing_mail, as `transitions.lease` returns it. Raises BadInput for its address."""
+    """Build the bytes of a queued message, and return them with its recipient and its Message-ID.
+
+    ``mail`` is a row of crm.outgoing_mail, as `transitions.lease` returns it. Raises BadInput if its address cannot be
+    used.
+    """
     recipient = envelope_address(mail["to_address"])
     if mail["purpose"] == "copy" and re.sub(r"\+[^@]*@", "@", recipient) == identity.address.lower():
         raise BadInput("this is the CRM's own address")

@@ -76,7 +76,10 @@ async def send(tx: Tx, interaction: UUID, *, shown: Sequence[str] = (), added: S
 
 
 async def recipient(connection: Connection, mail: UUID, customer: Row) -> Row:
-    """`recipients.current` for a copy. ``customer``: its result for the answer."""
+    """Return the recipient of a queued copy, with the reason if the copy must not be sent.
+
+    The result has the form of `recipients.current`. ``customer`` is that function's result for the answer.
+    """
     copy = await (await connection.execute(_QUEUED, [mail])).fetchone()
     if copy is None:
         return customer | {"refusal": rules.NO_RECIPIENT}

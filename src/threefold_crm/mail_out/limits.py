@@ -17,7 +17,10 @@ _FREE_GMAIL_PER_DAY: Final = 500
 
 
 def of_account(host: str, user: str, daily_limit: int | None) -> Limits:
-    """``daily_limit``: the setting, which replaces the provider's figure."""
+    """Return how many messages the mail account may send per day and per minute; None for an unknown limit.
+
+    ``daily_limit`` is the setting, which replaces the provider's figure.
+    """
     per_day, per_minute = _DOCUMENTED.get(host.lower().rstrip("."), (None, None))
     if per_day and user.lower().endswith(("@gmail.com", "@googlemail.com")):
         per_day = _FREE_GMAIL_PER_DAY

@@ -32,7 +32,7 @@ async def person_of(connection: Connection, contact: UUID) -> Row:
 
 
 async def lock_person(tx: Tx, contact: UUID) -> Row:
-    """`person_of`, locked against an erasure and a merge."""
+    """Return the contact as `person_of` does, and lock it against an erasure and a merge."""
     locked = None
     while (person := await person_of(tx.connection, contact))["id"] != locked:
         locked = person["id"]

@@ -86,7 +86,7 @@ def without_recipient(text: str, recipient: str) -> str:
 
 
 def _plain(text: str) -> str:
-    """In lower case, and without addresses and links, which can contain any word."""
+    """Return a server's reply in lower case, and without addresses and links, which can contain any word."""
     return " ".join(_NAMES.sub("", text[:_MAX_LENGTH].lower()).split())
 
 

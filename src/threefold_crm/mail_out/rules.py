@@ -85,7 +85,10 @@ def status_note(mail: Mapping[str, Any]) -> str:
 
 
 def delivery_text(mail: Mapping[str, Any], server: Mapping[str, Any]) -> DeliveryText:
-    """``mail``: a row of crm.outgoing_mail. ``server``: the row of crm.mail_server."""
+    """Put the state of an outgoing message into words for employees, with a colour.
+
+    ``mail`` is a row of crm.outgoing_mail, and ``server`` the row of crm.mail_server.
+    """
     state, error = mail["state"], mail["error"]
     if state == "sent":
         return DeliveryText("Sent, possibly twice" if mail["in_doubt"] else "Sent", "green")

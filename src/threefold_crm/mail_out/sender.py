@@ -95,7 +95,10 @@ class MailSender:
         outreach: bool = False,
         allowed: Callable[[], bool] = lambda: True,
     ) -> None:
-        """``outreach``: it sends only outreach, else all other messages. ``allowed``: whether it may send now."""
+        """Prepare a sender, either for outreach only (``outreach``) or for all other messages.
+
+        ``allowed`` returns whether it may send now.
+        """
         self._outreach = outreach
         self._allowed = allowed
         self._database = database
@@ -150,7 +153,10 @@ class MailSender:
             return await change(tx)
 
     async def _record_limits(self, work: Row) -> None:
-        """Only once, because another CRM server may have other settings."""
+        """Save the limits of the mail account in the database, if the saved ones differ.
+
+        A sender does this only once, because another CRM server may have other settings.
+        """
         server = self._server
         known = limits.of_account(server.host, server.user or self._identity.address, server.daily_limit)
         if not self._limits_recorded and known != (work["per_day"], work["per_minute"]):

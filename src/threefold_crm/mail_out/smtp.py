@@ -43,7 +43,10 @@ class ServerFailed(Exception):
 
 @dataclass(frozen=True, slots=True)
 class SmtpServer:
-    """``tls``: "starttls", "tls" or "none". ``password`` is read for each connection, so it can be replaced."""
+    """The settings for sending through one SMTP server.
+
+    ``tls`` is "starttls", "tls" or "none". ``password`` is read for each connection, so it can be replaced.
+    """
 
     host: str
     port: int

@@ -112,7 +112,10 @@ async def heartbeat(tx: Tx, claim_id: UUID) -> None:
 
 
 async def record_sent(tx: Tx, accepted: Accepted, reply: str = "") -> None:
-    """Also applies if the claim has been taken over: the mail server has the message."""
+    """Record that the mail server has accepted a message.
+
+    This also applies if another sender has taken the claim over, because the mail server has the message.
+    """
     await outreach_mail.record_sent(tx, accepted[0])  # first: an erasure also locks the contact before the message
     await _change(tx, _SENT, {"id": accepted[0], "resends": accepted[1], "reply": reply[:MAX_ERROR]})
 

@@ -37,7 +37,10 @@ _LIST_PARAMETERS: Final = ("sort", "after", "before", "limit", "deleted", "q")
 
 @dataclass(frozen=True, slots=True)
 class Filter:
-    """``value`` has the field's type; for ``in`` it is a tuple of such values, for ``empty`` a boolean."""
+    """One condition of a list: a field, an operator and a value.
+
+    ``value`` has the field's type; for ``in`` it is a tuple of such values, and for ``empty`` a boolean.
+    """
 
     field: str
     op: str

@@ -8,7 +8,7 @@ _SIGNS: Final = {"EUR": "€", "USD": "$", "GBP": "£", "JPY": "¥", "INR": "₹
 
 
 def money(cents: int | None, currency: str = "EUR") -> str:
-    """``€ 1,299.99``. Currencies without a known symbol get their code."""
+    """Format an amount, such as ``€ 1,299.99``. A currency without a known symbol is shown by its code."""
     if cents is None:
         return ""
     sign = "-" if cents < 0 else ""

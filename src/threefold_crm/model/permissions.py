@@ -105,7 +105,7 @@ def allows(actor: Actor, operation: Permission, kind: str = "") -> bool:
 
 
 def check(actor: Actor, operation: Permission, kind: str = "") -> None:
-    """Raises NotFound or Forbidden if the actor lacks the permission."""
+    """Require that the actor has the permission. Raises NotFound or Forbidden otherwise."""
     result = access_for(actor.role, operation, kind)
     if result is Access.HIDDEN:
         raise NotFound("not found", hint="customers can see their own issues")

@@ -91,7 +91,10 @@ def shared(one: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
 
 
 def search_for(text: str) -> NumberSearch | None:
-    """None if the text is not a telephone number or a part of one."""
+    """Work out which digits to search for when a user has typed a telephone number.
+
+    Returns None if the text is not a telephone number or a part of one.
+    """
     if not is_number(text):
         return None
     digits = _digits(clean(text))

@@ -50,10 +50,11 @@ class Alert:
 
 @dataclass(frozen=True, slots=True)
 class ProtectionState:
-    """``faults``: why the level is not "protected", the most severe first. ``waiting``: None unless commits wait.
+    """The state of the database's protection, as the CRM shows it.
 
-    ``drills``: None if unknown. ``mass_changes``: those of the last day, the newest first.
-    ``likely_cause``: the cause to name if the database shows that commits wait before the measurement does.
+    ``faults`` says why the level is not "protected", the most severe first. ``waiting`` is None unless commits wait.
+    ``drills`` is None if unknown. ``mass_changes`` holds those of the last day, the newest first. ``likely_cause`` is
+    the cause to name if the database shows that commits wait before the measurement does.
     """
 
     level: Level = Level.UNKNOWN

@@ -41,7 +41,7 @@ class OpenIncident:
 
 
 def open_incidents(row: Mapping[str, Any] | None) -> tuple[OpenIncident, ...]:
-    """``row``: has the result of `OPEN_INCIDENTS` in its column ``incidents``."""
+    """Read the open incidents from a row that has the result of `OPEN_INCIDENTS` in its column ``incidents``."""
     return tuple(OpenIncident(**each) for each in (row or {}).get("incidents") or ())
 
 

@@ -206,7 +206,10 @@ def _a_number(field: Field, value: object) -> int:
 
 
 def _max_value(field: Field) -> int:
-    """`maximum` does not apply to service-maintained numbers: there it is the default, which is meant for text."""
+    """Return the largest number that a field accepts.
+
+    `maximum` does not apply to service-maintained numbers: there it is the default, which is meant for text.
+    """
     return 2**31 - 1 if field.kept else field.maximum
 
 

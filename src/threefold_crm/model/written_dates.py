@@ -172,7 +172,7 @@ def _refuse_day_or_time(plain: str) -> None:
 
 
 def _is_clock(text: str) -> bool:
-    """Also true for a time of day that has two meanings."""
+    """Decide whether a text is a time of day, even one that has two meanings."""
     try:
         return _clock(text) is not None
     except InvalidValue:
@@ -228,7 +228,10 @@ def _on_weekday(today: date, weekday: int, which: str) -> date:
 
 
 def _span(plain: str) -> tuple[int, str] | None:
-    """``in 3 days`` as (3, "days"). ``14h`` is a time of day."""
+    """Read a relative time as a count and a unit: ``in 3 days`` is (3, "days").
+
+    Returns None for other texts, such as ``14h``, which is a time of day.
+    """
     found = _SPAN.fullmatch(plain)
     if found is None or (found["unit"] == "h" and not (found["lead"] or found["ago"])):
         return None

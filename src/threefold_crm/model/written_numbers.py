@@ -68,7 +68,10 @@ _SHORTENED: Final = re.compile(r"[+-]?[0-9]+(?:[.,][0-9]+)?[eE][+-]?[0-9]{1,3}")
 
 @dataclass(frozen=True, slots=True)
 class Amount:
-    """``currencies``: the codes that the text's currency sign can mean; empty if the text has no sign."""
+    """An amount of money that was read from a text.
+
+    ``currencies`` holds the codes that the text's currency sign can mean; it is empty if the text has no sign.
+    """
 
     cents: int
     currencies: tuple[str, ...] = ()

@@ -16,9 +16,10 @@ class Channels:
 
 @dataclass(frozen=True, slots=True)
 class EventType:
-    """``label``: its name in the settings. ``one`` and ``many``: the text for one record and for a bulk change.
+    """A type of event of which users can be notified.
 
-    ``secondary``: the event is left out if the same transaction has notified the user of the same record.
+    ``label`` is its name in the settings. ``one`` and ``many`` are the texts for one record and for a bulk change. A
+    ``secondary`` event is left out if the same transaction has notified the user of the same record.
     """
 
     name: str

@@ -42,7 +42,7 @@ def caller_field(text: str) -> str:
 
 
 def call_of(texts: Mapping[str, str]) -> Call:
-    """Raises Invalid with one message per invalid field."""
+    """Read a telephone call from the fields of its form. Raises Invalid with one message per invalid field."""
     wrong: dict[str, str] = {}
     caller = _caller(texts, wrong)
     values = _values(_CALL_FIELDS, texts, wrong)

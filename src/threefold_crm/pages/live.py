@@ -39,7 +39,7 @@ _RETRY = b"retry: 3000\n\n"
 async def live(
     request: Request, ctx: Annotated[RequestContext, Depends(request_context)], viewing: str = ""
 ) -> StreamingResponse:
-    """``viewing``: the id of the case that the page shows."""
+    """Stream the events about changed records to an open page. ``viewing`` is the id of the case that it shows."""
     headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
     return StreamingResponse(
         _events(request, ctx, id_or_none(viewing)), media_type="text/event-stream", headers=headers

@@ -17,7 +17,10 @@ ENDED: Final = ("answered", "closed", "done", "cancelled")
 
 @dataclass(frozen=True, slots=True)
 class NextStep:
-    """``text`` is followed by the time ``at``, if there is one. ``yours``: the customer has to act."""
+    """The sentence that tells a customer what happens next in a case.
+
+    ``text`` is followed by the time ``at``, if there is one. ``yours`` says that the customer has to act.
+    """
 
     text: str
     at: datetime | None = None

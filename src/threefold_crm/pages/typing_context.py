@@ -19,7 +19,10 @@ FIELDS: Final = ("typed_zone", "typed_at")
 
 
 def writing_of(texts: Mapping[str, str], *, past: bool = False) -> Writing:
-    """Without a valid zone and time, only dates with a year and times with a zone can be read."""
+    """Read from a form when and in which time zone it was typed, so that its dates can be interpreted.
+
+    Without a valid zone and time, only dates with a year and times with a zone can be read.
+    """
     try:
         name = texts.get("typed_zone", "")
         at = read_moment(texts.get("typed_at", "")[:40])

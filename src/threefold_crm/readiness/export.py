@@ -34,7 +34,10 @@ _CURRENT: Final = """
 
 @dataclass(slots=True)
 class _Kept:
-    """``key``: the facts that ``estimate`` is for. ``entries``: the length of the timeline in ``exported``."""
+    """The estimate and the export of one incident, which are kept between calls of `export`.
+
+    ``key`` holds the facts that ``estimate`` is for. ``entries`` is the length of the timeline in ``exported``.
+    """
 
     key: tuple[object, ...]
     estimate: Section
@@ -46,10 +49,11 @@ Estimates = dict[UUID, _Kept]
 
 
 async def export(connection: Connection, estimates: Estimates | None = None) -> dict[str, Any]:
-    """``estimates``: a dict that the caller keeps between calls, and that is empty at first.
+    """Return the plan and the current incidents as plain data for JSON.
 
-    Estimating the damage scans deals and issues. With ``estimates`` that happens once in a quarter of an hour, and when
-    the incident's times or state change. A resolved incident is read again only then, and after a new entry.
+    ``estimates`` is a dict that the caller keeps between calls, and that is empty at first. Estimating the damage scans
+    deals and issues. With ``estimates`` that happens once in a quarter of an hour, and when the incident's times or
+    state change. A resolved incident is read again only then, and after a new entry.
     """
     plan = await export_plan(connection)
     estimates = {} if estimates is None else estimates

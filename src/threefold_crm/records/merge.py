@@ -265,7 +265,7 @@ async def _lock_references(tx: Tx, kind: RecordType, drop: UUID) -> None:
 
 
 async def _drop_duplicate_links(tx: Tx, name: str, column: str, keep: UUID, drop: UUID) -> list[Edit]:
-    """If both records have the same tag or affiliation, delete the one of the dropped record."""
+    """Delete the tags or affiliations of the dropped record that the kept record also has, and return the edits."""
     other = {"taggings": "tag_id", "affiliations": {"contact_id": "account_id"}.get(column, "contact_id")}.get(name)
     if other is None:
         return []

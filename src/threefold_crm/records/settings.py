@@ -21,7 +21,10 @@ _COLUMNS: Final = "files_per_customer, mib_per_customer, audit_days, version"
 
 @dataclass(frozen=True, slots=True)
 class CompanySettings:
-    """``audit_days``: the retention of the audit log; None keeps it forever. The data log is always kept."""
+    """The settings of the whole CRM: the limits for a customer's files, and the retention of the audit log.
+
+    With ``audit_days`` None, the audit log is kept forever. The data log is always kept.
+    """
 
     files_per_customer: int
     mib_per_customer: int

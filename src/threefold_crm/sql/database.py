@@ -78,7 +78,11 @@ class Database:
         commit_timeout_s: float = _COMMIT_TIMEOUT_S,
         wait: float = _POOL_TIMEOUT_S,
     ) -> None:
-        """``commit_timeout_s``: timeout of a commit in seconds. ``wait``: timeout for a free connection in seconds."""
+        """Prepare the connection pools and the monitor of the servers, without connecting yet.
+
+        ``commit_timeout_s`` is the timeout of a commit, and ``wait`` the timeout for a free connection, both in
+        seconds.
+        """
         self.after_commit: list[Callable[[frozenset[Change]], None]] = []
         self.watch = ServerMonitor(conninfo_of(conninfo, writable=False), clock)
         self.watch.turned.append(self._on_server_change)

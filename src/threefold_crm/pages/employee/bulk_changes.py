@@ -75,7 +75,10 @@ def _summary(batch: Row, titles: Titles) -> str:
 
 
 def _assignment(kind_name: str, name: str, value: object, titles: Titles) -> str:
-    """``priority to “high”``. A bulk change stores its values as the client sent them, so any text is possible."""
+    """Describe the change of one field, such as ``priority to “high”``.
+
+    A bulk change stores its values as the client sent them, so any text is possible.
+    """
     kind = RECORD_TYPES[kind_name]
     field = kind.field(name)
     try:

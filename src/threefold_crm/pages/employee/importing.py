@@ -133,7 +133,10 @@ async def _import_page(
     error: ThreefoldError | None = None,
     sent: Mapping[str, str] | None = None,
 ) -> Response:
-    """``sent``: a form that was refused, whose choices are shown again."""
+    """Render the page of one import, with its columns and questions or with its result.
+
+    ``sent`` is a form that was refused with ``error``; its choices are shown again.
+    """
     async with ctx.read() as connection:
         row = await imports.get(connection, ctx.actor, id_)
         is_open = row["status"] not in ("done", "cancelled") and not row["phase"]
@@ -197,7 +200,10 @@ def _columns(row: Row, sample: Sequence[Sequence[str]], sent: Mapping[str, str])
 
 
 def _choices(row: Row, texts: Mapping[str, str], meanings: Mapping[str, Mapping[str, str]]) -> Choices:
-    """``map.<number>``: the field for a column; an empty value skips the column."""
+    """Read the user's choices from the form of an import.
+
+    The form's ``map.<number>`` is the field for a column; an empty value skips the column.
+    """
     chosen = [texts.get(f"map.{at}", _UNANSWERED) for at in range(len(row["header"]))]
     return Choices(
         columns=[None if each == _UNANSWERED else each for each in chosen],

@@ -45,7 +45,10 @@ async def incoming(
     after: str | None = None,
     before: str | None = None,
 ) -> Response:
-    """``merge``: the id of the sender for whom the form to choose another contact is open."""
+    """Show the received e-mails, the state of the mailbox, and the senders that wait for confirmation.
+
+    ``merge`` is the id of the sender for whom the form to choose another contact is open.
+    """
     require_staff(ctx.actor)
     show = show if show in _TABS else _TABS[0]
     async with ctx.read() as connection:
@@ -123,7 +126,10 @@ async def remove_list(request: Request, ctx: CurrentContext) -> Response:
 
 @router.post("/mail/incoming/{message}/file")
 async def file_anyway(request: Request, ctx: CurrentContext, message: str) -> Response:
-    """``customer``: the customer's address, for an employee's message."""
+    """File a message that was set aside, and go to its issue.
+
+    For an employee's message, the form's ``customer`` is the customer's address.
+    """
     require_staff(ctx.actor)
     id_, customer = id_of(message), text_fields(await form_of(request)).get("customer", "")
 
@@ -137,7 +143,10 @@ async def file_anyway(request: Request, ctx: CurrentContext, message: str) -> Re
 
 @router.post("/mail/incoming/dismiss")
 async def dismiss(request: Request, ctx: CurrentContext) -> Response:
-    """``ids``: of the messages that the page shows. A message that arrived since then stays."""
+    """Dismiss the messages that were set aside and that the page shows.
+
+    The form's ``ids`` names them, so a message that has arrived since then stays.
+    """
     require_staff(ctx.actor)
     ids = [id_of(each) for each in text_fields(await form_of(request)).get("ids", "").split()[: stored.PAGE_SIZE]]
     days = set_aside.KEPT_AFTER_DISMISSAL.days

@@ -99,7 +99,10 @@ async def _settings(request: Request, ctx: RequestContext) -> Response:
 
 @router.post("/notifications/settings")
 async def save_settings(request: Request, ctx: CurrentContext) -> Response:
-    """``page`` and ``mail``: the names of the events that are ticked in each column."""
+    """Save of which events the user is notified on the page and by e-mail.
+
+    The form's ``page`` and ``mail`` hold the names of the events that are ticked in each column.
+    """
     _user(ctx.actor)
     form = await form_of(request)
     chosen = {name: Channels(name in form.getlist("page"), name in form.getlist("mail")) for name in EVENT_TYPES}

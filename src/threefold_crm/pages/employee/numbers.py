@@ -60,7 +60,7 @@ class _PersonRow:
 
 @router.get("/numbers")
 async def numbers_page(request: Request, ctx: CurrentContext, week: OptionalDay = None) -> Response:
-    """``week``: any day of the week to show. The default is last week."""
+    """Show the numbers of the service desk. ``week`` is any day of the week to show; the default is last week."""
     require_staff(ctx.actor)
     async with ctx.read() as connection:
         period = await _period(connection, week)
@@ -136,12 +136,12 @@ def _cells(figures: Figures) -> tuple[int | None, ...]:
 
 
 def _duration(seconds: float | None) -> str:
-    """In whole minutes."""
+    """Format a duration in whole minutes, or as a dash if there is none."""
     if seconds is None:
         return "\N{EN DASH}"
     return duration(60 * round(seconds / 60)) if seconds > 30 else "0 min"
 
 
 def _days_of(monday: date) -> str:
-    """``28 Dec to 3 Jan 2027``."""
+    """Name a week by its first and last day, such as ``28 Dec to 3 Jan 2027``."""
     return f"{monday:%-d %b} to {monday + timedelta(days=6):%-d %b %Y}"

@@ -30,7 +30,10 @@ _NO_DATA: Final = ("there is no estimate", "enter assumptions or costs, or add d
 @router.get(PLAN)
 @router.get(INCIDENT)
 async def damage_page(request: Request, ctx: CurrentContext, outage: str = "", more: Flag = False) -> Response:
-    """``outage``: for the plan, its length as it was typed."""
+    """Show the estimated damage of an incident, or of an outage that the plan assumes.
+
+    For the plan, ``outage`` is the length of the outage as it was typed.
+    """
     subject = Subject.of(request, ctx)
     async with ctx.read() as connection:
         context = await subject.context(connection, ctx)
@@ -86,7 +89,10 @@ async def compute_again(request: Request, ctx: CurrentContext, incident: str) ->
 
 
 async def _damage(connection: Connection, subject: Subject, outage: str) -> Damage:
-    """Raises Invalid for the length of an outage."""
+    """Estimate the damage of the incident, or for the plan that of an outage of the typed length.
+
+    Raises Invalid if that length is invalid.
+    """
     if subject.incident:
         return await estimates.for_incident(connection, subject.incident)
     try:

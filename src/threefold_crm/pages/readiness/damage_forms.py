@@ -41,7 +41,10 @@ class Subject:
 
     @classmethod
     def of(cls, request: Request, ctx: RequestContext, *, changes: bool = False) -> Subject:
-        """Raises NotFound for customers, and Forbidden for a change of the plan by an employee."""
+        """Find out whether a request is about an incident or about the plan, and check the user's permission.
+
+        Raises NotFound for customers, and Forbidden for a change of the plan by an employee.
+        """
         require_staff(ctx.actor)
         if "incident" in request.path_params:
             return cls(forms.id_in_path(request.path_params["incident"]))

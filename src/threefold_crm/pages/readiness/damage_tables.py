@@ -24,7 +24,10 @@ _KINDS: Final = {"customer": ("accounts", "contacts"), "product": ("products",)}
 
 @dataclass(frozen=True, slots=True)
 class NamedShare:
-    """``href``: the record's page; empty for a row that stands for none or for many."""
+    """A row of a damage table: the share of a customer or a product, with its name.
+
+    ``href`` is the record's page. It is empty for a row that stands for no record or for many.
+    """
 
     name: str
     href: str
@@ -42,7 +45,10 @@ class Comparison:
 
 
 async def named_shares(connection: Connection, estimate: Estimate, by: str, limit: int) -> list[NamedShare]:
-    """``by``: "customer" or "product". The names are today's, so an erased person has none."""
+    """Return the largest shares of an estimate, with the names of their customers or products.
+
+    ``by`` is "customer" or "product". The names are today's, so an erased person has none.
+    """
     shares = model.largest(estimate.customers if by == "customer" else estimate.products, limit)
     names = {key: (name, "") for key, name in _UNNAMED[by].items()}
     for kind in _KINDS[by]:

@@ -27,7 +27,7 @@ _COST_AMOUNT: Final = Assumption("Amount", Unit.AMOUNT, MAX_CENTS, "")
 
 
 def outage_seconds(text: str) -> int:
-    """Raises InvalidValue."""
+    """Read the typed length of an outage as seconds. Raises InvalidValue if it is unreadable or out of range."""
     seconds = _seconds(text)
     if not 0 < seconds <= _MAX_OUTAGE_DAYS * DAY_S:
         raise InvalidValue(f"must be from 1 minute to {_MAX_OUTAGE_DAYS} days")

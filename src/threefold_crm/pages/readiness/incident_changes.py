@@ -104,7 +104,7 @@ async def finish_step(request: Request, ctx: CurrentContext, incident: str, step
 
 @router.post("/incidents/{incident}/join")
 async def join(request: Request, ctx: CurrentContext, incident: str) -> Response:
-    """``duplicate``: the incident that is joined to this one."""
+    """Join the incident that the form names in ``duplicate`` to this one."""
     duplicate = id_of((await submitted(request, ctx)).get("duplicate", ""))
     return await saved(ctx, lambda tx: opening.join(tx, duplicate, id_of(incident)), "The incidents are joined.")
 

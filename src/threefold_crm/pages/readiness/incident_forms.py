@@ -45,7 +45,7 @@ FINDINGS: Final = tuple(Field(name, FieldType.LONG, maximum=MAX_TEXT, default=""
 
 
 def values_of(fields: Iterable[Field], texts: Mapping[str, str]) -> dict[str, Any]:
-    """Raises Invalid with one message per invalid field."""
+    """Read the values of the fields from an incident's form. Raises Invalid with one message per invalid field."""
     values: dict[str, Any] = {}
     wrong: dict[str, str] = {}
     for field in fields:

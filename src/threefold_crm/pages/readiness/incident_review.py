@@ -71,7 +71,7 @@ async def review_page(request: Request, ctx: CurrentContext, incident: str) -> R
 
 @router.post("/incidents/{incident}/review")
 async def save_review(request: Request, ctx: CurrentContext, incident: str) -> Response:
-    """``complete``: also mark the incident as reviewed."""
+    """Save the findings of a review. With ``complete`` in the form, also mark the incident as reviewed."""
     texts, id_ = await submitted(request, ctx), id_of(incident)
     values, complete = incident_forms.changes_of(incident_forms.FINDINGS, texts), texts.get("complete") == "true"
 

@@ -55,7 +55,10 @@ async def new(request: Request, ctx: CurrentContext) -> Response:
 async def filled_scripts(
     request: Request, ctx: CurrentContext, *, case: str = "", contact: str = "", channel: str = "", zone: str = ""
 ) -> Response:
-    """``case``: type:id. ``zone``: the employee's time zone."""
+    """Show the scripts of the open incidents, filled in for one customer.
+
+    ``case`` has the form type:id. ``zone`` is the employee's time zone.
+    """
     require_staff(ctx.actor)
     kind, _, case_id = case.partition(":")
     async with ctx.read() as connection:
@@ -94,7 +97,10 @@ async def edit(request: Request, ctx: CurrentContext, incident: str) -> Response
 async def overview(
     request: Request, ctx: CurrentContext, incident: str, whole: Annotated[str, Query(alias="all")] = ""
 ) -> Response:
-    """``all``: show the whole timeline."""
+    """Show the overview of an incident, or the part of it that htmx requests.
+
+    With the query parameter ``all``, the page shows the whole timeline.
+    """
     require_staff(ctx.actor)
     id_, target = id_of(incident), request.headers.get("hx-target", "")
     part = target if request.headers.get("hx-request") == "true" and target in _PARTS else ""

@@ -56,7 +56,10 @@ async def form_context(connection: Connection, incident: Row, sent: Mapping[str,
 
 
 async def _read(connection: Connection, context: Mapping[str, Any]) -> tuple[Draft, Wording]:
-    """Raises Invalid."""
+    """Read the draft of a message from the sent form, and add the incident's values and scope.
+
+    Raises Invalid if the draft is invalid, or uses a placeholder for which the incident has no suitable value.
+    """
     incident_id = context["incident"]["id"]
     draft = outreach_forms.draft_from(context["sent"], context["scripts"])
     shared = await messages.shared_values(connection, incident_id)
@@ -146,7 +149,11 @@ async def send_test(request: Request, ctx: CurrentContext, incident: str) -> Res
 
 @router.post("/incidents/{incident}/outreach/messages")
 async def start(request: Request, ctx: CurrentContext, incident: str) -> Response:
-    """``number`` and ``previewed`` come from the preview. They prevent a second start, and an unread text."""
+    """Start sending a message to the customers whom the incident affects.
+
+    The form's ``number`` and ``previewed`` come from the preview. They prevent a second start, and the start of a text
+    that the user has not read.
+    """
     require_staff(ctx.actor)
     id_, sent = id_of(incident), await forms.fields(request)
 

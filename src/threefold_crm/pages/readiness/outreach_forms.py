@@ -35,7 +35,10 @@ def chosen_products(form: FormData) -> list[UUID]:
 
 
 async def scope_from(connection: Connection, form: FormData) -> Scope:
-    """Raises Invalid. A name that matches nothing is refused: a typing error would leave customers out."""
+    """Read from the form whom an incident affects.
+
+    Raises Invalid for a name that matches nothing, because a typing error would leave customers out.
+    """
     wrong: dict[str, str] = {}
     read: dict[str, list[str]] = {}
     for name, reader in (("products", _products), ("countries", _countries), ("cities", _cities)):
@@ -80,7 +83,7 @@ async def _cities(connection: Connection, names: list[str]) -> list[str]:
 
 
 def per_minute_from(sent: Mapping[str, str]) -> int | None:
-    """None if the field is empty. Raises Invalid."""
+    """Read the limit of e-mails per minute from the form. Returns None if the field is empty. Raises Invalid."""
     if not (text := sent.get("per_minute", "").strip()):
         return None
     try:
@@ -93,7 +96,10 @@ def per_minute_from(sent: Mapping[str, str]) -> int | None:
 
 
 def translations(sent: Mapping[str, str], scripts: Sequence[Row]) -> dict[str, Row | None]:
-    """For each other language that has scripts: the one for its customers, or None for the main text."""
+    """Choose a script for each language that has scripts, apart from the language of the main script.
+
+    None means that the customers with that language get the main text.
+    """
     by_id = {str(each["id"]): each for each in scripts}
     if (main := by_id.get(sent.get("script", ""))) is None:
         return {}
@@ -107,7 +113,7 @@ def translations(sent: Mapping[str, str], scripts: Sequence[Row]) -> dict[str, R
 
 
 def draft_from(sent: Mapping[str, str], scripts: Sequence[Row]) -> Draft:
-    """Raises Invalid."""
+    """Read the draft of a message from the form: approved scripts, or a text of its own. Raises Invalid."""
     if sent.get("script"):
         main = next((each for each in scripts if str(each["id"]) == sent["script"]), None)
         if main is None:

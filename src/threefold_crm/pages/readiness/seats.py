@@ -35,7 +35,7 @@ async def show(request: Request, ctx: CurrentContext, incident: str) -> Response
 async def _tab(
     request: Request, ctx: RequestContext, incident: UUID, links: Mapping[UUID, str] | None = None
 ) -> Response:
-    """``links``: the new invitations, by seat."""
+    """Render an incident's tab for the extra seats. ``links`` holds the new invitations, by seat."""
     async with ctx.read() as connection:
         context = {
             "incident": await incidents.get(connection, incident),

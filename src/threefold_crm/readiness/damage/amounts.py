@@ -36,7 +36,7 @@ def allocate(cents: int, weights: Mapping[str, int]) -> dict[str, int]:
 
 
 def about(cents: int, currency: str) -> str:
-    """``about € 2,300``: two significant digits, because the assumptions are rough."""
+    """Format an amount with two significant digits, because the assumptions are rough: ``about € 2,300``."""
     if cents < 100:
         return f"less than {_whole(100, currency)}" if cents else _whole(0, currency)
     step = 10 ** max(len(str(cents)) - 2, 2)
@@ -44,18 +44,21 @@ def about(cents: int, currency: str) -> str:
 
 
 def about_all(cents_by_currency: Mapping[str, int]) -> str:
-    """``about € 2,300 and about $ 40``. A currency with no amount is left out, unless it is the only one."""
+    """Format rounded amounts in several currencies, such as ``about € 2,300 and about $ 40``.
+
+    A currency with no amount is left out, unless it is the only one.
+    """
     shown = [pair for pair in cents_by_currency.items() if pair[1]] or list(cents_by_currency.items())[:1]
     return " and ".join(about(cents, currency) for currency, cents in shown)
 
 
 def percent(hundredths: int) -> str:
-    """``12.5%``."""
+    """Format hundredths of a percent: 1250 is ``12.5%``."""
     return f"{Decimal(hundredths).scaleb(-2).normalize():f}%"
 
 
 def duration(seconds: int) -> str:
-    """``26 h 5 min``. There are no days, so that a formula can be checked in hours."""
+    """Format a duration, such as ``26 h 5 min``. There are no days, so that a formula can be checked in hours."""
     return exact_duration(seconds, days=False) if seconds else "0 min"
 
 

@@ -29,7 +29,7 @@ class Unit(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Value:
-    """``currency``: set only for amounts."""
+    """The value of one assumption. ``currency`` is set only for amounts."""
 
     number: int
     currency: str = ""
@@ -147,7 +147,11 @@ class Assumed:
 
 
 def describe(values: Mapping[str, Value], plan: Mapping[str, Value], own: Mapping[str, Value]) -> tuple[Assumed, ...]:
-    """``values``: those that count. ``plan`` and ``own``: those that were entered for the plan and the incident."""
+    """List each assumption with its label, its value as text, and its source.
+
+    ``values`` are the values that count. ``plan`` and ``own`` are those that were entered for the plan and for the
+    incident.
+    """
     sources = dict.fromkeys(plan, "plan") | dict.fromkeys(own, "incident")
     return tuple(
         Assumed(name, each.label, text_of(each.unit, values[name]), sources.get(name, "default"))

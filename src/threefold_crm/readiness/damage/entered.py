@@ -19,7 +19,7 @@ MAX_COSTS: Final = 200  # of one incident, or of the plan
 
 @dataclass(frozen=True, slots=True)
 class EnteredAssumptions:
-    """``version``: 0 before the first change."""
+    """The assumptions that were entered for the plan or an incident. ``version`` is 0 before the first change."""
 
     values: Mapping[str, Value] = field(default_factory=dict)
     version: int = 0
@@ -65,7 +65,11 @@ async def costs(connection: Connection, incident: UUID | None) -> list[Row]:
 
 
 async def add_cost(tx: Tx, incident: UUID | None, cost: Mapping[str, Any]) -> None:
-    """``cost``: the columns that `costs` returns, without the id. Raises Invalid."""
+    """Save a cost for an incident, or for the plan if ``incident`` is None.
+
+    ``cost`` has the columns that `costs` returns, without the id. Raises Invalid at the limit of costs, and for an
+    account or a product that does not exist.
+    """
     cursor = await tx.connection.execute(
         """
         SELECT (SELECT count(*) FROM crm.damage_costs WHERE incident_id IS NOT DISTINCT FROM %(incident)s) AS costs,

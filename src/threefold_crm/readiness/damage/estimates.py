@@ -27,7 +27,10 @@ _MAX_LISTED: Final = 20  # fixed estimates
 
 @dataclass(frozen=True, slots=True)
 class Damage:
-    """``estimate``: None if the CRM has no data for one. ``fixed``: the stored estimates, newest first."""
+    """The estimated damage of an incident or of an assumed outage, with the situation that it is about.
+
+    ``estimate`` is None if the CRM has no data for one. ``fixed`` holds the stored estimates, newest first.
+    """
 
     situation: Situation
     estimate: Estimate | None
@@ -54,7 +57,10 @@ async def for_plan(connection: Connection, seconds: int) -> Damage:
 
 
 async def for_incident(connection: Connection, incident_id: UUID, now: datetime | None = None) -> Damage:
-    """It only reads, so it works on a standby. ``now``: see `situation.of_incident`. Raises NotFound."""
+    """Return the damage of an incident: its newest stored estimate if it is resolved and has one, else a new one.
+
+    This only reads, so it works on a standby. For ``now``, see `situation.of_incident`. Raises NotFound.
+    """
     found = await situation.of_incident(connection, incident_id, now)
     fixed: list[Row] = []
     if found.times.final:

@@ -71,7 +71,10 @@ class Basis:
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """``cents``: None if the CRM has no data for the line. ``formula`` then says what is missing."""
+    """One item of an estimate, with its amount and its formula.
+
+    ``cents`` is None if the CRM has no data for the line. ``formula`` then says what is missing.
+    """
 
     item: str
     label: str
@@ -148,7 +151,7 @@ _COLUMN_OF: Final = {"lost_orders": "lost_orders", "credits": "credits", DELAYED
 
 
 def estimate(basis: Basis, values: _Values, described: tuple[Assumed, ...] = ()) -> Estimate:
-    """``values``: one for each assumption."""
+    """Compute the lines of an estimate and its shares by customer and product. ``values`` has each assumption."""
     parts = [*_orders(basis, values), *_credits(basis, values), *_staff(basis, values), *_other(basis.costs)]
     return Estimate(
         basis.outage_seconds,
@@ -161,9 +164,10 @@ def estimate(basis: Basis, values: _Values, described: tuple[Assumed, ...] = ())
 
 
 def largest(shares: Iterable[Share], limit: int) -> tuple[Share, ...]:
-    """For each currency: the ``limit`` largest shares, one for the rest, and one for no customer or product.
+    """Reduce the shares of each currency to the ``limit`` largest ones.
 
-    Shares with the same key are added up.
+    One further share holds the rest, and one what belongs to no customer or product. Shares with the same key are added
+    up.
     """
     merged = _added((share.currency, share.key, _columns(share)) for share in shares)
     kept: list[Share] = []

@@ -23,7 +23,11 @@ _EXACT_S: Final = 600  # a time that is still running is counted in whole minute
 
 @dataclass(frozen=True, slots=True)
 class Times:
-    """``judged_at``: the time at which an open issue is taken to be still open. ``final``: the incident is resolved."""
+    """The start and the durations of the outage that an estimate is for.
+
+    ``judged_at`` is the time at which an open issue is taken to be still open. ``final`` says that the incident is
+    resolved.
+    """
 
     start: datetime
     outage_seconds: int
@@ -39,9 +43,10 @@ class Times:
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """``plan``: the assumptions that an incident inherits; empty for the plan itself. ``own``: those of this one.
+    """The inputs of an estimate, except deals and issues.
 
-    ``has_data``: the CRM has a won deal or an issue.
+    ``plan`` holds the assumptions that an incident inherits, and is empty for the plan itself. ``own`` holds those that
+    were entered for this incident or plan. ``has_data`` says that the CRM has a won deal or an issue.
     """
 
     incident: UUID | None
@@ -98,7 +103,10 @@ async def of_plan(connection: Connection, seconds: int) -> Situation:
 
 
 async def of_incident(connection: Connection, incident: UUID, now: datetime | None = None) -> Situation:
-    """``now``: the time up to which an open incident counts; by default the database's. Raises NotFound."""
+    """Read the inputs of an incident's estimate.
+
+    ``now`` is the time up to which an open incident counts; the default is the database's time. Raises NotFound.
+    """
     cursor = await connection.execute(
         "SELECT state, began_at, restored_at, resolved_at, coalesce(%s, now()) AS now FROM crm.incidents WHERE id = %s",
         [now, incident],

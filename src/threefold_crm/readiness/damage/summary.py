@@ -55,7 +55,10 @@ async def figures(connection: Connection, incident_id: UUID) -> dict[str, Any]:
 
 
 async def section(connection: Connection, incident_id: UUID, now: datetime | None = None) -> Section:
-    """``now``: the time up to which an open incident counts; by default the database's. Raises NotFound."""
+    """Build the section about the damage for an incident's document.
+
+    ``now`` is the time up to which an open incident counts; the default is the database's time. Raises NotFound.
+    """
     damage = await estimates.for_incident(connection, incident_id, now)
     estimate = damage.estimate
     if estimate is None:
@@ -78,7 +81,7 @@ async def section(connection: Connection, incident_id: UUID, now: datetime | Non
 
 
 def exact(cents_by_currency: Mapping[str, int]) -> str:
-    """``€ 12.50 and $ 3.00``."""
+    """Format amounts in several currencies without rounding, such as ``€ 12.50 and $ 3.00``."""
     return " and ".join(money(cents, currency) for currency, cents in cents_by_currency.items())
 
 

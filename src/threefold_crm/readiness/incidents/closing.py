@@ -23,7 +23,10 @@ async def warnings(connection: Connection, incident_id: UUID) -> list[str]:
 
 
 async def resolve(tx: Tx, incident_id: UUID, note: str = "", *, anyway: bool = False) -> None:
-    """``anyway``: the user has seen the `warnings`. Raises NotFound, Conflict."""
+    """Mark an open incident as resolved, and record the plan's objectives for its review.
+
+    Raises Conflict if there are `warnings`, unless ``anyway`` says that the user has seen them. Raises NotFound.
+    """
     await tables.lock(tx)
     incident = await tables.leading(tx.connection, incident_id)
     if incident["state"] != "open":
@@ -47,7 +50,10 @@ async def reopen(tx: Tx, incident_id: UUID) -> None:
 
 
 async def complete_review(tx: Tx, incident_id: UUID) -> None:
-    """Raises NotFound, Conflict."""
+    """Mark a resolved incident as reviewed.
+
+    Raises Conflict if it is still open, names no cause, or is still sending messages to customers. Raises NotFound.
+    """
     await tables.lock(tx)
     incident = await tables.leading(tx.connection, incident_id)
     if incident["state"] == "reviewed":

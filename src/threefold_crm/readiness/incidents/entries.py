@@ -75,7 +75,11 @@ def restores_service(entry: Row) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class CallState:
-    """``moved``: the last switch that succeeded. ``failed``: a later one. ``waiting``: a request without an answer."""
+    """Says to which call centre the calls go, according to a timeline.
+
+    ``moved`` is the last switch that succeeded, and ``failed`` a later one that failed. ``waiting`` is a request
+    without an answer.
+    """
 
     moved: Row | None = None
     failed: Row | None = None
@@ -87,7 +91,10 @@ class CallState:
 
 
 def call_state(entries: Sequence[Row]) -> CallState:
-    """``entries``: oldest first. Only the newest request counts. A later switch to the same centre also answers it."""
+    """Work out from the entries of a timeline, oldest first, where the calls go and whether a request waits.
+
+    Only the newest request counts. A later switch to the same centre also answers it.
+    """
     switches = [each for each in entries if each["kind"] == "calls"]
     done = [each for each in switches if each["data"].get("ok")]
     failed = switches[-1] if switches and not switches[-1]["data"].get("ok") else None

@@ -25,7 +25,7 @@ MILESTONES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Milestone:
-    """``seconds``: since the incident began."""
+    """A moment of an incident that its review measures. ``seconds`` counts from the beginning of the incident."""
 
     label: str
     at: datetime | None
@@ -34,7 +34,10 @@ class Milestone:
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """``changes``: the number of confirmed changes that were lost, which is 0 or not known. ``text``: the reason."""
+    """Says whether an incident lost confirmed changes.
+
+    ``changes`` is their number, which is 0 or not known (None). ``text`` gives the reason.
+    """
 
     changes: int | None
     text: str
@@ -60,7 +63,11 @@ class Measures:
 def measure(
     incident: Row, entries: Sequence[Row], outreach: Mapping[str, Any], objectives: Mapping[str, int | None]
 ) -> Measures:
-    """``entries``: oldest first. ``objectives``: today's; those at the time of the resolution take precedence."""
+    """Measure the milestones and the lost changes of an incident, for comparison with the objectives.
+
+    ``entries`` is the timeline, oldest first. ``objectives`` are today's; those at the time of the resolution take
+    precedence.
+    """
     moments = {
         "detected": min(filter(None, (_first(entries, "detected"), _first(entries, "opened"))), default=None),
         "decided": min(filter(None, (_first(entries, "decision"), _first(entries, "switch"))), default=None),

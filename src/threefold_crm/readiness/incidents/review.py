@@ -25,7 +25,10 @@ class Review:
 
 
 async def read(connection: Connection, incident: Row, objectives: Mapping[str, int | None] | None = None) -> Review:
-    """``objectives``: those of the plan, if the caller has read them."""
+    """Read what the review of an incident shows: its timeline, measures, actions and outreach.
+
+    ``objectives`` are those of the plan, if the caller has already read them.
+    """
     objectives = await plan.objectives(connection) if objectives is None else objectives
     entries = await timeline.entries_of(connection, incident["id"])
     told = await outreach.figures(connection, incident["id"])
@@ -60,7 +63,7 @@ def _step(row: Row) -> dict[str, Any]:
 
 
 async def document(connection: Connection, review: Review, estimate: Section, *, with_timeline: bool) -> Document:
-    """``estimate``: the section about the damage."""
+    """Build the printable document of an incident. ``estimate`` is its section about the damage."""
     incident = review.incident
     sections = [
         printed.summary(incident),

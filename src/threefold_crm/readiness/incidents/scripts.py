@@ -29,7 +29,10 @@ _CASE: Final = sql.SQL("""
 
 @dataclass(frozen=True, slots=True)
 class IncidentScripts:
-    """``scripts``: with ``text``, in which a value that is not known is a gap such as ``[first name]``."""
+    """The scripts of one open incident, filled in for one customer.
+
+    Each script has a ``text``, in which a value that is not known is a gap such as ``[first name]``.
+    """
 
     incident: Row
     language: str
@@ -47,7 +50,10 @@ async def customer_of(connection: Connection, contact: UUID | None, kind: str, c
 
 
 async def for_customer(connection: Connection, customer: Row, channel: str, now: datetime) -> list[IncidentScripts]:
-    """``channel``: empty for all. ``now``: in the time zone in which the next update is written."""
+    """Return the approved scripts of each open incident, filled in for the customer.
+
+    An empty ``channel`` means all channels. ``now`` must be in the time zone in which the next update is written.
+    """
     found = []
     language = customer.get("language", "")
     for incident in await incidents.listed(connection, _MAX_INCIDENTS, only_open=True):
@@ -59,7 +65,7 @@ async def for_customer(connection: Connection, customer: Row, channel: str, now:
 
 
 def in_language(scripts: Sequence[Row], language: str) -> list[Row]:
-    """For each channel the scripts in the language, else those in English, else all.
+    """Select for each channel the scripts in the customer's language, else those in English, else all.
 
     An unknown customer gets all scripts, the English ones first.
     """

@@ -18,7 +18,7 @@ async def steps_of(connection: Connection, incident_id: UUID, *, of_review: bool
 async def add(
     tx: Tx, incident_id: UUID, text: str, owner: str = "", due_on: date | None = None, *, of_review: bool = False
 ) -> UUID:
-    """Raises NotFound."""
+    """Add a next step to an incident, or an action to its review, and return its id. Raises NotFound."""
     incident, step_id = await tables.leading(tx.connection, incident_id), tx.new_id()
     await tx.connection.execute(
         """INSERT INTO crm.incident_steps (id, incident_id, of_review, text, owner, due_on)
@@ -31,7 +31,7 @@ async def add(
 
 
 async def assign(tx: Tx, incident_id: UUID, step_id: UUID, owner: str) -> None:
-    """Raises NotFound."""
+    """Change the owner of a step, and note that in the timeline. Raises NotFound."""
     step = await _locked(tx, incident_id, step_id)
     if step["owner"] != owner:
         await tx.connection.execute("UPDATE crm.incident_steps SET owner = %s WHERE id = %s", (owner, step_id))

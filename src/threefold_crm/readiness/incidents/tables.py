@@ -31,7 +31,7 @@ async def find(connection: Connection, incident_id: UUID) -> Row | None:
 
 
 async def get(connection: Connection, incident_id: UUID) -> Row:
-    """Raises NotFound."""
+    """Read the row of an incident. Raises NotFound if there is none."""
     row = await find(connection, incident_id)
     if row is None:
         raise NotFound("incident not found", hint="choose one in the list of incidents")

@@ -34,7 +34,10 @@ _COUNTED: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Audience:
-    """``number``: of the message within its incident. A message with this number need not exist yet."""
+    """The contacts that one message of an incident is for, as an SQL query.
+
+    ``number`` is the number of the message within its incident. A message with this number need not exist yet.
+    """
 
     scope: Scope
     incident_id: UUID | None = None
@@ -53,9 +56,10 @@ class Audience:
 
 @dataclass(frozen=True, slots=True)
 class Preview:
-    """``counts``: ``affected`` and its parts. The others are about the contacts that will be told.
+    """The numbers of an audience, which are shown before a message starts.
 
-    ``languages``: for each language as the contacts have it, their number, and one of them from the earliest wave.
+    ``counts`` has ``affected`` and its parts. ``waves`` and ``languages`` are about the contacts that will be told.
+    ``languages`` has, for each language as the contacts have it, their number and one of them from the earliest wave.
     """
 
     counts: dict[str, int]
@@ -83,7 +87,10 @@ async def preview(connection: Connection, audience: Audience) -> Preview:
 
 
 async def count_reachable(connection: Connection) -> dict[str, int]:
-    """For all customers: ``affected``, ``will_be_told``, ``opted_out``, ``no_address``, ``same_address``."""
+    """Count how many of all customers a message would reach, and why it would miss the others.
+
+    The keys are ``affected``, ``will_be_told``, ``opted_out``, ``no_address`` and ``same_address``.
+    """
     counts = (await preview(connection, Audience(Scope()))).counts
     return {name: count for name, count in counts.items() if name != "already_told"}
 

@@ -31,7 +31,10 @@ _TEST_NOTE: Final = "This is a test. In the e-mail to a customer, a link to opt 
 
 @dataclass(frozen=True, slots=True)
 class Draft:
-    """``texts``: the first is for all languages that have none of their own."""
+    """A message that is not started yet: its texts, and the options for sending it.
+
+    The first of ``texts`` is for all languages that have no text of their own.
+    """
 
     texts: tuple[Text, ...]
     per_minute: int = DEFAULT_PER_MINUTE

@@ -14,7 +14,10 @@ from threefold_crm.request_context import Connection, Row
 
 
 async def notices(connection: Connection, contact: UUID | None) -> list[Row]:
-    """``subject``, ``body`` and ``at`` for each open incident, the newest first. Joined incidents count as one."""
+    """Return the newest e-mail that the contact got about each open incident, the newest first.
+
+    Each has ``subject``, ``body`` and ``at``. Joined incidents count as one.
+    """
     if contact is None or not (rows := await (await connection.execute(_NOTICES, [contact])).fetchall()):
         return []
     person = await outreach_mail.person_of(connection, contact)

@@ -20,7 +20,10 @@ Script = Mapping[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Text:
-    """``source``: the script and its version; empty for a text that was written for this message."""
+    """The subject and the body of a message in one language, with their placeholders.
+
+    ``source`` names the script and its version. It is empty for a text that was written for this message.
+    """
 
     language: str
     subject: str

@@ -17,10 +17,11 @@ REMINDER_DAYS: Final = (90, 30, 7)  # before the last day of an agreement
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """``today``: in the office's time zone. ``approval``: the newest version of the plan, without its document.
+    """The whole plan for the day of a disaster, as it is now.
 
-    ``drafts``: every script as it was last edited. ``scripts``: the newest approved version of each, with the id of its
-    script.
+    ``today`` is the date in the office's time zone. ``approval`` is the newest version of the plan, without its
+    document. ``drafts`` has every script as it was last edited. ``scripts`` has the newest approved version of each,
+    with the id of its script.
     """
 
     today: date
@@ -51,7 +52,7 @@ class Plan:
 
     @property
     def changed_since_approval(self) -> bool:
-        """False for a plan that was never approved."""
+        """Say whether the plan differs from its last approved version. False if it was never approved."""
         return self.approval is not None and self.approval["digest"] != self.digest
 
     @property
@@ -87,7 +88,10 @@ def is_draft(script: Entry, approved: Entry | None) -> bool:
 
 
 def agreement_state(agreement: Entry, today: date) -> str:
-    """``ended`` after its last day, ``ending`` from the first reminder on, else ``valid``."""
+    """Return the state of an agreement on a given day.
+
+    It is ``ended`` after its last day, ``ending`` from the first reminder on, and otherwise ``valid``.
+    """
     if agreement["ends_on"] is None:
         return "valid"
     days = (agreement["ends_on"] - today).days

@@ -21,7 +21,10 @@ async def add(tx: Tx, part: Part, values: Mapping[str, Any]) -> Row:
 
 
 async def change(tx: Tx, part: Part, id_: UUID, values: Mapping[str, Any], version: int) -> Row:
-    """``version``: the version that the change is based on. Raises Stale if there is a newer one."""
+    """Change an entry of the plan, and return its new row.
+
+    ``version`` is the version that the change is based on. Raises Stale if there is a newer one.
+    """
     await tables.begin_change(tx)
     row = await tables.get(tx.connection, part, id_)
     tables.check_version(part, row, version)

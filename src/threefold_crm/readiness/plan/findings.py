@@ -15,7 +15,7 @@ REVIEW_INTERVAL: Final = timedelta(days=365)
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """``path``: the page on which it is solved."""
+    """Something in the plan that needs attention. ``path`` is the page on which it is solved."""
 
     text: str
     path: str

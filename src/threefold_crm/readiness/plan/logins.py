@@ -31,7 +31,7 @@ def login_of(number: int, user: UUID) -> tuple[str, str]:
 
 
 async def refuse_seat(connection: Connection, actor: Actor) -> None:
-    """Raises Forbidden for the login of an extra seat, unless it was made an administrator."""
+    """Refuse the login of an extra seat with Forbidden, unless it was made an administrator."""
     if actor.role is Role.EMPLOYEE:
         cursor = await connection.execute("SELECT FROM crm.plan_seats WHERE user_id = %s", [actor.user])
         if cursor.rowcount:

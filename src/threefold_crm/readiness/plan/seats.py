@@ -84,7 +84,10 @@ async def _seats(tx: Tx, incident: UUID | None, only: UUID | None) -> list[Row]:
 
 
 async def _set_active(tx: Tx, user: UUID, *, active: bool) -> None:
-    """Also reaches a user in the recycle bin, and takes back a role that the user got during an incident."""
+    """Activate or deactivate the login of a seat, and make it an employee again.
+
+    This also reaches a user in the recycle bin, and takes back a role that the user got during an incident.
+    """
     await tx.connection.execute(_SET_ACTIVE, [active, user])
     tx.changed.add(Change("users", user))
 

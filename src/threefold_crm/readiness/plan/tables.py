@@ -42,7 +42,7 @@ async def get(connection: Connection, part: Part, id_: UUID, *, deleted: bool = 
 
 
 def check_version(part: Part, row: Row, version: int) -> None:
-    """Raises Stale if the row has changed since its form was loaded."""
+    """Check that an entry has not changed since its form was loaded. Raises Stale otherwise."""
     if row["version"] != version:
         raise Stale(
             f"the {part.one} has changed since you opened it", hint="reload the page and check the current text"

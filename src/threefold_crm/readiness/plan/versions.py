@@ -58,7 +58,7 @@ async def approve_drafts(tx: Tx, token: str) -> int:
 
 
 async def document_at(connection: Connection, number: int) -> Document:
-    """Raises NotFound."""
+    """Read the document that was stored with a version of the plan. Raises NotFound."""
     cursor = await connection.execute("SELECT document FROM crm.plan_versions WHERE number = %s", [number])
     row = await cursor.fetchone()
     if row is None:
