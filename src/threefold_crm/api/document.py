@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from pydantic import BaseModel
-from pydantic.json_schema import JsonSchemaMode, models_json_schema
+from pydantic.json_schema import GenerateJsonSchema, JsonSchemaMode, models_json_schema
 
 from threefold.kernel.version import version
 from threefold_crm.api.operations import Body, Operation, Param, Raw, SuccessResponse
@@ -253,9 +253,21 @@ def _error_response(status: int, about: str) -> dict[str, Any]:
     return response
 
 
+class _StableNames(GenerateJsonSchema):
+    """Keeps the names of the schemas as released, because generated clients name their types after them.
+
+    If two models have the same name, pydantic puts their module's path before it.
+    """
+
+    def normalize_name(self, name: str) -> str:
+        return super().normalize_name(name.replace("threefold_crm.", "threefold.crm."))
+
+
 def build_document(operations: Sequence[Operation]) -> dict[str, Any]:
     """Generate the OpenAPI 3.1 document. Its paths and tags have the order of ``operations``."""
-    refs, definitions = models_json_schema(_used_models(operations), ref_template="#/components/schemas/{model}")
+    refs, definitions = models_json_schema(
+        _used_models(operations), ref_template="#/components/schemas/{model}", schema_generator=_StableNames
+    )
     by_name = {operation.name: operation for operation in operations}
     paths: dict[str, dict[str, Any]] = {}
     for operation in operations:

@@ -19,3 +19,8 @@ def test_every_declared_handler_is_served() -> None:
         and any(ast.unparse(each).startswith("operation(") for each in node.decorator_list)
     }
     assert declared == {(each.handler.__module__, each.handler.__name__) for each in OPERATIONS}
+
+
+def test_schemas_keep_their_released_names() -> None:
+    names = [name for name in api.document()["components"]["schemas"] if "threefold" in name]
+    assert names == ["threefold__crm__api__batches__Listed", "threefold__crm__api__imports__Listed"]
