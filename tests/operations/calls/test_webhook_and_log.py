@@ -177,10 +177,10 @@ def test_an_error_in_a_section_that_calls_do_not_use_is_only_a_warning(
     with pytest.raises(BadInput):
         settings_with(tmp_path, '[calls]\ngroup = 7\n[drill]\nslip = 1\n[plan]\nlisten = ""\n')
     given = KeyOptions(config=tmp_path / "threefold.toml")
-    assert settings_for_disaster(given, "plan").calls.group == 7
+    assert settings_for_disaster(given.config, given.output, "plan").calls.group == 7
     assert "drill.slip" in capsys.readouterr().err
     with pytest.raises(BadInput):
-        settings_for_disaster(given)
+        settings_for_disaster(given.config, given.output)
 
 
 KAMAILIO = 'kamailio = "http://pbx.example/RPC"\n'
