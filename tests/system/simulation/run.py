@@ -23,7 +23,7 @@ from tests.system.simulation.world import STORES, Faults, World
 from threefold.engine.failover.switching.step_consensus import DecisionStores
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.keys import Keyring
-from threefold.storage.quorum import log_walk
+from threefold.storage.quorum import walked_entries
 from threefold.storage.quorum.appender import AppenderLimits
 from threefold.storage.quorum.log_walk import LogState
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership
@@ -106,11 +106,11 @@ class Run:
 
     def execute(self) -> Run:
         """Runs, stops all faults and checks the result. Raises Violation."""
-        stride, log_walk._STRIDE = log_walk._STRIDE, 6  # affects only the speed
+        stride, walked_entries._STRIDE = walked_entries._STRIDE, 6  # affects only the speed
         try:
             self._execute()
         finally:
-            log_walk._STRIDE = stride
+            walked_entries._STRIDE = stride
         return self
 
     def _execute(self) -> None:

@@ -17,7 +17,7 @@ import struct
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
 from itertools import zip_longest
-from typing import Any
+from typing import Any, NamedTuple
 
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
@@ -135,18 +135,18 @@ def encode_start(
 
 def decode_start(payload: bytes) -> tuple[History, bytes]:
     """The history and the WAL in the payload of a slot 0. Raises Damaged."""
-    length, history, _, _ = _decode_json(payload)
-    return history, payload[_LENGTH.size + length :]
+    decoded = _decode_json(payload)
+    return decoded.history, payload[_LENGTH.size + decoded.length :]
 
 
 def earlier_parts(start: LogObject) -> tuple[EarlierPart, ...]:
     """The parts of the log before the one of this slot 0, oldest first. Raises Damaged."""
-    return _decode_json(start.payload)[3]
+    return _decode_json(start.payload).earlier
 
 
 def membership_of(start: LogObject) -> Membership:
     """The membership of the epoch that starts with this slot 0. Raises Damaged."""
-    membership = _decode_json(start.payload)[2]
+    membership = _decode_json(start.payload).membership
     return INITIAL_MEMBERSHIP if membership is None else decode_membership(membership)
 
 
@@ -191,16 +191,25 @@ def _spans(rows: Any) -> History:
     return tuple(Span(e, s, t, Lsn(start), Lsn(end)) for e, s, t, start, end in rows)
 
 
-def _decode_json(payload: bytes) -> tuple[int, History, Any, tuple[EarlierPart, ...]]:
+class _StartJson(NamedTuple):
+    """The JSON at the beginning of the payload of a slot 0, without the heirs and the window."""
+
+    length: int  # in bytes; the adopted WAL follows
+    history: History
+    membership: Any  # the argument for `decode_membership`; None if no store was ever replaced
+    earlier: tuple[EarlierPart, ...]
+
+
+def _decode_json(payload: bytes) -> _StartJson:
     """Decode the JSON in slot 0: its length, the spans, the membership or None, the earlier parts. Raises Damaged."""
     try:
         length, found = _unpack_log(payload)
         if not isinstance(found, dict):
-            return length, _spans(found), None, ()
+            return _StartJson(length, _spans(found), None, ())
         if "earlier" not in found:
-            return length, _spans(found["history"]), found["membership"], ()
+            return _StartJson(length, _spans(found["history"]), found["membership"], ())
         earlier = tuple(EarlierPart(_spans(rows), by, at, why, *more) for by, at, why, rows, *more in found["earlier"])
-        return length, _spans(found["spans"]), found.get("membership"), earlier
+        return _StartJson(length, _spans(found["spans"]), found.get("membership"), earlier)
     except (struct.error, ValueError, TypeError, KeyError) as error:
         raise Damaged("the history in slot 0 is invalid") from error
 

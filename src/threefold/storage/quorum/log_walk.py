@@ -12,13 +12,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable
+from dataclasses import dataclass, replace
 from typing import TypeVar
 
-from threefold.kernel.errors import Damaged, Refused
+from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
-from threefold.storage.quorum.bundles import read_bundles
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.heirs import Heirs
 from threefold.storage.quorum.history import (
@@ -35,20 +34,22 @@ from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership, 
 from threefold.storage.quorum.objects import LogObject
 from threefold.storage.quorum.requests import Pause, Procedure
 from threefold.storage.quorum.segments import RETRY_PAUSE_S, SegmentAt, newest_segment
-from threefold.storage.quorum.slot_view import Scope, SlotView, confirm_vacant, read_slots
+from threefold.storage.quorum.slot_view import Scope, SlotView, read_slots
+from threefold.storage.quorum.walked_entries import (
+    TrimmedError,
+    WalkedEntries,
+    bundle_end,
+    cache_settled,
+    first_stride,
+    next_stride,
+    take_bundled,
+    take_cached,
+    take_finished_epochs,
+    take_up_to_head,
+)
 
-# The number of slots to read in parallel where entries are known to exist: initially, and at most. It doubles while the
-# entries are small, to save round trips. The maximum limits the connections to a store, `_STRIDE_BYTES` the memory.
-_STRIDE = 32
-_STRIDE_MAX = 128
-_STRIDE_BYTES = 8 * 2**20
-# After cached entries the log usually ends, so the first read there is small.
-_STRIDE_AFTER_CACHE = 2
 # So few slots are not worth another round trip to catch up with a leader that appends.
 _FEW_SLOTS = 8
-# The same for bundles: a quiet database can write hundreds of them in a day.
-_BUNDLES_AT_ONCE = 4
-_BUNDLES_AT_ONCE_MAX = 32
 _MAX_SEGMENT_CHECKS = 5  # how often to look for a newer segment that explains a missing slot
 DAMAGED_LOG_HINT = "bring the third store back, or recover to an earlier point (--to)"
 
@@ -133,47 +134,6 @@ class IncompleteStore(Damaged):
     """The only store that is read lacks a part of the log. Other stores may have it."""
 
 
-class _TrimmedError(Exception):
-    """A required slot has no undamaged entry. Usually it was put into a newer segment and trimmed during the walk.
-
-    For the case that there is no newer segment: ``damage`` describes the damaged copies, ``missing`` is the object key
-    of a slot that is absent.
-    """
-
-    def __init__(self, damage: str = "", *, missing: str = "") -> None:
-        super().__init__()
-        self.damage, self.missing = damage, missing
-
-
-@dataclass(slots=True)
-class _Path:
-    """The entries that the walk has read so far. Each is checked to continue the previous one."""
-
-    recent: list[LogObject] = field(default_factory=list)
-    tail: list[LogObject] = field(default_factory=list)
-    damaged: list[tuple[str, str]] = field(default_factory=list)
-
-    def reached(self) -> tuple[int, int] | None:
-        """The (epoch, slot) of the last entry."""
-        return (self.recent[-1].header.epoch, self.recent[-1].header.slot) if self.recent else None
-
-    def take(self, view: SlotView, entry: LogObject, *, placed: bool) -> None:
-        self.damaged += [(store, view.key) for store in sorted(view.damaged)]
-        before = self.recent[-1] if self.recent else None
-        header = entry.header
-        if before is not None and header.epoch == before.header.epoch:
-            if header.link != before.digest or header.start != before.header.end:
-                raise Refused(
-                    f"slot {header.slot} of epoch {header.epoch} does not continue the previous slot",
-                    hint="the log contradicts itself; leave all three stores unchanged, and report this as a bug",
-                )
-            if header.timeline != before.header.timeline:
-                raise Refused(f"epoch {header.epoch} contains two timelines", hint="report this as a bug")
-        self.recent.append(entry)
-        if self.tail or not placed:
-            self.tail.append(entry)
-
-
 def walk(
     scope: Scope, head: SlotView, judge: Judge, barrier: Barrier | None = None, *, up_to_damage: bool = False
 ) -> Procedure[LogState]:
@@ -195,19 +155,19 @@ def walk(
     while True:
         if segment is not None and segment.next_epoch > start.header.epoch:
             raise SupersededError
-        path = _Path()
+        path = WalkedEntries()
         try:
-            yield from _promised(scope, history, head, segment, path)
+            yield from take_up_to_head(scope, history, head, segment, path)
             yield from _newest_epoch(scope, start, segment, path, judge, barrier)
             whole, damage, missing = True, "", ""
-        except _TrimmedError as trimmed:
+        except TrimmedError as trimmed:
             whole, damage, missing = False, trimmed.damage, trimmed.missing
         # Check the segments again: the slot at the supposed end may have been put into a segment and trimmed.
         end = path.recent[-1].header.end if path.recent else start.header.start
         again = yield from _newest(scope, history, timeline, segment, end)
         reached = path.reached()
         if whole and (again is None or (reached is not None and again.position <= reached)):
-            _cache_settled(scope, segment, path)
+            cache_settled(scope, segment, path)
             return _log_state(history, head, segment, path, scope.decisive)
         unexplained = unexplained + 1 if again == segment else 0
         error = Damaged(damage, hint=DAMAGED_LOG_HINT) if damage else None
@@ -230,10 +190,10 @@ def walk_earlier(scope: Scope, part: EarlierPart) -> Procedure[LogState]:
     timeline, missing_since = part.spans[-1].timeline, 0
     segment = yield from _newest(scope, part.spans, timeline, None, part.end)
     while True:
-        path = _Path()
+        path = WalkedEntries()
         try:
-            yield from _spans_promised(scope, part.spans, segment, path)
-        except _TrimmedError as trimmed:
+            yield from take_finished_epochs(scope, part.spans, segment, path)
+        except TrimmedError as trimmed:
             # An old leader may still be moving settled entries into segments.
             again = yield from _newest(scope, part.spans, timeline, segment, part.end)
             missing_since = missing_since + 1 if again == segment else 0
@@ -272,133 +232,18 @@ def _newest(
     return None
 
 
-def _promised(
-    scope: Scope, history: History, head: SlotView, segment: SegmentAt | None, path: _Path
-) -> Procedure[None]:
-    """Read the slots of finished epochs after the segment, and slot 0 of the newest epoch."""
-    yield from _spans_promised(scope, history, segment, path)
-    if head.entry is not None and (head.epoch, 0) >= (segment.position if segment else (0, 0)):
-        path.take(head, head.entry, placed=len(head.copies) >= scope.decisive)
-
-
-def _spans_promised(scope: Scope, history: History, segment: SegmentAt | None, path: _Path) -> Procedure[None]:
-    epoch, slot = segment.position if segment else (0, 0)
-    for span in history:
-        if span.epoch < epoch:
-            continue
-        following = _cached(scope, span.epoch, slot if span.epoch == epoch else 0, span.last_slot, path)
-        if following == 0:
-            yield from _take_promised(scope, span, range(1), path)
-            following = 1
-        stride = _STRIDE
-        while following <= span.last_slot:
-            following = yield from _bundled(scope, span.epoch, following, span.last_slot, path)
-            stop = min(_bundle_end(scope, following), span.last_slot + 1)
-            while following < stop:
-                slots = range(following, min(following + stride, stop))
-                views = yield from _take_promised(scope, span, slots, path)
-                following, stride = slots.stop, _next_stride(stride, views)
-
-
-def _cache_settled(scope: Scope, segment: SegmentAt | None, path: _Path) -> None:
-    if scope.settled is not None and scope.decisive >= QUORUM:
-        scope.settled.keep(path.recent[: len(path.recent) - len(path.tail)])
-        if segment is not None:
-            scope.settled.segment_hints[segment.timeline] = segment.start
-
-
-def _cached(scope: Scope, epoch: int, slot: int, last: int | None, path: _Path) -> int:
-    """Take cached entries, from ``slot`` up to at most ``last``. Returns the first slot that was not taken."""
-    entries = scope.settled.between(epoch, slot, last) if scope.settled is not None else ()
-    if entries:
-        # The walk that cached them has checked that each of the others continues the previous one.
-        path.take(SlotView(epoch, slot), entries[0], placed=True)
-        path.recent += entries[1:]
-        if path.tail:
-            path.tail += entries[1:]
-    return slot + len(entries)
-
-
-def _bundled(scope: Scope, epoch: int, slot: int, last: int | None, path: _Path) -> Procedure[int]:
-    """Read entries from bundles, from ``slot`` up to at most ``last``. Returns the first slot that was not read."""
-    at_once = _BUNDLES_AT_ONCE
-    while True:
-        first = slot // scope.bundle_slots
-        numbers = [n for n in range(first, first + at_once) if last is None or n * scope.bundle_slots <= last]
-        found = (yield from read_bundles(scope, epoch, numbers)) if numbers else {}
-        for number in numbers:
-            stop = _bundle_end(scope, slot)
-            for entry in found.get(number, ()):
-                if entry.header.slot == slot and (last is None or slot <= last):
-                    path.take(SlotView(epoch, slot), entry, placed=True)
-                    slot += 1
-            if slot < stop:
-                return slot
-        if not numbers:
-            return slot
-        received = len(scope.stores) * sum(len(entry.body) for entries in found.values() for entry in entries)
-        at_once = min(2 * at_once, _BUNDLES_AT_ONCE_MAX) if 2 * received <= _STRIDE_BYTES else _BUNDLES_AT_ONCE
-
-
-def _bundle_end(scope: Scope, slot: int) -> int:
-    return (slot // scope.bundle_slots + 1) * scope.bundle_slots
-
-
-def _take_promised(scope: Scope, span: Span, slots: range, path: _Path) -> Procedure[list[SlotView]]:
-    waiting = list(slots)
-    views: dict[int, SlotView] = {}
-    while waiting:
-        for view in (yield from read_slots(scope, span.epoch, waiting)):
-            views[view.slot] = view
-            if view.entry is None and view.vacant() >= scope.decisive:
-                view.update_from((yield from confirm_vacant(scope, view)))
-        for slot in waiting:
-            view = views[slot]
-            if view.is_unrecoverable(scope):
-                _take_before(slot, slots, views, path)
-                raise _TrimmedError(view.damage)
-            if view.entry is None and view.vacant() >= scope.decisive:
-                _take_before(slot, slots, views, path)
-                raise _TrimmedError(missing=view.key)
-        waiting = [slot for slot in waiting if views[slot].entry is None]
-        if waiting:
-            yield Pause(RETRY_PAUSE_S)
-    for slot in slots:
-        entry = views[slot].entry
-        if entry is not None:
-            path.take(views[slot], entry, placed=True)
-    return list(views.values())
-
-
-def _take_before(slot: int, slots: range, views: Mapping[int, SlotView], path: _Path) -> None:
-    """Take the entries before a missing or damaged slot, up to the first gap."""
-    for each in range(slots.start, slot):
-        entry = views[each].entry
-        if entry is None:
-            return
-        path.take(views[each], entry, placed=True)
-
-
-def _next_stride(stride: int, views: Sequence[SlotView]) -> int:
-    """How many slots to read next, depending on the bytes received from all stores for the last ``stride`` slots."""
-    received = sum(len(view.entry.body) * len(view.copies) for view in views if view.entry is not None)
-    if received > _STRIDE_BYTES:
-        return max(stride // 2, _STRIDE)
-    return min(max(stride * 2, _STRIDE), _STRIDE_MAX) if 2 * received <= _STRIDE_BYTES else stride
-
-
 def _newest_epoch(  # noqa: C901 - a protocol step, easier to verify in one function
-    scope: Scope, head: LogObject, segment: SegmentAt | None, path: _Path, judge: Judge, barrier: Barrier | None
+    scope: Scope, head: LogObject, segment: SegmentAt | None, path: WalkedEntries, judge: Judge, barrier: Barrier | None
 ) -> Procedure[None]:
     """Read the newest epoch slot by slot, until the judge decides that a slot has no entry."""
     epoch = head.header.epoch
     settled = segment.next_slot if segment is not None and segment.next_epoch == epoch else 0
-    slot = _cached(scope, epoch, max(1, settled), None, path)
-    stride = _STRIDE if scope.settled is None else _STRIDE_AFTER_CACHE
+    slot = take_cached(scope, epoch, max(1, settled), None, path)
+    stride = first_stride(scope)
     sealed = 0
     while True:
-        slot = yield from _bundled(scope, epoch, slot, None, path)
-        first, stop = slot, _bundle_end(scope, slot)
+        slot = yield from take_bundled(scope, epoch, slot, None, path)
+        first, stop = slot, bundle_end(scope, slot)
         while slot < stop:
             slots = range(slot, min(slot + stride, stop, sealed + 1 if sealed >= slot else stop))
             views: list[SlotView] = yield from read_slots(scope, epoch, slots)
@@ -411,10 +256,10 @@ def _newest_epoch(  # noqa: C901 - a protocol step, easier to verify in one func
                 if view.may_be_sent_again(scope):
                     return
                 if view.entry is None and view.is_unrecoverable(scope):
-                    raise _TrimmedError(view.damage)
+                    raise TrimmedError(view.damage)
                 if view.entry is None:
                     if view.slot <= settled:
-                        raise _TrimmedError(missing=view.key)
+                        raise TrimmedError(missing=view.key)
                     return
                 path.take(view, view.entry, placed=len(view.copies) >= scope.decisive)
                 slot += 1
@@ -422,13 +267,15 @@ def _newest_epoch(  # noqa: C901 - a protocol step, easier to verify in one func
                     if barrier is not None and slot > sealed:
                         sealed = yield from barrier(scope, epoch, slot)
                     break  # the leader has appended since the read, so the other views are outdated too
-            stride = _next_stride(stride, views)
+            stride = next_stride(stride, views)
         if barrier is not None and slot > sealed and slot - first > _FEW_SLOTS:
             # These slots were full and had no bundle yet: the leader may append faster than this walk reads.
             sealed = yield from barrier(scope, epoch, slot)
 
 
-def _log_state(history: History, head: SlotView, segment: SegmentAt | None, path: _Path, decisive: int) -> LogState:
+def _log_state(
+    history: History, head: SlotView, segment: SegmentAt | None, path: WalkedEntries, decisive: int
+) -> LogState:
     """Build the result.
 
     The span of the newest epoch ends with the last entry before the first one not on two stores.
@@ -457,7 +304,7 @@ def _log_state(history: History, head: SlotView, segment: SegmentAt | None, path
     return LogState(spans, header.timeline, span.end, segment, recent, tail, damaged, membership, earlier, heirs)
 
 
-def _cut(history: History, head: LogObject, segment: SegmentAt | None, path: _Path, hole: str) -> LogState:
+def _cut(history: History, head: LogObject, segment: SegmentAt | None, path: WalkedEntries, hole: str) -> LogState:
     """Build the result for a log that is cut off before a damaged object. ``hole``: the error message for the object.
 
     Raises Damaged if there is nothing before it.

@@ -19,6 +19,7 @@ from threefold.storage.quorum import (
     segments,
     slot_view,
     takeover,
+    walked_entries,
 )
 from threefold.storage.quorum.constants import WINDOW
 from threefold.storage.quorum.requests import FanOut, Pause, Read
@@ -69,11 +70,11 @@ def ends_the_log_at_an_absent_slot() -> Iterator[None]:
             segment = yield from log_walk._newest(scope, spans, start.header.timeline, None, start.header.start)
             if segment is not None and segment.next_epoch > start.header.epoch:
                 raise log_walk.SupersededError
-            path = log_walk._Path()
+            path = walked_entries.WalkedEntries()
             try:
-                yield from log_walk._promised(scope, spans, head, segment, path)
+                yield from walked_entries.take_up_to_head(scope, spans, head, segment, path)
                 yield from log_walk._newest_epoch(scope, start, segment, path, judge, barrier)
-            except log_walk._TrimmedError:
+            except walked_entries.TrimmedError:
                 yield Pause(0.2)
                 continue
             return log_walk._log_state(spans, head, segment, path, scope.decisive)

@@ -1,0 +1,192 @@
+"""Collects the entries of a walk of the log (log_walk.py), from the cache, from bundles and from slots. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+from threefold.kernel.errors import Refused
+from threefold.storage.quorum.bundles import read_bundles
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.history import (
+    History,
+    Span,
+)
+from threefold.storage.quorum.objects import LogObject
+from threefold.storage.quorum.requests import Pause, Procedure
+from threefold.storage.quorum.segments import RETRY_PAUSE_S, SegmentAt
+from threefold.storage.quorum.slot_view import Scope, SlotView, confirm_vacant, read_slots
+
+# The number of slots to read in parallel where entries are known to exist: initially, and at most. It doubles while the
+# entries are small, to save round trips. The maximum limits the connections to a store, `_STRIDE_BYTES` the memory.
+_STRIDE = 32
+_STRIDE_MAX = 128
+_STRIDE_BYTES = 8 * 2**20
+# After cached entries the log usually ends, so the first read there is small.
+_STRIDE_AFTER_CACHE = 2
+# The same for bundles: a quiet database can write hundreds of them in a day.
+_BUNDLES_AT_ONCE = 4
+_BUNDLES_AT_ONCE_MAX = 32
+
+
+class TrimmedError(Exception):
+    """A required slot has no undamaged entry. Usually it was put into a newer segment and trimmed during the walk.
+
+    For the case that there is no newer segment: ``damage`` describes the damaged copies, ``missing`` is the object key
+    of a slot that is absent.
+    """
+
+    def __init__(self, damage: str = "", *, missing: str = "") -> None:
+        super().__init__()
+        self.damage, self.missing = damage, missing
+
+
+@dataclass(slots=True)
+class WalkedEntries:
+    """The entries that the walk has read so far. Each is checked to continue the previous one."""
+
+    recent: list[LogObject] = field(default_factory=list)
+    tail: list[LogObject] = field(default_factory=list)
+    damaged: list[tuple[str, str]] = field(default_factory=list)
+
+    def reached(self) -> tuple[int, int] | None:
+        """The (epoch, slot) of the last entry."""
+        return (self.recent[-1].header.epoch, self.recent[-1].header.slot) if self.recent else None
+
+    def take(self, view: SlotView, entry: LogObject, *, placed: bool) -> None:
+        self.damaged += [(store, view.key) for store in sorted(view.damaged)]
+        before = self.recent[-1] if self.recent else None
+        header = entry.header
+        if before is not None and header.epoch == before.header.epoch:
+            if header.link != before.digest or header.start != before.header.end:
+                raise Refused(
+                    f"slot {header.slot} of epoch {header.epoch} does not continue the previous slot",
+                    hint="the log contradicts itself; leave all three stores unchanged, and report this as a bug",
+                )
+            if header.timeline != before.header.timeline:
+                raise Refused(f"epoch {header.epoch} contains two timelines", hint="report this as a bug")
+        self.recent.append(entry)
+        if self.tail or not placed:
+            self.tail.append(entry)
+
+
+def take_up_to_head(
+    scope: Scope, history: History, head: SlotView, segment: SegmentAt | None, path: WalkedEntries
+) -> Procedure[None]:
+    """Read the slots of finished epochs after the segment, and slot 0 of the newest epoch."""
+    yield from take_finished_epochs(scope, history, segment, path)
+    if head.entry is not None and (head.epoch, 0) >= (segment.position if segment else (0, 0)):
+        path.take(head, head.entry, placed=len(head.copies) >= scope.decisive)
+
+
+def take_finished_epochs(
+    scope: Scope, history: History, segment: SegmentAt | None, path: WalkedEntries
+) -> Procedure[None]:
+    epoch, slot = segment.position if segment else (0, 0)
+    for span in history:
+        if span.epoch < epoch:
+            continue
+        following = take_cached(scope, span.epoch, slot if span.epoch == epoch else 0, span.last_slot, path)
+        if following == 0:
+            yield from _take_required_slots(scope, span, range(1), path)
+            following = 1
+        stride = _STRIDE
+        while following <= span.last_slot:
+            following = yield from take_bundled(scope, span.epoch, following, span.last_slot, path)
+            stop = min(bundle_end(scope, following), span.last_slot + 1)
+            while following < stop:
+                slots = range(following, min(following + stride, stop))
+                views = yield from _take_required_slots(scope, span, slots, path)
+                following, stride = slots.stop, next_stride(stride, views)
+
+
+def cache_settled(scope: Scope, segment: SegmentAt | None, path: WalkedEntries) -> None:
+    if scope.settled is not None and scope.decisive >= QUORUM:
+        scope.settled.keep(path.recent[: len(path.recent) - len(path.tail)])
+        if segment is not None:
+            scope.settled.segment_hints[segment.timeline] = segment.start
+
+
+def take_cached(scope: Scope, epoch: int, slot: int, last: int | None, path: WalkedEntries) -> int:
+    """Take cached entries, from ``slot`` up to at most ``last``. Returns the first slot that was not taken."""
+    entries = scope.settled.between(epoch, slot, last) if scope.settled is not None else ()
+    if entries:
+        # The walk that cached them has checked that each of the others continues the previous one.
+        path.take(SlotView(epoch, slot), entries[0], placed=True)
+        path.recent += entries[1:]
+        if path.tail:
+            path.tail += entries[1:]
+    return slot + len(entries)
+
+
+def take_bundled(scope: Scope, epoch: int, slot: int, last: int | None, path: WalkedEntries) -> Procedure[int]:
+    """Read entries from bundles, from ``slot`` up to at most ``last``. Returns the first slot that was not read."""
+    at_once = _BUNDLES_AT_ONCE
+    while True:
+        first = slot // scope.bundle_slots
+        numbers = [n for n in range(first, first + at_once) if last is None or n * scope.bundle_slots <= last]
+        found = (yield from read_bundles(scope, epoch, numbers)) if numbers else {}
+        for number in numbers:
+            stop = bundle_end(scope, slot)
+            for entry in found.get(number, ()):
+                if entry.header.slot == slot and (last is None or slot <= last):
+                    path.take(SlotView(epoch, slot), entry, placed=True)
+                    slot += 1
+            if slot < stop:
+                return slot
+        if not numbers:
+            return slot
+        received = len(scope.stores) * sum(len(entry.body) for entries in found.values() for entry in entries)
+        at_once = min(2 * at_once, _BUNDLES_AT_ONCE_MAX) if 2 * received <= _STRIDE_BYTES else _BUNDLES_AT_ONCE
+
+
+def bundle_end(scope: Scope, slot: int) -> int:
+    return (slot // scope.bundle_slots + 1) * scope.bundle_slots
+
+
+def _take_required_slots(scope: Scope, span: Span, slots: range, path: WalkedEntries) -> Procedure[list[SlotView]]:
+    waiting = list(slots)
+    views: dict[int, SlotView] = {}
+    while waiting:
+        for view in (yield from read_slots(scope, span.epoch, waiting)):
+            views[view.slot] = view
+            if view.entry is None and view.vacant() >= scope.decisive:
+                view.update_from((yield from confirm_vacant(scope, view)))
+        for slot in waiting:
+            view = views[slot]
+            if view.is_unrecoverable(scope):
+                _take_before(slot, slots, views, path)
+                raise TrimmedError(view.damage)
+            if view.entry is None and view.vacant() >= scope.decisive:
+                _take_before(slot, slots, views, path)
+                raise TrimmedError(missing=view.key)
+        waiting = [slot for slot in waiting if views[slot].entry is None]
+        if waiting:
+            yield Pause(RETRY_PAUSE_S)
+    for slot in slots:
+        entry = views[slot].entry
+        if entry is not None:
+            path.take(views[slot], entry, placed=True)
+    return list(views.values())
+
+
+def _take_before(slot: int, slots: range, views: Mapping[int, SlotView], path: WalkedEntries) -> None:
+    """Take the entries before a missing or damaged slot, up to the first gap."""
+    for each in range(slots.start, slot):
+        entry = views[each].entry
+        if entry is None:
+            return
+        path.take(views[each], entry, placed=True)
+
+
+def first_stride(scope: Scope) -> int:
+    """Return how many slots of the newest epoch to read in parallel at first."""
+    return _STRIDE if scope.settled is None else _STRIDE_AFTER_CACHE
+
+
+def next_stride(stride: int, views: Sequence[SlotView]) -> int:
+    """How many slots to read next, depending on the bytes received from all stores for the last ``stride`` slots."""
+    received = sum(len(view.entry.body) * len(view.copies) for view in views if view.entry is not None)
+    if received > _STRIDE_BYTES:
+        return max(stride // 2, _STRIDE)
+    return min(max(stride * 2, _STRIDE), _STRIDE_MAX) if 2 * received <= _STRIDE_BYTES else stride
