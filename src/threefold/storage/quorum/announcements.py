@@ -38,10 +38,10 @@ _GRACE_FOUR_STORES_S: Final = 1.0
 
 
 def newest_announcement(stores: Iterable[str], keyring: Keyring) -> Procedure[Membership]:
-    """The newest membership that any of these stores announces; FOUNDED if none does. Retries until two stores answer.
+    """Return the newest membership that any of these stores announces, or `INITIAL_MEMBERSHIP` if none does.
 
-    Of four stores, two can be the leaving and the joining one, which may lack the announcement. So with four stores,
-    the grace period for the other answers is longer.
+    The procedure retries until two stores answer. Of four stores, two can be the leaving and the joining one, which may
+    lack the announcement. So with four stores, the grace period for the other answers is longer.
 
     Raises BadInput if two stores have an announcement encrypted with a master key that is not in the keyring.
     """
@@ -49,6 +49,7 @@ def newest_announcement(stores: Iterable[str], keyring: Keyring) -> Procedure[Me
     grace = GRACE_S if len(names) <= STORES else _GRACE_FOUR_STORES_S
 
     def decided(answers: Answers) -> bool:
+        """Decide whether two stores have either returned the next announcement intact or reported it absent."""
         absent = sum(answer is ABSENT for answer in answers.values())
         readable = sum(find_announcement([answer], key, keyring) is not None for answer in answers.values())
         return absent + readable >= QUORUM
@@ -66,10 +67,10 @@ def newest_announcement(stores: Iterable[str], keyring: Keyring) -> Procedure[Me
 
 
 def find_announcement(answers: Iterable[Answer], key: str, keyring: Keyring) -> Membership | None:
-    """The announcement with this key, from the first answer that is undamaged; None if there is none.
+    """Return the membership in the first undamaged answer to a read of the announcement ``key``, or None.
 
-    Raises BadInput if two stores have one that is encrypted with a master key that is not in the keyring: the key file
-    is then out of date. A single such answer counts as damaged.
+    Raises BadInput if two stores have an announcement that is encrypted with a master key that is not in the keyring:
+    the key file is then out of date. A single such answer counts as damaged.
     """
     others: list[str] = []
     for answer in answers:
@@ -86,12 +87,13 @@ def find_announcement(answers: Iterable[Answer], key: str, keyring: Keyring) -> 
 
 
 def put_announcement(membership: Membership, keyring: Keyring, *, on: Sequence[str] = ()) -> Procedure[None]:
-    """Write the announcement to both remaining stores, and retry until both return it. Filling copies it to the third.
+    """Write the announcement of ``membership`` to both remaining stores, and retry until both return it.
 
-    ``on``: write to these stores instead, if a further change with other remaining stores has started.
+    The third store gets its copy when it is filled. ``on`` names the stores to write to instead, for the case that a
+    further change with other remaining stores has started.
 
-    Raises Unavailable if a store has a damaged object in its place. It is not deleted and written again, because a
-    delayed delete could remove the new object.
+    Raises Unavailable if a store has a damaged object in the announcement's place. That object is not deleted and
+    written again, because a delayed delete could remove the new object.
     """
     body, key = encode_announcement(membership, keyring), announcement_key(membership.generation)
     lacking = list(on) or [store for store in membership.stores if store != membership.joining]
@@ -113,9 +115,10 @@ def put_announcement(membership: Membership, keyring: Keyring, *, on: Sequence[s
 
 
 def encode_announcement(membership: Membership, keyring: Keyring) -> bytes:
-    """The encrypted announcement. Without encryption, one faulty store could stop all processes with a false one.
+    """Return the encrypted object that announces ``membership``.
 
-    The nonce is derived from the plaintext, as in SIV, so that every process creates the same bytes.
+    Without encryption, one faulty store could stop all processes with a false announcement. The nonce is derived from
+    the plaintext, as in SIV, so that every process creates the same bytes.
     """
     plain = json.dumps(encode_membership(membership), sort_keys=True).encode()
     nonce = digest(keyring.subkey("notice nonce") + plain)[:NONCE_BYTES]

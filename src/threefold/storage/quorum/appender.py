@@ -48,7 +48,7 @@ from threefold.storage.stores.store import ABSENT, CreateResult, Unknown
 
 @dataclass(frozen=True, slots=True)
 class AppenderLimits:
-    """Sizes in bytes, pauses in seconds."""
+    """The limits on an appender's memory, requests and retries. Sizes are in bytes, and pauses in seconds."""
 
     entry_bytes: int = 1024 * 1024  # maximum WAL in one entry; a larger one would delay the small commits behind it
     lag_bytes: int = 32 * 1024 * 1024  # maximum size of the queue for a store that lags
@@ -70,7 +70,7 @@ LIMITS = AppenderLimits()
 
 @dataclass(frozen=True, slots=True)
 class Encode:
-    """Request to encode a segment or a bundle with `Codec.encode_parts`, in a thread because it takes long."""
+    """A request to encode a segment or a bundle with `Codec.encode_parts`, in a thread because it takes long."""
 
     header: Header
     parts: tuple[bytes | Frame, ...]
@@ -85,7 +85,7 @@ class Encoded:
 
 @dataclass(slots=True)
 class Send:
-    """A request to perform. Pass its result to `Appender.answer`, with ``token``."""
+    """A request that the appender's caller has to perform. The result goes to `Appender.answer`, with ``token``."""
 
     token: int
     request: Create | Read | Encode
@@ -93,14 +93,19 @@ class Send:
 
 
 class Appender:
-    """Writes the entries of one epoch, from slot 1 on."""
+    """Writes the entries of one epoch, from slot 1 on.
+
+    The caller passes WAL to `offer`, performs the requests that `poll` returns, and passes each result to `answer`. It
+    may confirm the WAL up to `settled` to PostgreSQL. To *cut* an entry is to take offered WAL and give it the next
+    slot. For example, if slots 5 and 7 are on two stores and slot 6 is on one, `settled` is the end of slot 5.
+    """
 
     def __init__(
         self, scope: Scope, first: LogObject, recent: Sequence[SettledWal], begin: Lsn, limits: AppenderLimits = LIMITS
     ) -> None:
-        """Start after slot 0 (``first``), which must be settled.
+        """Prepare to append after ``first``, the epoch's slot 0, which must be settled.
 
-        ``recent``: the settled WAL from ``begin`` on that is in no segment yet.
+        ``recent`` is the settled WAL from the LSN ``begin`` on that is in no segment yet.
         """
         self._scope = scope
         self._epoch = first.header.epoch
@@ -108,13 +113,13 @@ class Appender:
         self._declared_window = window_of(first)
         self.window = WINDOW  # the part of the declared window that is in use
         self._slot = 1
-        self._link = first.digest
-        self._cut = first.header.end
+        self._link = first.digest  # of the previous entry, to which the next one links
+        self._cut = first.header.end  # the end of the WAL that has a slot
         self._buffer: deque[bytes | memoryview] = deque()  # offered, and in no slot yet
-        self.buffered = 0  # the number of these bytes
+        self.buffered = 0  # the number of bytes in the buffer
         self._unsettled: deque[QueuedObject] = deque()
         self._token = self._order = 0
-        self._flying: dict[int, tuple[str, QueuedObject, bool]] = {}
+        self._flying: dict[int, tuple[str, QueuedObject, bool]] = {}  # by token: store, object, whether it is a read
         self.queues = {store: SendQueue() for store in scope.stores}
         self._limits = limits
         self.third = ThirdCopy(limits.batches)
@@ -126,7 +131,7 @@ class Appender:
         self._segment: tuple[QueuedObject, WholeSegment] | None = (
             None  # the segment that is being written to two stores
         )
-        self.settled = first.header.end
+        self.settled = first.header.end  # the WAL up to this LSN is on two stores, and may be confirmed
         self.fenced = ""  # the reason, once another writer has ended this epoch
         self.blocked = ""  # the reason, once an entry can never settle in this epoch
         # Every slot below this (epoch, slot) is in segments on two stores, and may be trimmed.
@@ -135,52 +140,55 @@ class Appender:
             self._builder.feed(part)
 
     def set_window(self, *, wide: bool) -> None:
-        """Use the whole declared window, or only WINDOW slots, which the take-over of every version accepts."""
+        """Choose how many slots may be unsettled at once: all that slot 0 declares (``wide``), or only `WINDOW`.
+
+        The take-over of every version of Threefold accepts `WINDOW` slots.
+        """
         self.window = self._declared_window if wide else WINDOW
 
     def offer_bundle(self, bundle: bundles.Bundle | None) -> None:
-        """Also write this bundle of an earlier epoch."""
+        """Queue the last bundle of an earlier epoch, which that epoch's leader could not write. Ignore None."""
         self._bundles += [bundle] if bundle else []
 
     @property
     def received(self) -> Lsn:
-        """The end of all bytes offered."""
+        """Return the LSN at the end of all WAL that was offered to the appender, whether it is settled or not."""
         return Lsn(self._cut + self.buffered)
 
     @property
     def settled_slot(self) -> int:
-        """The last slot of the settled prefix."""
+        """Return the number of the last slot that is on two stores, together with all slots before it."""
         return self._slot - 1 - len(self._unsettled)
 
     @property
     def end(self) -> tuple[int, int]:
-        """Epoch and last settled slot: final once the epoch is fenced or blocked."""
+        """Return the epoch and its last settled slot. Both are final once the appender is fenced or blocked."""
         return self._epoch, self.settled_slot
 
     @property
     def unsettled(self) -> int:
-        """The number of slots that are cut and not settled."""
+        """Return the number of entries that have a slot and are not settled yet."""
         return len(self._unsettled)
 
     def unsettled_wal(self) -> bytes:
-        """The WAL from `settled` to `received`."""
+        """Return the WAL that was offered and is not settled yet: the bytes from `settled` to `received`."""
         cut = (item.part.data for item in self._unsettled if item.part is not None)
         return b"".join((*cut, *self._buffer))
 
     @property
     def idle(self) -> bool:
-        """Whether all queues are empty and no request is in flight."""
+        """Return whether all offered WAL is settled, all queues are empty, and no request is in flight."""
         queues = self.queues.values()
         return not (self._buffer or self._unsettled or self._flying or any(queue.waiting for queue in queues))
 
     def offer(self, data: bytes | memoryview) -> None:
-        """The next bytes of the log, from `received` on. They are not copied, and must not change."""
+        """Accept the next bytes of WAL, which begin at `received`. They are not copied, and must not change."""
         if data:
             self._buffer.append(data)
             self.buffered += len(data)
 
     def drop(self, store: str) -> None:
-        """Stop counting a member that has lost its data. It stays excluded for the rest of this epoch."""
+        """Stop writing to a store that has lost its data, and stop counting its copies, for the rest of this epoch."""
         self.queues.pop(store, None)
         self.third.end()
         for item in (*self._unsettled, *([self._segment[0]] if self._segment is not None else [])):
@@ -189,7 +197,10 @@ class Appender:
             self._check_blocked(item)
 
     def poll(self, now: float) -> list[Send]:
-        """The requests to send now; ``now`` in monotonic seconds."""
+        """Cut the offered WAL into entries, and return the requests that the caller has to perform now.
+
+        ``now`` is in monotonic seconds. A fenced or blocked appender returns no requests.
+        """
         if self.fenced or self.blocked:
             return []
         if self._unfiled:
@@ -208,7 +219,10 @@ class Appender:
         return sends
 
     def next_retry(self) -> float | None:
-        """When to call `poll` again if no answer arrives before (monotonic seconds)."""
+        """Return when the caller has to call `poll` again if no answer arrives before, in monotonic seconds.
+
+        Returns None if no request is waiting for a pause to end or for its batch to be due.
+        """
         if self.fenced or self.blocked:
             return None
         first = None
@@ -220,24 +234,28 @@ class Appender:
         return first
 
     def _is_needed(self, queue: SendQueue) -> bool:
+        """Decide whether commits depend on this queue's store, because fewer than two other stores work."""
         return sum(other is not queue and not other.failures for other in self.queues.values()) < QUORUM
 
     def _batch_at(self, queue: SendQueue) -> float:
-        """When the third store gets what waits for it."""
+        """Return when the third store's batch has to be sent: when it is due, or as soon as an entry settles late."""
         at = self.third.due_at(len(queue.waiting), queue.waiting_bytes, queue.waiting[0][0].cut_at)
         return min(at, self.third.late_at(self._unsettled[0].cut_at)) if self._unsettled else at
 
     def _send_batch(self, store: str, queue: SendQueue, now: float, sends: list[Send]) -> None:
+        """Add the third store's waiting objects to ``sends`` as one batch. End the batching if an entry is late."""
         if self._unsettled and now >= self.third.late_at(self._unsettled[0].cut_at):
             self.third.end()
         self._send_waiting(store, queue, self.window + self._limits.batches.entries, sends)
 
     def _send_waiting(self, store: str, queue: SendQueue, flying: int, sends: list[Send]) -> None:
+        """Move a store's waiting objects to ``sends``, up to ``flying`` requests in flight and the limit on bytes."""
         while queue.waiting and queue.may_send(self._limits.flying_bytes, flying):
             item, read = queue.waiting.popleft()
             sends.append(self._send(store, queue, item, read))
 
     def _send(self, store: str, queue: SendQueue, item: QueuedObject, read: bool) -> Send:
+        """Record an object as in flight to a store, and return its request: a create, or with ``read`` a read-back."""
         queue.waiting_bytes -= len(item.body)
         queue.count(item, 1)
         self._token = token = self._token + 1
@@ -247,12 +265,16 @@ class Appender:
         return Send(token, Create(store, item.key, item.body), item.digest)
 
     def create_of(self, token: int) -> Send:
-        """The unanswered create with this token."""
+        """Return the unanswered create with this token again, so that the caller can send it in another way."""
         store, item, _ = self._flying[token]
         return Send(token, Create(store, item.key, item.body), item.digest)
 
     def answer(self, token: int, answer: Answer | Encoded, now: float) -> None:
-        """Process the answer to the request with this token."""
+        """Process the result of the request with this token, which may advance `settled` or fence the appender.
+
+        A created object counts as a copy, an existing one is read back and compared, and a failed request is repeated
+        after a pause. An encoded segment or bundle is queued for all stores.
+        """
         store, item, was_read = self._flying.pop(token)
         if isinstance(answer, Encoded):
             item.body = answer.body
@@ -285,9 +307,11 @@ class Appender:
             queue.put_back(item, read=was_read and answer is not ABSENT)
 
     def _compare(self, store: str, queue: SendQueue, item: QueuedObject, found: bytes) -> None:
-        """Compare an existing object with the one that we tried to create.
+        """Count the object ``found`` on a store as a copy of ``item`` if it is ours, and fence the appender if not.
 
-        It counts as ours if the bytes are equal, or if it is a segment of another leader with the same WAL.
+        The object is ours if the bytes are equal, or if it is a segment of another leader with the same WAL that refers
+        to no later epoch. A damaged object neither counts nor fences, and one with an unknown master key fences only
+        when two stores have it.
         """
         ours = found == item.body
         if not ours:
@@ -327,6 +351,7 @@ class Appender:
             self.blocked = f"{item.key} cannot be read back from {' and '.join(unusable)}"
 
     def _stored(self, store: str, queue: SendQueue, item: QueuedObject) -> None:
+        """Record that a store has ``item``, and advance `settled` and `covered` as far as the copies allow."""
         queue.failures = queue.pauses = 0
         queue.retry_at, queue.reason = 0.0, ""
         item.on.add(store)
@@ -340,7 +365,10 @@ class Appender:
             self._segment = None
 
     def _file_settled(self) -> None:
-        """Pass settled entries on to the bundle and the segment. `poll` does this, after they were acknowledged."""
+        """Pass the newly settled entries on to the segment builder and the bundler.
+
+        `poll` calls this, so that the work is done only after the entries were acknowledged.
+        """
         for entry in self._unfiled:
             part, entry.part = entry.part, None
             if part is not None:
@@ -351,6 +379,7 @@ class Appender:
         self._unfiled.clear()
 
     def _cut_entries(self, now: float) -> None:
+        """Turn buffered WAL into entries and queue them, as far as the window and the limits on memory allow."""
         limits = self._limits
         while (
             self._buffer
@@ -365,6 +394,7 @@ class Appender:
             self._spread(item)
 
     def _next_payload(self) -> bytes:
+        """Take the WAL for the next entry out of the buffer: at most `AppenderLimits.entry_bytes`."""
         # An entry never crosses a segment boundary, so that a segment covers whole slots.
         room = min(self._scope.segment_bytes - self._cut % self._scope.segment_bytes, self._limits.entry_bytes)
         if self.buffered <= room:
@@ -382,6 +412,7 @@ class Appender:
         return payload
 
     def _entry(self, payload: bytes, now: float) -> QueuedObject:
+        """Encode ``payload`` as the entry for the next slot, linked to the previous entry."""
         codec, slot, start = self._scope.codec, self._slot, self._cut
         end = Lsn(start + len(payload))
         frame = raw_frame(payload) if len(payload) < self._limits.compress_bytes else codec.compress(payload)
@@ -390,12 +421,13 @@ class Appender:
         return QueuedObject(object_keys.slot_key(self._epoch, slot), body, end, part, sha256(body).digest(), now)
 
     def _spread(self, item: QueuedObject) -> None:
+        """Add an object to the queue of every store, and drop the oldest settled objects from an overfull queue."""
         self._order += 1
         item.order = self._order
         for queue in self.queues.values():
             queue.waiting.append((item, False))
             queue.waiting_bytes += len(item.body)
-            # Only settled objects may be dropped: the store's copy may be needed to settle the others.
+            # Only settled objects may be dropped: an unsettled one may need this store's copy to settle.
             while queue.waiting_bytes > self._limits.lag_bytes and queue.waiting[0][0].is_settled:
                 dropped = queue.waiting.popleft()[0]
                 queue.waiting_bytes -= len(dropped.body)
@@ -403,6 +435,7 @@ class Appender:
                 queue.dropped_bytes += 0 if dropped.optional else len(dropped.body)
 
     def _next_segment(self) -> list[Send]:
+        """Return the request to encode the next complete segment, once the previous segment is on two stores."""
         if self._segment is not None or not self._builder.whole:
             return []
         whole = self._builder.whole.popleft()
@@ -418,6 +451,7 @@ class Appender:
         return [Send(self._token, Encode(header, whole.parts))]
 
     def _next_bundles(self) -> list[Send]:
+        """Return a request to encode each bundle that is waiting to be written."""
         sends = []
         for epoch, number, payload in self._bundles:
             item = QueuedObject(object_keys.bundle_key(epoch, number), b"", self.settled, None, optional=True)

@@ -23,9 +23,9 @@ LARGE_BYTES: Final = 64 * 1024
 
 @dataclass(slots=True)
 class SettledWal:
-    """Settled WAL from ``start`` on, and the slot that holds it.
+    """A piece of settled WAL that begins at ``start``, and the slot that holds it.
 
-    ``compressed``: all of ``data``, compressed by `Codec.compress`; None if not available.
+    ``compressed`` is all of ``data`` as one zstd frame, or None if no such frame is at hand.
     """
 
     timeline: int
@@ -49,10 +49,13 @@ class WholeSegment:
 
 
 class SegmentBuilder:
-    """Takes settled WAL in order; appends complete segments to `whole`, in order."""
+    """Joins settled WAL, which it takes in order, into segments, and appends each complete segment to `whole`."""
 
     def __init__(self, start: Lsn, segment_bytes: int, large_bytes: int = LARGE_BYTES) -> None:
-        """``start``: the first byte that is in no segment yet: the first byte of the log, or a segment boundary."""
+        """Begin the first segment at ``start``, the first byte that is in no segment yet.
+
+        That is the first byte of the log, or a segment boundary.
+        """
         self._segment_bytes = segment_bytes
         self._large_bytes = large_bytes
         self._start = start
@@ -64,10 +67,14 @@ class SegmentBuilder:
 
     @property
     def end(self) -> Lsn:
+        """Return the LSN at the end of the WAL that the builder has taken so far."""
         return Lsn(self._start + self._size)
 
     def feed(self, settled: SettledWal) -> None:
-        """Add the next settled WAL; bytes that were already added are skipped."""
+        """Add the next settled WAL to the current segment, and skip bytes that were already added.
+
+        Raises ValueError if the WAL would leave a gap.
+        """
         self._timeline, data = settled.timeline, settled.data
         skip = self._start + self._size - settled.start
         room = self._segment_bytes - self._start % self._segment_bytes - self._size
@@ -95,11 +102,13 @@ class SegmentBuilder:
                 self._parts.append(part if compressed is None else Frame(bytes(memoryview(compressed))))
 
     def _gather_small(self) -> None:
+        """Join the small pieces of WAL that were collected last into one part of the current segment."""
         if self._small:
             self._parts.append(bytes(self._small))
             self._small.clear()
 
     def _close(self, epoch: int, slot: int) -> None:
+        """Append the full segment to `whole`, and begin the next one. ``epoch`` and ``slot`` hold the next byte."""
         # The pieces are compressed and joined later, in a thread, so that commits do not wait for it.
         self._gather_small()
         self.whole.append(WholeSegment(self._timeline, self._start, self.end, tuple(self._parts), epoch, slot))
@@ -108,7 +117,11 @@ class SegmentBuilder:
 
 
 def effective_wal(recent: Sequence[LogObject]) -> list[SettledWal]:
-    """The WAL of these entries that is part of the final history: bytes after a later fork are cut off."""
+    """Return the WAL of these entries that is part of the final history, without the bytes after a later fork.
+
+    For example, if an entry of timeline 1 holds [100, 200) and the next entry begins timeline 2 at 180, only [100, 180)
+    of the first entry is returned.
+    """
     line: list[SettledWal] = []
     for entry in recent:
         header = entry.header

@@ -37,7 +37,11 @@ Bundle = tuple[int, int, bytes]  # epoch, number and payload
 
 
 def slots_of(number: int, bundle_slots: int) -> range:
-    """The slots of a bundle. Slot 0 is in no bundle, because every reader starts with it."""
+    """Return the slots that the bundle with this number holds.
+
+    With 256 slots to a bundle, bundle 0 holds slots 1 to 255, and bundle 1 holds 256 to 511. Slot 0 is in no bundle,
+    because every reader starts with it.
+    """
     return range(max(number * bundle_slots, 1), (number + 1) * bundle_slots)
 
 
@@ -50,7 +54,7 @@ class Bundler:
         self._bytes = 0
 
     def feed(self, slot: int, body: bytes) -> tuple[int, bytes] | None:
-        """Add the next settled slot. Returns (number, payload) if it completes a bundle that is small enough."""
+        """Add the next settled entry. Return a bundle's number and payload if it is complete now and small enough."""
         self._bytes += len(body) + _LENGTH.size
         if self._bytes <= BUNDLE_BYTES:
             self._bodies.append(body)
@@ -64,7 +68,12 @@ class Bundler:
 
 
 def last_bundle(settled: Sequence[LogObject], bundle_slots: int) -> Bundle | None:
-    """The short bundle of the last epoch that has entries in ``settled``. A settled slot 0 must have ended it."""
+    """Return the incomplete last bundle of a finished epoch, which the next leader writes.
+
+    The epoch is the last one that has entries in ``settled``, and a settled slot 0 of a later epoch must have ended it.
+    Returns None if the epoch ended with a full bundle, if ``settled`` lacks the bundle's first entries, or if the
+    bundle would be too large.
+    """
     entries = [each for each in settled if each.header.slot]
     if not entries:
         return None
@@ -79,17 +88,19 @@ def last_bundle(settled: Sequence[LogObject], bundle_slots: int) -> Bundle | Non
 
 
 def _joined(bodies: Sequence[bytes]) -> bytes:
+    """Return the payload of a bundle: the stored bytes of each entry, after their length."""
     return b"".join(_LENGTH.pack(len(each)) + each for each in bodies)
 
 
 def header(scope: Scope, epoch: int, number: int) -> Header:
+    """Return the header for a bundle of ``epoch``. Its slot field holds the bundle's number."""
     return Header(ObjectKind.BUNDLE, epoch, number, scope.writer)
 
 
 def read_bundles(scope: Scope, epoch: int, numbers: Sequence[int]) -> Procedure[dict[int, list[LogObject]]]:
-    """Read bundles of an epoch from all stores: the entries of each bundle that at least one store has undamaged.
+    """Read bundles of an epoch from all stores, and return the entries of each bundle by its number.
 
-    After a damaged copy, the other stores' answers are awaited.
+    A bundle that no store has undamaged is left out. After a damaged copy, the other stores' answers are awaited.
     """
     requests = tuple(Read(store, object_keys.bundle_key(epoch, number)) for number in numbers for store in scope.stores)
     width = len(scope.stores)
@@ -98,6 +109,7 @@ def read_bundles(scope: Scope, epoch: int, numbers: Sequence[int]) -> Procedure[
     judged: set[int] = set()
 
     def decided(answers: Answers) -> bool:
+        """Decode the new answers, and decide whether each bundle was found or is absent on enough stores."""
         for place in answers.keys() - judged:  # called after each answer: decode each bundle only once
             judged.add(place)
             number = numbers[place // width]
@@ -111,7 +123,7 @@ def read_bundles(scope: Scope, epoch: int, numbers: Sequence[int]) -> Procedure[
 
 
 def _entries(scope: Scope, epoch: int, number: int, answer: Answer) -> list[LogObject]:
-    """The entries of one copy of a bundle; empty if the copy is damaged or another object."""
+    """Return the verified entries in one store's copy of a bundle; none if the copy is damaged or another object."""
     bundle = decode_answer(scope.codec, answer)
     if bundle is None or bundle.header.kind is not ObjectKind.BUNDLE or bundle.position != (epoch, number):
         return []
@@ -127,7 +139,7 @@ def _entries(scope: Scope, epoch: int, number: int, answer: Answer) -> list[LogO
 
 
 def _split(payload: bytes) -> list[bytes]:
-    """The stored bytes of each entry in the payload of a bundle. Raises Damaged."""
+    """Split the payload of a bundle into the stored bytes of its entries. Raises Damaged."""
     bodies, place = [], 0
     while place < len(payload):
         if len(payload) - place < _LENGTH.size:

@@ -27,7 +27,8 @@ _NEWEST_CLAIMS: Final = 8
 def claim(scope: Scope, purpose: str = "") -> Procedure[int]:
     """Claim the next epoch and return its number. Retries while fewer than two stores answer.
 
-    ``purpose``: `CATCH_UP` tells the leader that it is not being replaced. Safety does not depend on it.
+    ``purpose`` is stored in the claim: `CATCH_UP` tells the leader that it is not being replaced. Safety does not
+    depend on the purpose.
     """
     body = json.dumps({"writer": scope.writer} | ({"purpose": purpose} if purpose else {})).encode()
     beaten: set[int] = set()  # numbers to give up: another writer's claim is on a store
@@ -52,13 +53,14 @@ def claim(scope: Scope, purpose: str = "") -> Procedure[int]:
 
 
 def highest_claim(scope: Scope, *, decisive: int) -> Procedure[int]:
-    """The highest epoch with a claim on at least ``decisive`` stores; 0 if there is none.
+    """Return the highest epoch with a claim on at least ``decisive`` stores, or 0 if there is none.
 
-    A listing gives the number to start from. From there, reads by key find the highest one.
+    A listing only gives the number to start from. From there, reads by key find the highest claim.
     """
     highest = yield from _listed(scope, decisive)
 
     def definite(answers: Answers) -> bool:
+        """Decide whether enough stores have either returned the claim or reported it absent."""
         return sum(answer is ABSENT or isinstance(answer, bytes) for answer in answers.values()) >= scope.decisive
 
     while True:
@@ -75,7 +77,11 @@ def highest_claim(scope: Scope, *, decisive: int) -> Procedure[int]:
 
 
 def claims_of_catch_ups(scope: Scope, after: int) -> Procedure[tuple[int, set[int]]]:
-    """The highest claimed epoch, and which of the newest ones above ``after`` a catch-up has claimed."""
+    """Return the highest claimed epoch, and the epochs above ``after`` that a catch-up has claimed.
+
+    A fenced leader learns from this whether a catch-up has ended its epoch. Only the newest `_NEWEST_CLAIMS` claims are
+    read.
+    """
     highest = yield from highest_claim(scope, decisive=1)
     found = set()
     for number in range(max(after, highest - _NEWEST_CLAIMS) + 1, highest + 1):
@@ -87,13 +93,16 @@ def claims_of_catch_ups(scope: Scope, after: int) -> Procedure[tuple[int, set[in
 
 
 def _read_on_quorum(answers: Answers) -> bool:
+    """Decide whether two stores have answered a read definitely: with the object, or with "absent"."""
     return sum(answer is ABSENT or isinstance(answer, bytes) for answer in answers.values()) >= QUORUM
 
 
 def _listed(scope: Scope, decisive: int) -> Procedure[int]:
+    """Return the highest epoch whose claim ``decisive`` stores list, or 0. A listing is only a hint."""
     seen: dict[int, set[str]] = {}
 
     def receive(store: str, page: Sequence[ListedObject]) -> None:
+        """Record which epochs' claims a store lists on this page."""
         for claimed in page:
             number = object_keys.last_number(claimed.key)
             if number is not None:
@@ -104,4 +113,5 @@ def _listed(scope: Scope, decisive: int) -> Procedure[int]:
 
 
 def _created_on_quorum(answers: Answers) -> bool:
+    """Decide whether the claim was created on two stores, so that the third answer is not needed."""
     return sum(answer is CreateResult.CREATED for answer in answers.values()) >= QUORUM

@@ -22,7 +22,10 @@ _PATIENT_S: Final = 15.0
 
 @dataclass(frozen=True, slots=True)
 class Declared:
-    """The declarations that the stores have listed. ``holders``: by key. ``complete``: a quorum has answered."""
+    """The declarations of reduced durability that the stores have listed.
+
+    ``holders`` names, for each object key, the stores that list it. ``complete`` says whether a quorum has answered.
+    """
 
     stores: Mapping[str, ObjectStore]
     keyring: Keyring
@@ -30,25 +33,28 @@ class Declared:
     complete: bool
 
     def active(self, prefix: str = "") -> list[str]:
-        """The keys of those that are in force."""
+        """Return the keys that begin with ``prefix`` of the declarations that are in force: whose end is not listed."""
         return [key for key in degraded.active_declarations(self.holders) if key.startswith(prefix)]
 
     @property
     def limited(self) -> bool:
-        """Whether a guard may let commits return that the stores do not have."""
+        """Return whether the wait of commits has a limit, so that a guard may confirm commits that the stores lack."""
         return bool(self.active(degraded.LIMITS))
 
     @property
     def had_guard(self) -> bool:
-        """Whether the wait has ever had a limit, or a guard has ever stood in."""
+        """Return whether the wait of commits has ever had a limit, or a guard has ever stood in."""
         return any(key.startswith((degraded.LIMITS, PERIODS)) for key in self.holders)
 
     async def completed(self) -> Declared:
-        """List again, with more time, if too few stores have answered. The result may still be incomplete."""
+        """Return this listing if a quorum has answered, and otherwise list the declarations again with more time.
+
+        The result may still be incomplete.
+        """
         return self if self.complete else await list_declarations(self.stores, self.keyring, timeout_s=_PATIENT_S)
 
     async def read(self, key: str) -> Declaration:
-        """Read the first intact copy. Raises Unavailable, Damaged."""
+        """Return the declaration with this key, from the first intact copy. Raises Unavailable or Damaged."""
         failure: Exception = Unavailable("no store has returned it")
         for name in self.holders.get(key, ()):
             body = await self.stores[name].read(key)
@@ -61,7 +67,11 @@ class Declared:
         raise failure
 
     async def sentences(self, system: int, timeline: int) -> dict[str, str]:
-        """Say, by key, what a log that ends on this timeline may lack."""
+        """Return a warning for each declaration in force that may mean missing changes, by the declaration's key.
+
+        ``system`` and ``timeline`` are the system identifier and the timeline at the end of the log. A declaration that
+        cannot be read gets a warning, too.
+        """
         found = {}
         for key in (each for each in self.active() if degraded.concerns(each, system, timeline)):
             try:
@@ -97,7 +107,7 @@ async def declare(
     clock: Clock,
     within: float = TIMEOUT_S,
 ) -> set[str]:
-    """Create the declaration on these stores. Returns those that have it now."""
+    """Create the declaration on these stores, and return the names of the stores that have it afterwards."""
     body = degraded.encode(declaration, keyring, nonce_from(clock.new_id()))
     answers = await answers_before_deadline(
         stores, lambda store: store.create(declaration.key, body), within, wait_for_all=True

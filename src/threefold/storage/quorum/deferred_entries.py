@@ -17,9 +17,10 @@ from threefold.storage.quorum.objects import SEAL_BYTES, Header
 
 
 def first_deferred_key(start: Header, recent: Sequence[SettledWal], segment_bytes: int) -> str:
-    """The first slot that no leader before this epoch can trim.
+    """Return the key of the first slot whose entry a joining store may receive after it has begun to vote.
 
-    ``start``: the epoch's slot 0. ``recent``: the settled WAL that was in no segment when the epoch began.
+    That is the first slot that no leader before this epoch can trim. ``start`` is the header of the epoch's slot 0, and
+    ``recent`` is the settled WAL that was in no segment when the epoch began.
     """
     boundary = start.end - start.end % segment_bytes
     for wal in recent:
@@ -29,6 +30,10 @@ def first_deferred_key(start: Header, recent: Sequence[SettledWal], segment_byte
 
 
 def is_deferred(key: str, sizes: Iterable[int], first_key: str) -> bool:
-    """``sizes``: of the object on each source. A seal in the entry's slot is no copy of the entry."""
+    """Decide whether a joining store may begin to vote before it has a copy of the object ``key``.
+
+    That holds for an entry from ``first_key`` on that two source stores have. ``sizes`` has the size of the object on
+    each source. The size tells an entry from a seal in the same slot, which is no copy of the entry.
+    """
     in_range = key.startswith(f"{object_keys.LOG}/") and key >= first_key
     return in_range and sum(size > SEAL_BYTES for size in sizes) >= QUORUM

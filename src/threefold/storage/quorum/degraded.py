@@ -31,7 +31,11 @@ _FORMAT: Final = DocumentFormat(DEGRADED)
 
 @dataclass(frozen=True, slots=True)
 class Declaration:
-    """``end``: None until all WAL is in the log again. The record of the guard's end has the time of that end."""
+    """A record that changes confirmed from the LSN ``start`` on may be missing from the log, or of the end of that.
+
+    ``end`` is None until all WAL is in the log again. In the record that ends a guard's period, ``at`` is the time of
+    that end.
+    """
 
     epoch: int
     timeline: int
@@ -40,15 +44,17 @@ class Declaration:
     host: str
     switch: int  # the number of the newest switch when the DRaaS server became the leader
     end: Lsn | None = None
-    name: str = ""  # the key of a period or a limit; not part of the document, whose fields earlier releases fix
+    name: str = ""  # the key of a period or a limit; not stored, because earlier releases accept no other fields
 
     @property
     def key(self) -> str:
+        """Return the object key of the declaration, with the suffix `DRAINED` if this record is its end."""
         declared = self.name or f"{DEGRADED}/{self.epoch:08x}/{self.start:016x}"
         return declared if self.end is None else declared + DRAINED
 
     @property
     def sentence(self) -> str:
+        """Return the warning that tells the operator which changes may be missing, and why."""
         if self.name.startswith(PERIODS):
             return (
                 f"commits that returned since {self.moment} may be missing, or lack their files: the guard on "
@@ -61,36 +67,43 @@ class Declaration:
 
     @property
     def moment(self) -> str:
+        """Return the time of the declaration as messages show it, such as "2025-03-01 14:05:09 UTC"."""
         return f"{datetime.fromisoformat(self.at):%Y-%m-%d %H:%M:%S} UTC"
 
     def record(self) -> dict[str, Any]:
-        """The fields that are stored."""
+        """Return the fields that are stored in the object: all but ``name``, which is the object's key."""
         return {name: value for name, value in asdict(self).items() if name != "name"}
 
 
 def encode(declaration: Declaration, keyring: Keyring, nonce: bytes) -> bytes:
+    """Return the encrypted object for a declaration, which is valid only under the declaration's key."""
     return _FORMAT.seal(declaration.record(), declaration.key, keyring, nonce)
 
 
 def decode(body: bytes, key: str, keyring: Keyring) -> Declaration:
-    """Raises Damaged."""
+    """Decrypt the object ``key``, and return the declaration in it. Raises Damaged."""
     name = key.removesuffix(DRAINED) if key.startswith((PERIODS, LIMITS)) else ""
     return _FORMAT.open(body, key, keyring, lambda record: _declaration_from(record, name))
 
 
 def _declaration_from(record: dict[str, Any], name: str) -> Declaration:
+    """Build a declaration from its stored fields. ``name`` is the key of a period or a limit, and empty for a spool."""
     start, end = Lsn(record.pop("start")), record.pop("end")
     return Declaration(**record, start=start, end=None if end is None else Lsn(end), name=name)
 
 
 def concerns(key: str, system: int, timeline: int) -> bool:
-    """Whether the end of a log on this timeline can be inside the declaration. A later timeline has left a period."""
+    """Decide whether the declaration ``key`` can mean that changes are missing at the end of a log.
+
+    The log ends on ``timeline`` of the database system ``system``. A spool's declaration always can, and a limit never.
+    A guard's period can, unless it belongs to another system or the log has moved on to a later timeline.
+    """
     place = place_of(key)
     return not key.startswith(LIMITS) and (place is None or (place.system == system and place.timeline >= timeline))
 
 
 def epoch_of(key: str) -> int:
-    """The epoch that the key of a spool's declaration names; 0 for another key."""
+    """Return the epoch that the key of a spool's declaration names, or 0 for any other key."""
     try:
         return int(key.split("/")[1], 16)
     except (IndexError, ValueError):
@@ -98,6 +111,6 @@ def epoch_of(key: str) -> int:
 
 
 def active_declarations(keys: Iterable[str]) -> list[str]:
-    """The keys of declarations that are still in force, from the keys that the stores list."""
+    """Return, of the keys that the stores list, the declarations that are in force: those without an end record."""
     listed = set(keys)
     return sorted(key for key in listed if not key.endswith(DRAINED) and key + DRAINED not in listed)

@@ -49,6 +49,7 @@ class Copies:
     sealed: dict[bytes, bytes] = field(default_factory=dict)  # body → the object as it is stored
 
     def add(self, store: str, answer: Answer) -> None:
+        """Record a store's answer to a read of the document: an intact body, a damaged copy, or no copy."""
         if store in self.bodies or store in self.damaged:
             return
         if answer is ABSENT:
@@ -64,29 +65,39 @@ class Copies:
                 self.damaged[store] = damage
 
     def best(self) -> bytes | None:
-        """The body that counts; None without an intact copy."""
+        """Return the body that counts among the intact copies (`winning_digest`), or None if there is none."""
         by_digest = {digest(body): body for body in self.sealed}
         return by_digest.get(winning_digest([digest(body) for body in self.bodies.values()]))
 
     def holders(self) -> list[str]:
-        """The stores that hold the best body."""
+        """Return the stores that hold the body that counts (`best`)."""
         best = self.best()
         return [store for store, body in self.bodies.items() if body == best]
 
     @property
     def answered(self) -> set[str]:
+        """Return the stores whose state is known: they have an intact copy, a damaged copy, or none."""
         return {*self.bodies, *self.absent, *self.damaged}
 
 
 def winning_digest(digests: Sequence[bytes]) -> bytes:
-    """Of the SHA-256 of each intact copy's body: the most frequent, then the smallest. Empty without a copy."""
+    """Choose which body counts when the copies of a document differ, and return its SHA-256.
+
+    ``digests`` has the SHA-256 of each intact copy's body. The most frequent digest wins, and of equally frequent ones
+    the smallest. The result is empty if there is no copy.
+    """
     return min(digests, key=lambda each: (-digests.count(each), each), default=b"")
 
 
 def create_document(
     stores: Sequence[str], key: str, sealed: bytes, decrypt: Decrypt, keyring: Keyring
 ) -> Procedure[bytes]:
-    """The body that two stores hold. Raises Unavailable (it may still be stored), Damaged, StoreReplacedError."""
+    """Store the encrypted document ``sealed`` under ``key``, and return the body that two stores hold afterwards.
+
+    That is another writer's body if that writer was first. Raises Unavailable if too few stores answer (the document
+    may still be stored), Damaged if damaged copies occupy the key, and StoreReplacedError if the membership has
+    changed.
+    """
     copies = Copies(decrypt)
     yield from _read(stores, key, copies, lambda: len(copies.answered) >= QUORUM, GRACE_S)
     if len(copies.answered) < QUORUM:
@@ -107,7 +118,10 @@ def create_document(
 
 
 def read_document(stores: Sequence[str], key: str, decrypt: Decrypt) -> Procedure[bytes | None]:
-    """The body; None if there is none. Raises Unavailable if that is unknown, Damaged if no copy is intact."""
+    """Return the body of the document ``key``, or None if two stores report it absent and none shows a copy.
+
+    Raises Unavailable if the answers do not decide this, and Damaged if no copy is intact.
+    """
     copies = Copies(decrypt)
     yield from _read(stores, key, copies, lambda: bool(copies.bodies), GRACE_S)
     silent = [store for store in stores if store not in copies.answered]
@@ -125,7 +139,11 @@ def read_document(stores: Sequence[str], key: str, decrypt: Decrypt) -> Procedur
 
 
 def list_documents(stores: Sequence[str], prefix: str, at_least: int, keyring: Keyring) -> Procedure[set[str]]:
-    """The keys that any store lists. Raises Unavailable if fewer than ``at_least`` list all, StoreReplacedError."""
+    """Return the keys under ``prefix`` that any store lists.
+
+    Raises Unavailable if fewer than ``at_least`` stores complete their listing, and StoreReplacedError if the
+    membership has changed.
+    """
     keys: set[str] = set()
     complete: list[str] = []
     after = dict.fromkeys(stores, "")
@@ -149,7 +167,10 @@ def list_documents(stores: Sequence[str], prefix: str, at_least: int, keyring: K
 
 
 def _read(stores: Sequence[str], key: str, copies: Copies, enough: Callable[[], bool], grace: float) -> Procedure[None]:
+    """Read ``key`` from these stores into ``copies``, until ``enough`` holds and ``grace`` more seconds have passed."""
+
     def add(answers: Answers) -> bool:
+        """Record the answers so far in ``copies``, and decide whether they are enough."""
         for place, answer in answers.items():
             copies.add(stores[place], answer)
         return enough()
@@ -158,9 +179,13 @@ def _read(stores: Sequence[str], key: str, copies: Copies, enough: Callable[[], 
 
 
 def _create(stores: Sequence[str], key: str, sealed: bytes, copies: Copies, needed: int) -> Procedure[None]:
-    """Create the object, and read it where it exists. Waits for ``needed`` stores, and a short time for the others."""
+    """Create the document on these stores, read it where it exists already, and record the results in ``copies``.
+
+    The procedure waits for ``needed`` successful creates, and then a short time for the other stores.
+    """
 
     def enough(answers: Answers) -> bool:
+        """Decide whether as many stores as needed have created the document."""
         return sum(answer is CreateResult.CREATED for answer in answers.values()) >= needed
 
     grace = _LAST_STORE_GRACE_S if copies.bodies or needed else _FIRST_STORE_WAIT_S
@@ -173,16 +198,19 @@ def _create(stores: Sequence[str], key: str, sealed: bytes, copies: Copies, need
 
 
 def _check_voters(stores: Sequence[str], answered: Collection[str], keyring: Keyring) -> Procedure[None]:
+    """Raise StoreReplacedError unless two of the stores that ``answered`` vote in the newest announced membership."""
     now = yield from newest_announcement(stores, keyring)
     if now.generation and sum(store in now.stores for store in answered) < QUORUM:
         raise StoreReplacedError(now)
 
 
 def _too_few(count: int, stores: Sequence[str]) -> Unavailable:
+    """Return the error for an operation on a document to which only ``count`` stores have answered."""
     return Unavailable(f"too few stores answer: {count} of {len(stores)}", hint=_HINT)
 
 
 def _damage(key: str, copies: Copies) -> Damaged:
+    """Return the error for a document without an intact copy: its master key is unknown, or the copies are damaged."""
     other_keys = [each.key_id for each in copies.damaged.values() if isinstance(each, UnknownMasterKey)]
     if len(other_keys) >= QUORUM:
         return Damaged(

@@ -36,7 +36,10 @@ _NAME: Final = re.compile(rf"{_PART}(/{_PART})*")
 
 
 class StoredDocuments:
-    """The documents of one kind, such as "drills". A name has letters, digits, ``_.:+-``, and ``/`` between parts."""
+    """Stores, lists, reads and removes the documents of one kind, such as "drills".
+
+    A document's name has letters, digits, ``_.:+-``, and ``/`` between its parts.
+    """
 
     def __init__(self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, kind: str) -> None:
         self._stores = stores
@@ -47,7 +50,7 @@ class StoredDocuments:
         self._driver = Driver(stores, clock)
 
     async def put(self, name: str, body: bytes) -> bytes:
-        """Store a document on two stores. Returns the body that the name has: another one if a writer was first.
+        """Store a document on two stores, and return the body that the name has: another writer's if that was first.
 
         Raises Unavailable if the outcome is unknown: the document may still appear, and a retry is safe. Raises
         StoreReplacedError if the stores must be opened again, Damaged if damaged copies occupy the name.
@@ -60,25 +63,27 @@ class StoredDocuments:
         return await self._driver.run(procedure, timeout_s=_TIMEOUT_S)
 
     async def names(self, *, at_least: int = QUORUM) -> list[str]:
-        """The names that any store lists, sorted. With two stores, they include every document that `put` confirmed.
+        """Return the names of the documents that any store lists, sorted.
 
-        Raises Unavailable if fewer than ``at_least`` stores answer, StoreReplacedError.
+        If two stores answer, the names include every document that `put` confirmed. Raises Unavailable if fewer than
+        ``at_least`` stores answer, and StoreReplacedError if the stores must be opened again.
         """
         procedure = list_documents(self._names, self._prefix, at_least, self._keyring)
         keys = await self._driver.run(procedure, timeout_s=_TIMEOUT_S)
         return sorted(name for key in keys if _is_name(name := key.removeprefix(f"{self._prefix}/")))
 
     async def read(self, name: str) -> bytes | None:
-        """The body; one intact copy is enough. None: two stores do not have the document, and none shows it.
+        """Return the body of a document, for which one intact copy is enough.
 
-        Raises Unavailable if that is unknown, Damaged if there are only damaged copies.
+        Returns None if two stores do not have the document and none shows it. Raises Unavailable if that is unknown,
+        and Damaged if there are only damaged copies.
         """
         key = self._key(name)
         procedure = read_document(self._names, key, partial(open_document, key, self._keyring))
         return await self._driver.run(procedure, timeout_s=_TIMEOUT_S)
 
     async def remove(self, *names: str) -> bool:
-        """Delete documents. Returns whether every store did; never use a removed name for another body.
+        """Delete documents, and return whether every store did so. Never use a removed name for another body.
 
         A store keeps its copy if it is away, has a retention lock on it, or the credentials may not delete. The name is
         then still listed and can be read, and the caller removes it again later.
@@ -90,23 +95,28 @@ class StoredDocuments:
         return len(answers) == len(self._stores) and all(answer is None for answer in answers.values())
 
     def _key(self, name: str) -> str:
+        """Return the object key of the document with this name. Raises BadInput for an invalid name."""
         if not _is_name(name):
             raise BadInput(f"invalid name of a document: {name[:_MAX_NAME_LENGTH]!r}")
         return f"{self._prefix}/{name}"
 
 
 def is_document_key(key: str) -> bool:
-    """Whether `StoredDocuments` can have written this key. Such a key is also safe as a relative path."""
+    """Decide whether `StoredDocuments` can have written this key. Such a key is also safe as a relative path."""
     prefix, _, rest = key.partition("/")
     return prefix == DOCUMENTS and _is_name(rest.partition("/")[0]) and _is_name(rest.partition("/")[2])
 
 
 def _is_name(name: str) -> bool:
+    """Decide whether ``name`` has the characters and the length that a document's name may have."""
     return len(name) <= _MAX_NAME_LENGTH and _NAME.fullmatch(name) is not None
 
 
 def open_document(key: str, keyring: Keyring, stored: bytes) -> bytes:
-    """The body of the object ``key``. Raises Damaged, also if the object belongs to another key."""
+    """Decrypt and decompress the stored object ``key``, and return the document's body.
+
+    Raises Damaged, also if the object belongs to another key.
+    """
     try:
         return zstandard.decompress(open_object(stored, _PURPOSE, key, keyring))
     except zstandard.ZstdError as error:

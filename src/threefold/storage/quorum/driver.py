@@ -32,12 +32,16 @@ _MAX_ABANDONED_READS = 128
 
 
 def _lacks_format(fan_out: FanOut, answers: Mapping[int, Answer]) -> dict[str, bool]:
+    """Return, for each store that answered a read of ``format`` in this step, whether it lacks that object."""
     asked = ((fan_out.requests[place], answer) for place, answer in answers.items())
     return {each.store: answer is ABSENT for each, answer in asked if isinstance(each, Read) and each.key == FORMAT}
 
 
 def _too_few(timeout_s: float | None, errors: Mapping[str, str], empty: Sequence[str]) -> Unavailable:
-    """Return the error after a timeout, with each store's last error. An empty store answers, but does not vote."""
+    """Return the error for a procedure that timed out, with the last error of each store.
+
+    ``empty`` names the stores without a ``format`` object, which answer but do not vote.
+    """
     if len(empty) == QUORUM and not errors:
         return Unavailable(
             f"too few stores have the log: {' and '.join(empty)} answer, but are empty",
@@ -52,7 +56,7 @@ def _too_few(timeout_s: float | None, errors: Mapping[str, str], empty: Sequence
 
 
 class Driver:
-    """Performs requests and procedures."""
+    """Performs the protocol's requests on real stores, and runs its procedures (requests.py) to their end."""
 
     def __init__(self, stores: Mapping[str, ObjectStore], clock: Clock) -> None:
         self._stores = stores
@@ -62,6 +66,7 @@ class Driver:
         self._hanging: set[str] = set()  # stores that exceeded a grace period and have not answered since
 
     async def perform(self, request: Request) -> Answer:
+        """Send one request to the store that it names, and return the store's answer."""
         store = self._stores[request.store]
         match request:
             case Create(_, key, body):
@@ -74,18 +79,21 @@ class Driver:
                 return await store.delete(keys)
 
     def create_nowait(self, request: Create, callback: Callable[[Answer], None]) -> bool:
-        """See `store.create_nowait`."""
+        """Start a create without a task of its own, if the store supports that, and return whether it was started.
+
+        ``callback`` receives the answer later. `store.create_nowait` has the details.
+        """
         return create_nowait(self._stores[request.store], request.key, request.body, callback)
 
     def create_stream(self, store: str, listener: StreamListener) -> CreateStream | None:
-        """See `store.create_stream`."""
+        """Open a stream for many small creates to one store, or return None if the store has no such streams."""
         return create_stream(self._stores[store], listener)
 
     async def run(self, procedure: Procedure[T], *, timeout_s: float | None = None) -> T:
         """Run a procedure to its end and return its result.
 
-        ``timeout_s``: the timeout, in seconds. It restarts whenever the procedure reads a key for the first time, so a
-        long log can be read for longer than that; a procedure that only repeats its requests times out.
+        The timeout of ``timeout_s`` seconds restarts whenever the procedure reads a key for the first time, so a long
+        log can be read for longer than that. A procedure that only repeats its requests times out.
 
         Raises Unavailable after the timeout, with the last error of each store.
         """
@@ -117,6 +125,11 @@ class Driver:
             procedure.close()
 
     async def _fan_out(self, fan_out: FanOut, errors: dict[str, str]) -> dict[int, Answer]:
+        """Send the requests of one step in parallel, and return the answers by index as soon as they are enough.
+
+        Requests that are unanswered after the grace period continue in the background. ``errors`` is kept up to date
+        with the last error of each store.
+        """
         tasks = {asyncio.create_task(self.perform(request)): place for place, request in enumerate(fan_out.requests)}
         answers: dict[int, Answer] = {}
         # A callback for each task, because asyncio.wait would iterate over all tasks each time one completes.
@@ -124,6 +137,7 @@ class Driver:
         arrived = asyncio.Event()
 
         def on_done(task: asyncio.Task[Answer]) -> None:
+            """Hand a finished request to the loop that collects the answers."""
             completed.append(task)
             arrived.set()
 
@@ -159,15 +173,17 @@ class Driver:
         return answers
 
     def _is_hanging(self, store: str) -> bool:
+        """Decide whether a store has stopped answering, so that no grace period should be spent on it."""
         return store in self._hanging or hangs(self._stores[store])
 
     def _abandon(self, task: asyncio.Task[Answer], request: Request) -> None:
-        """Let the task finish in the background.
+        """Let a request whose answer is not needed any more finish in the background.
 
         Each read of a hanging store holds a connection, so beyond `_MAX_ABANDONED_READS` the oldest are cancelled.
         """
 
         def on_done(done: asyncio.Task[Answer]) -> None:
+            """Release the finished task. If the store has answered after all, stop treating it as hanging."""
             self._abandoned.discard(done)
             if not done.cancelled() and done.exception() is None and not isinstance(done.result(), Unknown):
                 self._hanging.discard(request.store)

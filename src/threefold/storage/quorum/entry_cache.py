@@ -34,16 +34,20 @@ class SettledEntries:
 
     @property
     def count(self) -> int:
+        """Return the number of cached entries, in all epochs together."""
         return sum(map(len, self._by_epoch.values()))
 
     def keep(self, entries: Iterable[LogObject]) -> None:
-        """Replace the contents by ``entries``, which are in the order of the log."""
+        """Replace the cached entries by ``entries``, which are in the order of the log."""
         self._by_epoch = {}
         for entry in entries:
             self._by_epoch.setdefault(entry.header.epoch, []).append(entry)
 
     def between(self, epoch: int, slot: int, last: int | None) -> Sequence[LogObject]:
-        """The consecutive entries from ``slot`` up to at most ``last``; empty if ``slot`` is not kept."""
+        """Return the cached entries of an epoch from ``slot`` up to at most ``last``, or to the end if that is None.
+
+        The entries are consecutive. The result is empty if ``slot`` itself is not cached.
+        """
         entries = self._by_epoch.get(epoch)
         if not entries or slot < (first := entries[0].header.slot):
             return ()
@@ -60,19 +64,25 @@ class EntryCache:
 
     @property
     def count(self) -> int:
+        """Return the number of entries in the cache."""
         return self._entries.count
 
     def entries(self, incarnations: Mapping[str, str], now: float) -> SettledEntries:
-        """The entries for a walk of the stores that have just reported these ``incarnations``, by name."""
+        """Return the cached entries that a walk may use; they start empty if they have expired or the stores differ.
+
+        ``incarnations`` has, by name, the incarnation that each store of the walk has just reported.
+        """
         self.expire(now)
         if incarnations != self._incarnations:
             self._entries, self._incarnations, self._since = SettledEntries(), dict(incarnations), now
         return self._entries
 
     def expire(self, now: float) -> None:
+        """Empty the cache if it was begun more than `MAX_AGE_S` ago. ``now`` is in monotonic seconds."""
         if now - self._since > MAX_AGE_S:
             self.clear()
 
     def clear(self) -> None:
+        """Free the cached entries, and make the next walk begin with a new cache."""
         self._entries.keep(())
         self._incarnations = {}

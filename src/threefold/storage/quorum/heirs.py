@@ -28,10 +28,14 @@ _MAX_READY: Final = 8
 
 @dataclass(frozen=True, slots=True)
 class Heir:
-    """``name``: for messages. ``started``: the start time of its postmaster, which a promotion does not change.
+    """A replica for which a catch-up has fenced the log, so that the replica can be promoted.
 
-    ``timeline``: the later one of its own and the log's; its promotion begins a still later one.
-    ``epoch``: that of its fence. ``switch``: the number of the switch that made its site active.
+    - ``name`` is used in messages.
+    - ``started`` identifies the server. It is the start time of its postmaster, which a promotion does not change.
+    - ``timeline`` is the later one of the replica's and the log's. The promotion begins a still later one.
+    - ``ready`` says whether the replica had replayed every whole record of the log.
+    - ``epoch`` is the epoch that fenced the log for the replica.
+    - ``switch`` is the number of the switch that made the replica's site active.
     """
 
     name: str
@@ -46,17 +50,26 @@ Heirs = tuple[Heir, ...]  # oldest first; only the last one can be not ready
 
 
 def ready_heirs(heirs: Heirs) -> Heirs:
+    """Return the heirs that had every whole record of the log when it was fenced for them, and so may be promoted."""
     return tuple(each for each in heirs if each.ready)
 
 
 def with_heir(heirs: Heirs, new: Heir) -> Heirs:
-    """The heirs after a fence for ``new``."""
+    """Return the heirs for the slot 0 that fences the log for the replica ``new``.
+
+    The newest `_MAX_READY` ready heirs stay, and an heir that was not ready is dropped. If ``new`` is ready, it
+    replaces an earlier heir that is the same server.
+    """
     kept = [each for each in ready_heirs(heirs) if not (new.ready and each.started == new.started)]
     return (*kept[-_MAX_READY:], new)
 
 
 def awaited(heirs: Heirs, log_timeline: int) -> Heirs:
-    """The ready heirs that may be promoted, or have been, without the log being on their new timeline."""
+    """Return the ready heirs whose promotion the log still waits for.
+
+    Such an heir may be promoted at any moment, or was promoted already, but the log is not on its new timeline yet. For
+    example, an heir on timeline 3 is awaited until ``log_timeline`` is 4 or more.
+    """
     ready = ready_heirs(heirs)
     if not ready or ready[-1].timeline < log_timeline:
         return ()
@@ -64,10 +77,13 @@ def awaited(heirs: Heirs, log_timeline: int) -> Heirs:
 
 
 def barring_heir(heirs: Heirs, log_timeline: int, *, started: str, timeline: int, lacks: bool) -> Heir | None:
-    """The heir because of which no epoch may begin for a primary; None if one may.
+    """Return the heir that forbids a new epoch for this primary, or None if an epoch may begin.
 
-    The primary is on ``timeline``. ``started``: as in `Heir`; empty for a server in recovery. ``lacks``: it lacks
-    whole records of the log.
+    The primary is on ``timeline``. ``started`` is the start time of its postmaster, as in `Heir`, and is empty for a
+    server in recovery. ``lacks`` says whether the primary lacks whole records of the log.
+
+    For example, a ready heir on timeline 3 bars the old primary, which is still on timeline 3. It does not bar itself
+    after its promotion to timeline 4.
     """
     return _ready_bar(heirs, log_timeline, started, timeline, lacks=lacks) or next(
         (each for each in heirs if not each.ready and each.started != started and timeline <= each.timeline), None
@@ -75,6 +91,7 @@ def barring_heir(heirs: Heirs, log_timeline: int, *, started: str, timeline: int
 
 
 def _ready_bar(heirs: Heirs, log_timeline: int, started: str, timeline: int, *, lacks: bool) -> Heir | None:
+    """Return the newest ready heir if the ready heirs bar this primary, else None. `barring_heir` has the arguments."""
     ready, waiting = ready_heirs(heirs), awaited(heirs, log_timeline)
     if not ready:
         return None

@@ -57,9 +57,12 @@ class Piece:
 class EarlierPart:
     """A part of the log that ended because the primary could not continue it.
 
-    ``spans``: its epochs, all on two stores. ``ended_by``: the epoch that started the next part. ``ended``: the time,
-    by the clock of the DRaaS server, in ISO 8601. ``reason``: the cause, as text. ``successor``: the system
-    identifier of the next part if that is another one, as after pg_upgrade; otherwise 0.
+    - ``spans`` are its epochs, which are completely on two stores.
+    - ``ended_by`` is the epoch that started the next part.
+    - ``ended`` is the time of the end, by the clock of the DRaaS server, in ISO 8601, and ``reason`` is its cause, as
+      text.
+    - ``successor`` is the system identifier of the next part if that is another one, as after pg_upgrade, and otherwise
+      0.
     """
 
     spans: History
@@ -70,29 +73,40 @@ class EarlierPart:
 
     @property
     def number(self) -> int:
+        """Return the number of this part of the log. The first part has the number 0."""
         return part_of(self.spans[-1].timeline)
 
     @property
     def start(self) -> Lsn:
+        """Return the LSN of the first byte of this part of the log."""
         return self.spans[0].start
 
     @property
     def end(self) -> Lsn:
+        """Return the LSN after the last byte of this part of the log."""
         return self.spans[-1].end
 
     @property
     def timeline(self) -> int:
-        """PostgreSQL's timeline at the end of the part."""
+        """Return PostgreSQL's timeline at the end of this part of the log."""
         return timeline_of(self.spans[-1].timeline)
 
 
 def systems_of(log: int, earlier: Sequence[EarlierPart]) -> tuple[int, ...]:
-    """The system identifiers that the log ``log`` has had. The last one is that of the part after ``earlier``."""
+    """Return the PostgreSQL system identifiers that a log has had, the oldest first.
+
+    ``log`` is the log's id, which is its first system identifier. The last item belongs to the part that follows the
+    parts ``earlier``.
+    """
     return (log, *(part.successor for part in earlier if part.successor))
 
 
 def pieces(spans: Sequence[Span]) -> Iterator[Piece]:
-    """The log in order: bytes that a later fork overrides are cut off, adjacent spans of one timeline are joined."""
+    """Yield the ranges of WAL that make up the log, in order, one for each timeline.
+
+    Adjacent spans of one timeline are joined, and bytes that a later fork overrides are cut off. For example, the spans
+    [0, 50) and [50, 90) of timeline 1 and [80, 120) of timeline 2 yield [0, 80) and [80, 120).
+    """
     start: Lsn | None = None
     for this, following in zip_longest(spans, spans[1:]):
         start = this.start if start is None else start
@@ -113,11 +127,11 @@ def encode_start(
     *,
     window: int = WINDOW,
 ) -> bytes:
-    """The payload of slot 0: the history as JSON, then the WAL adopted from the tail of the previous epoch.
+    """Return the payload of a slot 0: the history as JSON, then the WAL adopted from the tail of the previous epoch.
 
-    The JSON includes the membership if a store was ever replaced, and the earlier parts if there are any. Each changes
-    the structure of the JSON, so that a program version without support for it rejects the log. So do a successor
-    and heirs. Such a version ignores the window.
+    The JSON includes the membership if a store was ever replaced, and the earlier parts if there are any. Each of these
+    changes the structure of the JSON, and so do a successor and heirs, so that a program version without support for
+    them rejects the log. A version without support for the window ignores it.
     """
     shape: object = _rows(history)
     optional: dict[str, object] = {"membership": encode_membership(membership)} if membership.generation else {}
@@ -134,24 +148,24 @@ def encode_start(
 
 
 def decode_start(payload: bytes) -> tuple[History, bytes]:
-    """The history and the WAL in the payload of a slot 0. Raises Damaged."""
+    """Return the history and the adopted WAL that the payload of a slot 0 contains. Raises Damaged."""
     decoded = _decode_json(payload)
     return decoded.history, payload[_LENGTH.size + decoded.length :]
 
 
 def earlier_parts(start: LogObject) -> tuple[EarlierPart, ...]:
-    """The parts of the log before the one of this slot 0, oldest first. Raises Damaged."""
+    """Return the parts of the log before the part to which this slot 0 belongs, oldest first. Raises Damaged."""
     return _decode_json(start.payload).earlier
 
 
 def membership_of(start: LogObject) -> Membership:
-    """The membership of the epoch that starts with this slot 0. Raises Damaged."""
+    """Return the membership (the voting stores) of the epoch that starts with this slot 0. Raises Damaged."""
     membership = _decode_json(start.payload).membership
     return INITIAL_MEMBERSHIP if membership is None else decode_membership(membership)
 
 
 def heirs_of(start: LogObject) -> Heirs:
-    """The heirs that this slot 0 names. Raises Damaged."""
+    """Return the heirs (heirs.py) that this slot 0 names, oldest first. Raises Damaged."""
     try:
         _, found = _unpack(start.payload)
         return tuple(Heir(**each) for each in found.get("heirs", ())) if isinstance(found, dict) else ()
@@ -160,7 +174,7 @@ def heirs_of(start: LogObject) -> Heirs:
 
 
 def window_of(start: LogObject) -> int:
-    """The maximum number of unsettled slots in the epoch that starts with this slot 0. Raises Damaged."""
+    """Return how many slots may be unsettled at once in the epoch that starts with this slot 0. Raises Damaged."""
     try:
         _, found = _unpack_log(start.payload)
         return int(found.get("window", WINDOW)) if isinstance(found, dict) else WINDOW
@@ -169,25 +183,30 @@ def window_of(start: LogObject) -> int:
 
 
 def _unpack_log(payload: bytes) -> tuple[int, Any]:
+    """Return the length of the JSON in a slot 0, and the part of it that describes the log, without the heirs."""
     length, found = _unpack(payload)
     return length, found["log"] if isinstance(found, dict) and "heirs" in found else found
 
 
 def _unpack(payload: bytes) -> tuple[int, Any]:
+    """Return the length in bytes and the parsed value of the JSON at the beginning of a slot 0's payload."""
     (length,) = _LENGTH.unpack_from(payload)
     return length, json.loads(payload[_LENGTH.size : _LENGTH.size + length])
 
 
 def _rows(spans: History) -> list[list[int]]:
+    """Convert spans to the lists of five numbers that the JSON of slot 0 stores."""
     return [[s.epoch, s.last_slot, s.timeline, s.start, s.end] for s in spans]
 
 
 def _part_row(part: EarlierPart) -> list[object]:
+    """Convert an earlier part of the log to the list that the JSON of slot 0 stores. A successor is a fifth element."""
     row: list[object] = [part.ended_by, part.ended, part.reason, _rows(part.spans)]
     return [*row, part.successor] if part.successor else row
 
 
 def _spans(rows: Any) -> History:
+    """Convert the lists of five numbers in the JSON of slot 0 back to spans."""
     return tuple(Span(e, s, t, Lsn(start), Lsn(end)) for e, s, t, start, end in rows)
 
 
@@ -201,7 +220,7 @@ class _StartJson(NamedTuple):
 
 
 def _decode_json(payload: bytes) -> _StartJson:
-    """Decode the JSON in slot 0: its length, the spans, the membership or None, the earlier parts. Raises Damaged."""
+    """Decode the JSON in the payload of a slot 0, in any of the shapes that `encode_start` writes. Raises Damaged."""
     try:
         length, found = _unpack_log(payload)
         if not isinstance(found, dict):
@@ -215,7 +234,7 @@ def _decode_json(payload: bytes) -> _StartJson:
 
 
 def wal_of(entry: LogObject) -> bytes:
-    """The WAL in an entry or a slot 0: the bytes [start, end) of its header."""
+    """Return the WAL that an entry or a slot 0 holds: the bytes [start, end) of its header."""
     if entry.header.kind is ObjectKind.START:
         return decode_start(entry.payload)[1]
     return entry.payload

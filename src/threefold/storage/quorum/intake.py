@@ -38,7 +38,7 @@ from threefold.storage.stores.store import ABSENT, CreateResult, ObjectStore, Un
 
 PREFIX: Final = "intake"
 _TIMEOUT_S: Final = 4.0
-_READ_FIRST_TIMEOUT_S: Final = 20.0  # no client waits for it
+_READ_FIRST_TIMEOUT_S: Final = 20.0  # longer, because no client waits for `read_first`
 _MAX_NAMES: Final = 20_000
 
 T = TypeVar("T")
@@ -50,16 +50,20 @@ class StoreIntake:
     def __init__(
         self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, *, generation: int = 0
     ) -> None:
-        """``generation``: the generation of the membership that ``stores`` belong to."""
+        """Prepare to use ``stores``, which belong to the membership with the number ``generation``."""
         self._stores = stores
         self._notice = announcement_key(generation + 1)
         self._keyring = keyring
         self._clock = clock
 
     async def put(self, name: str, body: bytes, same: Callable[[bytes], bool]) -> bytes:
-        """Store an intake. Returns the body that two stores now have: this one, or an earlier one for the same request.
+        """Store an intake, and return the body that two stores have: ``body``, or an earlier one under this name.
 
-        Raises Unavailable if the outcome is unknown: the intake may still be stored. Raises StoreReplacedError.
+        ``same`` decides whether a stored body belongs to the same request. Two different bodies count together only if
+        both do.
+
+        Raises Unavailable if the outcome is unknown: the intake may still be stored. Raises StoreReplacedError if the
+        membership has changed.
         """
         key = f"{PREFIX}/{name}"
         sealed = seal_object(body, PREFIX, key, self._keyring, nonce_from(self._clock.new_id()))
@@ -90,6 +94,7 @@ class StoreIntake:
         """Let the remaining writes continue until the timeout, so that the third store gets a copy, too."""
 
         async def end() -> None:
+            """Wait for the remaining writes until the timeout, and then cancel them."""
             await asyncio.wait(tasks, timeout=_TIMEOUT_S)
             await cancel_and_wait(*tasks)
 
@@ -98,7 +103,7 @@ class StoreIntake:
             task.add_done_callback(_BACKGROUND_TASKS.discard)
 
     async def _put(self, store: ObjectStore, key: str, sealed: bytes, body: bytes) -> bytes | StoreReplacedError | None:
-        """Store the intake on one store: the body that it has now, or None if unknown.
+        """Store the intake on one store, and return the body that this store has afterwards, or None if unknown.
 
         StoreReplacedError is returned, not raised: after the other stores have decided, no caller awaits this task.
         """
@@ -112,9 +117,9 @@ class StoreIntake:
             return moved
 
     async def _membership_is_current(self, store: ObjectStore) -> bool:
-        """Whether the store has no announcement of a newer membership. Called after each answer of a store.
+        """Check that a store's last answer counts: the store confirms that no newer membership is announced.
 
-        Raises StoreReplacedError if it has one.
+        Returns False if that is unknown, and raises StoreReplacedError if the store has such an announcement.
         """
         answer = await store.read(self._notice)
         notice = find_announcement([answer], self._notice, self._keyring)
@@ -123,6 +128,7 @@ class StoreIntake:
         return answer is ABSENT
 
     async def _read(self, store: ObjectStore, key: str) -> bytes | None:
+        """Return the decrypted intake from one store, or None if it is absent or damaged, or the read fails."""
         answer = await store.read(key)
         if not isinstance(answer, bytes):
             return None
@@ -132,7 +138,10 @@ class StoreIntake:
             return None  # another store's copy is used instead
 
     async def names(self) -> set[str]:
-        """The names of all intakes. Raises Unavailable if fewer than two stores answer, StoreReplacedError."""
+        """Return the names of the intakes that any store lists.
+
+        Raises Unavailable if fewer than two stores answer, and StoreReplacedError if the membership has changed.
+        """
         pages = await self._each(self._list)
         listed = [names for names in pages if names is not None]
         if len(listed) < QUORUM:
@@ -140,6 +149,10 @@ class StoreIntake:
         return set().union(*listed)
 
     async def _list(self, store: ObjectStore) -> set[str] | None:
+        """Return the names of the intakes on one store, or None if its listing fails or does not count.
+
+        The listing stops after the page that brings it to `_MAX_NAMES` names.
+        """
         found: set[str] = set()
         async for page in list_pages(store, PREFIX):
             if isinstance(page, Unknown):
@@ -150,14 +163,15 @@ class StoreIntake:
         return found if await self._membership_is_current(store) else None
 
     async def read(self, name: str) -> list[bytes]:
-        """The undamaged copies of an intake, from the stores that answer."""
+        """Return the undamaged copies of an intake, from the stores that answer."""
         found = await self._each(lambda store: self._read(store, f"{PREFIX}/{name}"))
         return [body for body in found if body is not None]
 
     async def read_first(self, name: str) -> bytes | None:
-        """The first undamaged copy of an object that only one writer wrote, without waiting for the other stores.
+        """Return the first undamaged copy of an object, without waiting for the other stores.
 
-        Returns None if all stores answer and none has a valid copy. Raises Unavailable if that is unknown.
+        This is for objects that only one writer wrote. Returns None if all stores answer and none has a valid copy.
+        Raises Unavailable if that is unknown.
         """
         key = f"{PREFIX}/{name}"
         tasks = [asyncio.create_task(store.read(key)) for store in self._stores.values()]
@@ -177,11 +191,14 @@ class StoreIntake:
         return None
 
     async def remove(self, *names: str) -> None:
-        """Delete the objects on every store that answers."""
+        """Delete the intakes with these names on every store that answers."""
         await self._each(lambda store: store.delete([f"{PREFIX}/{name}" for name in names]))
 
     async def _each(self, query: Callable[[ObjectStore], Awaitable[T]]) -> list[T | None]:
+        """Run ``query`` on all stores in parallel, and return the results, with None for a store that times out."""
+
         async def bounded(store: ObjectStore) -> T | None:
+            """Run the query on one store, and return None if it takes longer than the timeout."""
             try:
                 async with asyncio.timeout(_TIMEOUT_S):
                     return await query(store)

@@ -38,9 +38,10 @@ _MAX_ATTEMPTS = 20
 def fence(
     scope: Scope, purpose: str = "", claimed: Callable[[int], None] = lambda _: None
 ) -> Procedure[tuple[int, LogState | None]]:
-    """Claim the next epoch and end all lower ones. Returns our epoch, and the final log of the lower ones.
+    """Claim the next epoch and end all lower ones. Return our epoch, and the final log of the lower epochs.
 
-    ``purpose``: as in `claim`. ``claimed`` gets our epoch before the take-over, which can be fenced.
+    The log is None if it has never started. ``purpose`` is stored in the claim, as in `claim`. ``claimed`` is called
+    with our epoch before the take-over, so that the caller knows the epoch even if the take-over is fenced.
     """
     epoch = yield from claim(scope, purpose)
     claimed(epoch)
@@ -50,9 +51,10 @@ def fence(
 
 @dataclass(frozen=True, slots=True)
 class Resumed:
-    """Where segment writing continues: ``recent`` is the settled WAL from ``begin`` on that is in no segment yet.
+    """The point from which a new leader continues to write segments.
 
-    ``bundle``: the last one of the previous leader, which could not write it.
+    ``recent`` is the settled WAL from ``begin`` on that is in no segment yet. ``bundle`` is the last bundle of the
+    previous epoch, whose leader could not write it.
     """
 
     begin: Lsn
@@ -61,7 +63,11 @@ class Resumed:
 
 
 def resume(scope: Scope, found: LogState | None, first: LogObject) -> Procedure[Resumed]:
-    """Prepare segment writing after our slot 0, ``first``. Raises Unavailable if fewer than two stores answer."""
+    """Find the WAL with which a new leader continues the segments, and ensure that the newest is on two stores.
+
+    ``found`` is the log that the take-over found, and ``first`` is our slot 0. Raises Unavailable if fewer than two
+    stores answer.
+    """
     if found is None or part_of(found.timeline) != part_of(first.header.timeline):
         return Resumed(first.header.start, effective_wal([first]))
     # Our slot 0 contains the tail. Without its old entries it is counted once, and no segment refers to them.
@@ -119,6 +125,9 @@ def segment_on_two(scope: Scope, timeline: int, number: int) -> Procedure[LogObj
 
 
 def _on_quorum(scope: Scope, answers: Answers) -> bool:
-    """Two stores have it, at least one of them undamaged. Decoding 16 MiB is slow, so it starts after two answers."""
+    """Decide whether two stores have returned a segment, and at least one of the copies is undamaged.
+
+    Decoding 16 MiB is slow, so it starts only after two stores have returned a copy.
+    """
     bodies = [answer for answer in answers.values() if isinstance(answer, bytes)]
     return len(bodies) >= QUORUM and any(decode_answer(scope.codec, body) for body in bodies)

@@ -11,14 +11,17 @@ from threefold.storage.stores.store import ListedObject, Page
 
 
 def listed(decisive: int, answers: Answers) -> bool:
-    """Whether enough stores have answered with a page. A listing is only a hint, so the others are not awaited."""
+    """Decide whether ``decisive`` stores have answered a listing with a page.
+
+    A listing is only a hint, so the other stores are not awaited.
+    """
     return sum(isinstance(answer, Page) for answer in answers.values()) >= decisive
 
 
 def list_on_stores(
     scope: Scope, prefix: str, decisive: int, receive: Callable[[str, Sequence[ListedObject]], None]
 ) -> Procedure[None]:
-    """List all pages, and pass each to ``receive`` with the name of its store.
+    """List the objects under ``prefix`` on all stores, and pass each page to ``receive`` with the name of its store.
 
     Each round waits for pages of ``decisive`` stores. A store whose page is missing is not queried again, so the caller
     must not conclude that an object is absent.

@@ -48,33 +48,32 @@ from threefold.storage.quorum.walked_entries import (
     take_up_to_head,
 )
 
-# So few slots are not worth another round trip to catch up with a leader that appends.
+# Up to this many slots are not worth another round trip to catch up with a leader that appends.
 _FEW_SLOTS = 8
 _MAX_SEGMENT_CHECKS = 5  # how often to look for a newer segment that explains a missing slot
 DAMAGED_LOG_HINT = "bring the third store back, or recover to an earlier point (--to)"
 
-# Decides a slot of the newest epoch that is not known to be on two stores. Afterwards the view has an entry, on two
-# stores if possible, or none.
+# A judge decides a slot of the newest epoch that is not known to be on two stores. Afterwards the view has an entry, on
+# two stores if possible, or no entry.
 Judge = Callable[[Scope, SlotView], Procedure[None]]
-# Seals a slot of this epoch after this one, ahead of a leader that may still append. Returns the sealed slot.
+# A barrier gets an epoch and a slot. It seals a later slot, ahead of a leader that may still append, and returns it.
 Barrier = Callable[[Scope, int, int], Procedure[int]]
 _Head = TypeVar("_Head")
 
 
 @dataclass(frozen=True, slots=True)
 class LogState:
-    """The result of reading the log.
+    """The log as a reader or a take-over has found it: its epochs, its end, and the entries after its newest segment.
 
-    ``spans``: the epochs that make up the log, oldest first, each up to its last slot that is on two stores.
-    ``timeline``: the timeline of the newest epoch that has started.
-    ``placed``: the end of the WAL that is on two stores. ``end``: the end of the log, including the tail.
-    ``segment``: the newest segment.
-    ``recent``: the entries after ``segment``, oldest first, including slot 0s.
-    ``tail``: the last of these entries, which are not known to be on two stores.
-    ``damaged``: the damaged copies found, as (store, key).
-    ``membership``: the membership of the newest epoch that has started.
-    ``earlier``: the parts of the log before this one.
-    ``heirs``: those in the newest slot 0 (heirs.py).
+    - ``spans`` are the epochs that make up the log, oldest first, each up to its last slot that is on two stores.
+    - ``timeline`` and ``membership`` are those of the newest epoch that has started.
+    - ``placed`` is the end of the WAL that is on two stores. `end` is the end of the log, including the tail.
+    - ``segment`` is the newest segment.
+    - ``recent`` are the entries after ``segment``, oldest first, including slot 0s.
+    - ``tail`` are the last of these entries, from the first one that is not known to be on two stores.
+    - ``damaged`` are the damaged copies that were found, as (store, key).
+    - ``earlier`` are the parts of the log before this one.
+    - ``heirs`` are the heirs in the newest slot 0 (heirs.py).
     """
 
     spans: History
@@ -90,15 +89,16 @@ class LogState:
 
     @property
     def start(self) -> Lsn:
-        """The LSN of the first byte of the log."""
+        """Return the LSN of the first byte of this part of the log."""
         return self.spans[0].start if self.spans else self.placed
 
     @property
     def end(self) -> Lsn:
+        """Return the LSN at the end of the log, including the tail, which is not known to be on two stores."""
         return self.tail[-1].header.end if self.tail else self.placed
 
     def tail_bytes(self) -> bytes:
-        """The WAL [placed, end)."""
+        """Return the WAL at the end of the log that is not known to be on two stores: the bytes [placed, end)."""
         return b"".join(wal_of(entry) for entry in self.tail)
 
 
@@ -107,7 +107,10 @@ class SupersededError(Exception):
 
 
 def check_membership(scope: Scope, head: SlotView) -> None:
-    """Raises MembershipChangedError if slot 0 of the newest epoch has another membership than ``scope``."""
+    """Raise MembershipChangedError if ``head``, the newest slot 0, has another membership than ``scope`` assumes.
+
+    Nothing is checked if the slot has no entry, or if a single store is read on purpose.
+    """
     if head.entry is not None and scope.decisive > 1:
         found = membership_of(head.entry)
         if found != scope.membership:
@@ -115,7 +118,9 @@ def check_membership(scope: Scope, head: SlotView) -> None:
 
 
 def find_head(scope: Scope, search: Callable[[Scope], Procedure[_Head]]) -> Procedure[_Head]:
-    """Run ``search``, which finds the newest slot 0 and checks its membership. Raises MembershipChangedError.
+    """Find the newest slot 0 of the log by running ``search``, and return the result of ``search``.
+
+    ``search`` also checks the membership of that slot 0, and MembershipChangedError is raised if it has changed.
 
     The slot 0 that ended a joint membership may be on one remaining store only. If the two other stores answer first,
     the search finds the joint membership, in which every search finds that slot 0 again. So the search is repeated on
@@ -137,9 +142,11 @@ class IncompleteStore(Damaged):
 def walk(
     scope: Scope, head: SlotView, judge: Judge, barrier: Barrier | None = None, *, up_to_damage: bool = False
 ) -> Procedure[LogState]:
-    """Read the whole log, given slot 0 of its newest epoch (``head``). Retries while too few stores answer.
+    """Read the log from its newest segment to its end, given slot 0 of its newest epoch (``head``).
 
-    ``up_to_damage``: return the log before the first slot that no store has undamaged, instead of raising Damaged.
+    ``judge`` decides each slot of that epoch that is not known to be on two stores, and ``barrier`` stops a leader that
+    keeps appending. The walk retries while too few stores answer. With ``up_to_damage``, it returns the log before the
+    first slot that no store has undamaged, instead of raising Damaged.
 
     Raises SupersededError if a segment refers to a newer epoch, Refused if the log contradicts itself, Damaged if no
     store has an undamaged copy of a required object.
@@ -209,6 +216,7 @@ def walk_earlier(scope: Scope, part: EarlierPart) -> Procedure[LogState]:
 
 
 def _missing_error(scope: Scope, key: str) -> Damaged:
+    """Return the error for a slot that the log requires and that is absent on all stores that were read."""
     if scope.decisive >= QUORUM:
         return Damaged(f"{key} is required, and missing on all stores that answer", hint=DAMAGED_LOG_HINT)
     store = scope.stores[0]
@@ -221,7 +229,11 @@ def _missing_error(scope: Scope, key: str) -> Damaged:
 def _newest(
     scope: Scope, history: History, newest_timeline: int, known: SegmentAt | None, at: Lsn
 ) -> Procedure[SegmentAt | None]:
-    """The newest segment of the newest timeline that has segments. ``at``: an LSN of the newest timeline."""
+    """Find the newest segment of the newest timeline that has segments, or return None if the log has no segment.
+
+    The search starts from ``known``, a segment that was found before, or else from ``at``, an LSN of the newest
+    timeline.
+    """
     timelines = list(dict.fromkeys([newest_timeline, *(span.timeline for span in reversed(history))]))
     for timeline in timelines:
         same = known if known is not None and known.timeline == timeline else None
@@ -235,7 +247,11 @@ def _newest(
 def _newest_epoch(  # noqa: C901 - a protocol step, easier to verify in one function
     scope: Scope, head: LogObject, segment: SegmentAt | None, path: WalkedEntries, judge: Judge, barrier: Barrier | None
 ) -> Procedure[None]:
-    """Read the newest epoch slot by slot, until the judge decides that a slot has no entry."""
+    """Add the entries of the newest epoch to ``path``, slot by slot, until the judge decides that a slot has none.
+
+    ``head`` is the epoch's slot 0, and the slots that ``segment`` covers are skipped. Raises TrimmedError for a slot
+    that has only damaged copies, and for an absent slot that the segment proves to be settled.
+    """
     epoch = head.header.epoch
     settled = segment.next_slot if segment is not None and segment.next_epoch == epoch else 0
     slot = take_cached(scope, epoch, max(1, settled), None, path)
@@ -276,9 +292,10 @@ def _newest_epoch(  # noqa: C901 - a protocol step, easier to verify in one func
 def _log_state(
     history: History, head: SlotView, segment: SegmentAt | None, path: WalkedEntries, decisive: int
 ) -> LogState:
-    """Build the result.
+    """Build the `LogState` of a complete walk, from the entries in ``path``.
 
-    The span of the newest epoch ends with the last entry before the first one not on two stores.
+    The span of the newest epoch ends before its first entry that is not known to be on two stores. That entry and all
+    later ones are the tail.
     """
     if head.entry is None:
         raise ValueError("the head of a walk is a slot 0 that was found")
@@ -305,9 +322,9 @@ def _log_state(
 
 
 def _cut(history: History, head: LogObject, segment: SegmentAt | None, path: WalkedEntries, hole: str) -> LogState:
-    """Build the result for a log that is cut off before a damaged object. ``hole``: the error message for the object.
+    """Build the `LogState` of a log that is cut off before a damaged or missing slot, from the entries in ``path``.
 
-    Raises Damaged if there is nothing before it.
+    Raises Damaged, with the message ``hole``, if neither an entry nor a segment precedes that slot.
     """
     last = path.recent[-1].header if path.recent else None
     if last is None and segment is None:

@@ -48,7 +48,7 @@ class LogWriter:
                 self._streams[store] = stream
 
     def offer(self, *data: bytes | memoryview) -> None:
-        """Append the next bytes of the log, in the pieces in which they were received."""
+        """Append the next bytes of WAL to the log, in the pieces in which they were received, and start sending."""
         for piece in data:
             self.appender.offer(piece)
         self.pump()
@@ -60,7 +60,7 @@ class LogWriter:
             await self._room.wait()
 
     def pump(self) -> None:
-        """Start all requests that the appender has ready."""
+        """Start all requests that the appender has ready, and set the timer for those that are due later."""
         now = self._clock.monotonic()
         if sends := self.appender.poll(now):
             self._start_all(sends, now)
@@ -82,6 +82,7 @@ class LogWriter:
         await cancel_and_wait(*tasks)
 
     def _start_all(self, sends: list[Send], now: float) -> None:
+        """Start these requests: the create of an entry on its store's stream if possible, and all others singly."""
         for send in sends:
             request = send.request
             if not (
@@ -95,6 +96,7 @@ class LogWriter:
             stream.flush()
 
     def _start(self, send: Send) -> None:
+        """Start one request outside a stream: a create without a task if its store allows that, or else in a task."""
         request = send.request
         if isinstance(request, Create) and self._driver.create_nowait(request, partial(self._on_answer, send.token)):
             return
@@ -103,6 +105,7 @@ class LogWriter:
         task.add_done_callback(self._tasks.discard)
 
     async def _perform(self, send: Send) -> None:
+        """Perform one request, on a store or, for an `Encode`, in a thread, and pass the result to the appender."""
         answer: Answer | Encoded
         if isinstance(send.request, Encode):
             codec = self._codec.fork()  # one for each thread: a bundle and a segment can be encoded at the same time
@@ -112,9 +115,14 @@ class LogWriter:
         self._on_answer(send.token, answer)
 
     def _on_answer(self, token: int, answer: Answer | Encoded) -> None:
+        """Pass the answer to a single request to the appender, as `_on_answers` does for several."""
         self._on_answers(((token, answer),), self._clock.monotonic())
 
     def _on_answers(self, answers: Sequence[tuple[int, Answer | Encoded]], now: float) -> None:
+        """Pass answers to the appender, report a newly settled LSN, and then start the next requests.
+
+        If the appender is fenced or blocked afterwards, `fenced` is set and nothing is reported.
+        """
         if self._closed:
             return
         appender = self.appender
@@ -133,10 +141,12 @@ class LogWriter:
         self.pump()
 
     def _on_timer(self) -> None:
+        """Start the requests whose retry pause has ended or whose batch is due."""
         self._timer, self._timer_at = None, inf
         self.pump()
 
     def _connected(self, store: str, connected: bool) -> None:
+        """Record whether a store's stream is connected. Batches for the third store need a stream to every store."""
         third = self.appender.third
         if connected:
             third.capable.add(store)

@@ -34,7 +34,11 @@ _OTHER_VERSION = "another version of threefold may have written it"
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """``stores``: the voting stores, empty in generation 0. ``leaving``, ``joining``: the stores of the last change."""
+    """The stores that vote in an epoch, and the last change of them.
+
+    ``generation`` counts the changes. ``stores`` names the voting stores, and is empty in generation 0. In the last
+    change, ``joining`` replaces ``leaving``.
+    """
 
     generation: int = 0
     stores: tuple[str, ...] = ()
@@ -43,20 +47,20 @@ class Membership:
 
     @property
     def is_joint(self) -> bool:
-        """Whether a replacement is in progress. Both remaining stores are then needed for every decision."""
+        """Return whether a store is being replaced. Both remaining stores are then needed for every decision."""
         return len(self.stores) == QUORUM
 
     def completed(self) -> Membership:
-        """The membership after the replacement is completed."""
+        """Return the membership that completes this replacement: the two remaining stores and the joining one."""
         three = tuple(sorted((*self.stores, self.joining)))
         return Membership(self.generation + 1, three, self.leaving, self.joining)
 
     def abandoned(self) -> Membership:
-        """The membership after the replacement is abandoned."""
+        """Return the membership that abandons this replacement: the two remaining stores and the leaving one."""
         return Membership(self.generation + 1, tuple(sorted((*self.stores, self.leaving))), self.joining, self.leaving)
 
     def ends(self, before: Membership) -> bool:
-        """Whether ``before`` is joint, and this membership completes or abandons its replacement."""
+        """Decide whether ``before`` is a replacement in progress that this membership completes or abandons."""
         return before.is_joint and self in {before.completed(), before.abandoned()}
 
 
@@ -75,7 +79,7 @@ class StoreReplacedError(Refused, kind="ReplacedError"):
     """The membership has changed since this process opened its stores. The caller must open them again."""
 
     def __init__(self, now: Membership, *, ours: bool = False) -> None:
-        """``ours``: whether this process made the change."""
+        """Describe the change to the membership ``now``. ``ours`` says whether this process made the change."""
         verb = "is being replaced" if now.is_joint else "was replaced"
         super().__init__(
             f"{now.leaving} {verb} by {now.joining} during this operation",
@@ -94,7 +98,10 @@ class ConfiguredStores:
     joining: str = ""
 
     def voters(self, now: Membership) -> tuple[str, ...]:
-        """The stores to use with this membership. Raises Refused if the settings lack one of them."""
+        """Return the stores of the settings that vote in the membership ``now``.
+
+        Raises Refused if the settings lack a voting store, or the joining store of a replacement in progress.
+        """
         if not now.generation:
             return tuple(store for store in self.stores if store != self.joining)
         wanted = (*now.stores, now.joining) if now.is_joint else now.stores
@@ -116,20 +123,27 @@ class ConfiguredStores:
         )
 
     def _drops(self, store: str) -> bool:
+        """Decide whether ``store`` is being replaced and has no section in the settings, as after its total loss."""
         return bool(self.joining) and store == self.leaving and store not in self.stores
 
     def known(self, now: Membership) -> tuple[str, ...]:
-        """The voting stores that are in the settings. Raises Refused as `voters` does, if one is missing."""
+        """Return the voting stores of ``now`` like `voters`, but without requiring the joining store in the settings.
+
+        Raises Refused as `voters` does, if the settings lack a voting store.
+        """
         voters = tuple(store for store in self.stores if store in now.stores)
         return voters if len(voters) == len(now.stores) else self.voters(now)
 
     def following(self, now: Membership) -> Membership | None:
-        """The next membership on the way to the one in the settings; None if no change is needed.
+        """Return the next membership on the way from ``now`` to the stores in the settings, or None if none is needed.
+
+        For example, if the settings say that S4 replaces S3, the membership S1 S2 S3 is followed by S1 S2, and that by
+        S1 S2 S4.
 
         The store that left last cannot join again under its name: the replacement may have been abandoned on purpose,
         and outdated settings would start it again.
 
-        Raises Refused if another replacement is in progress.
+        Raises Refused if another replacement is in progress, or if the store to replace is not one of the log's.
         """
         if now.is_joint:
             if self.joining and (self.leaving, self.joining) != (now.leaving, now.joining):
@@ -165,16 +179,21 @@ def check_step(voters: Sequence[str], before: Membership, after: Membership) -> 
 
 
 def _three(before: Membership, after: Membership) -> tuple[str, ...]:
+    """Return the three stores that vote before the replacement that ``after`` begins.
+
+    Returns () if the replacement is invalid: its leaving store is not among the three, or its joining store is.
+    """
     three = before.stores or (*after.stores, after.leaving)  # generation 0 names no stores
     return three if len(three) == STORES and after.leaving in three and after.joining not in three else ()
 
 
 def encode_membership(membership: Membership) -> dict[str, object]:
+    """Return a membership as the JSON object that slot 0 and announcements store."""
     return {name: getattr(membership, name) for name in Membership.__slots__}
 
 
 def decode_membership(found: object) -> Membership:
-    """The reverse of `encode_membership`. Raises Damaged."""
+    """Return the membership in a JSON object that `encode_membership` made. Raises Damaged if it is invalid."""
     try:
         fields = dict(found)  # type: ignore[call-overload]
         stores = tuple(str(store) for store in fields.pop("stores"))

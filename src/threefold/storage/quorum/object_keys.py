@@ -36,18 +36,22 @@ BUNDLE_SLOTS: Final = 256
 
 
 def epoch_key(epoch: int) -> str:
+    """Return the object key of an epoch's claim."""
     return f"{EPOCHS}/{epoch:08x}"
 
 
 def log_prefix(epoch: int) -> str:
+    """Return the prefix under which the slots of an epoch are listed."""
     return f"{LOG}/{epoch:08x}"
 
 
 def slot_key(epoch: int, slot: int) -> str:
+    """Return the object key of a slot, which holds an entry or a seal."""
     return f"{LOG}/{epoch:08x}/{slot:012x}"
 
 
 def bundle_prefix(epoch: int) -> str:
+    """Return the prefix under which the bundles of an epoch are listed."""
     return f"{BUNDLES}/{epoch:08x}"
 
 
@@ -56,6 +60,7 @@ def bundle_key(epoch: int, number: int) -> str:
 
 
 def wal_prefix(timeline: int) -> str:
+    """Return the prefix under which the segments of a timeline are listed."""
     return f"{WAL}/{timeline:08x}"
 
 
@@ -64,7 +69,7 @@ def segment_key(timeline: int, segment: int) -> str:
 
 
 def segment_of(key: str) -> tuple[int, int] | None:
-    """(timeline, number) of a key in wal/; None for any other."""
+    """Return the timeline and the number of the segment with this object key, or None for any other key."""
     parts = key.split("/")
     try:
         return (int(parts[1], 16), int(parts[2], 16)) if parts[0] == WAL and len(parts) == 3 else None
@@ -73,31 +78,36 @@ def segment_of(key: str) -> tuple[int, int] | None:
 
 
 def segment_start(key: str, segment_bytes: int) -> int | None:
-    """The first LSN of the log segment with this key; None for any other key."""
+    """Return the LSN at which the range of the segment with this object key begins, or None for any other key."""
     at = segment_of(key)
     return at[1] * segment_bytes if at is not None else None
 
 
 def timeline_key(timeline: int) -> str:
+    """Return the object key of PostgreSQL's history file for a timeline."""
     return f"{TIMELINES}/{timeline:08x}"
 
 
 def wrapped_key(key_id: str, which: str = "") -> str:
-    """The object key of a wrapped master key. Each way to unwrap it has an object: the first has no suffix."""
+    """Return the object key of a wrapped master key.
+
+    Each way to unwrap the master key has its own object. ``which`` is its suffix, and is empty for the first one.
+    """
     return f"{WRAPPED}/{key_id}-{which}" if which else f"{WRAPPED}/{key_id}"
 
 
 def wrapped_master_key_id(key: str) -> str:
-    """The id of the master key that an object under `WRAPPED` wraps."""
+    """Return the id of the master key that the object with this key, under `WRAPPED`, wraps."""
     return key.rpartition("/")[2].partition("-")[0]
 
 
 def announcement_key(generation: int) -> str:
+    """Return the object key that announces the membership with this generation (announcements.py)."""
     return f"{MEMBERS}/{generation:08x}"
 
 
 def last_number(key: str) -> int | None:
-    """The number at the end of an object key; None where the key does not end with one."""
+    """Return the hexadecimal number after the last slash of an object key, or None if the key ends otherwise."""
     tail = key.rpartition("/")[2]
     try:
         return int(tail, 16)

@@ -63,6 +63,8 @@ _MAX_PAYLOAD_BYTES: Final = 8 * SEGMENT_BYTES
 
 
 class ObjectKind(IntEnum):
+    """What an object of the log is, as its header states. START is slot 0 of an epoch."""
+
     START = 1
     ENTRY = 2
     SEAL = 3
@@ -89,9 +91,10 @@ class Header:
 
 @dataclass(frozen=True, slots=True)
 class LogObject:
-    """A decoded object.
+    """An entry, a seal, a segment or a bundle, in both its decoded and its stored form.
 
-    ``payload``: the decrypted contents. ``body``: the stored bytes. ``digest``: the hash that the next entry links to.
+    ``payload`` is the decrypted contents, ``body`` the stored bytes, and ``digest`` the hash of ``body``, to which the
+    next entry links.
     """
 
     header: Header
@@ -101,7 +104,7 @@ class LogObject:
 
     @property
     def position(self) -> tuple[int, int]:
-        """Epoch and slot."""
+        """Return the epoch and the slot in the object's header, as a pair that sorts in the order of the log."""
         return self.header.epoch, self.header.slot
 
     @property
@@ -117,12 +120,12 @@ class Frame:
 
 
 def claimed_log(body: bytes) -> int:
-    """The log that an object names, not authenticated. A `Codec` for that log verifies it."""
+    """Return the id of the log that an object's header names, unauthenticated. A `Codec` for that log verifies it."""
     return int.from_bytes(body[_LOG_SLICE], "big")
 
 
 def raw_frame(payload: bytes) -> bytes:
-    """A zstd frame that contains ``payload``, at most 128 KiB, without compression (RFC 8878, 3.1.1)."""
+    """Wrap ``payload``, at most 128 KiB, in a zstd frame without compressing it (RFC 8878, 3.1.1)."""
     size = len(payload)
     return _RAW_FRAME + size.to_bytes(4, "little") + (size << 3 | 1).to_bytes(3, "little") + payload
 
@@ -135,6 +138,7 @@ class Codec:
     """
 
     def __init__(self, keyring: Keyring, log: int) -> None:
+        """Derive the keys for headers and payloads from each master key in the keyring. ``log`` is the log's id."""
         self.log = log
         marks = [bytes.fromhex(key_id[:TAG_DIGITS]) for key_id in keyring.ids]
         self._tag_keys = {
@@ -153,13 +157,13 @@ class Codec:
         self._keyring = keyring
 
     def fork(self) -> Codec:
-        """A new instance with the same state, for another thread."""
+        """Return a new codec for the same log, which encrypts with the same master key, for use in another thread."""
         other = Codec(self._keyring, self.log)
         other._mark = self._mark
         return other
 
     def other_key(self, key_id: str) -> BadInput:
-        """The error to raise where the log continues with a master key that is not in the keyring."""
+        """Return the error to raise where the log continues with a master key that is not in the keyring."""
         return outdated_key_file(key_id, self._keyring)
 
     def compress(self, payload: bytes) -> bytes:
@@ -167,9 +171,10 @@ class Codec:
         return self._compressor.compress(payload)
 
     def encode(self, header: Header, payload: bytes = b"", compressed: bytes | None = None) -> LogObject:
-        """Compress and encrypt ``payload``, and prepend the header. A seal has no payload.
+        """Build an object of the log: compress and encrypt ``payload``, and prepend the header.
 
-        ``compressed``: the result of `compress` for this payload, where the caller already has it.
+        A seal has no payload. ``compressed`` is the result of `compress` for this payload, where the caller already has
+        it.
         """
         if header.kind is ObjectKind.SEAL:
             head = self._head(header)
@@ -181,9 +186,10 @@ class Codec:
         return LogObject(header, payload, body, sha256(body).digest())
 
     def encode_entry(self, epoch: Header, slot: int, start: int, end: int, link: bytes, frame: bytes) -> bytes:
-        """The body of an entry, as `encode` makes it, in fewer steps: commits wait for this.
+        """Return the stored bytes of an entry, as `encode` makes them, but in fewer steps: commits wait for this.
 
-        ``epoch``: a header with the entry's epoch, writer and timeline. ``frame``: its WAL, as one zstd frame.
+        ``epoch`` is a header with the entry's epoch, writer and timeline. ``link`` is the digest of the previous entry,
+        and ``frame`` is the WAL [start, end) as one zstd frame.
         """
         mark, writer = self._mark, bytes.fromhex(epoch.writer)
         head = _HEADER.pack(
@@ -194,16 +200,23 @@ class Codec:
         return head + self._tag_keys[mark].digest(head)[:_TAG_BYTES] + sealed
 
     def encode_parts(self, header: Header, parts: Sequence[bytes | Frame]) -> bytes:
-        """The body of an object whose payload is ``parts``. Each `Frame` is used as it is."""
+        """Return the stored bytes of a segment or bundle whose payload is ``parts``.
+
+        A `Frame` is not compressed again.
+        """
         frames = [part.compressed if isinstance(part, Frame) else self.compress(part) for part in parts]
         return self._sealed(header, _VERSION_FRAMES if len(frames) > 1 else _VERSION_ONE_FRAME, b"".join(frames))
 
     def _sealed(self, header: Header, version: int, compressed: bytes) -> bytes:
+        """Return the stored bytes of an object: its header, the header's HMAC, and the encrypted ``compressed``."""
         head = self._head(header, version)
         return head + self._tag(head) + self._sealer(head).seal(compressed, nonce=_NONCE, header=head)
 
     def open(self, body: bytes) -> LogObject:
-        """Authenticate, decrypt and decompress. Raises Damaged unless `encode` made the body for this log and key."""
+        """Authenticate, decrypt and decompress the stored bytes of an object of the log.
+
+        Raises Damaged unless they were encoded for this log, with a master key of the keyring.
+        """
         header = self.open_header(body)
         if header.kind is ObjectKind.SEAL:
             if len(body) != SEAL_BYTES:
@@ -218,6 +231,7 @@ class Codec:
         return LogObject(header, payload, body, sha256(body).digest())
 
     def _unpack(self, header: Header, version: int, compressed: bytes) -> bytes:
+        """Decompress an object's decrypted payload: one zstd frame, or in version 2 several. Raises Damaged."""
         if version == _VERSION_ONE_FRAME:
             return self._decompressor.decompress(compressed, max_output_size=_MAX_PAYLOAD_BYTES)
         size = min(header.end - header.start, _MAX_PAYLOAD_BYTES)
@@ -228,7 +242,10 @@ class Codec:
         return payload
 
     def open_header(self, body: bytes) -> Header:
-        """Decode the header alone, from the first `HEADER_BYTES` of an object. Raises Damaged."""
+        """Authenticate and decode the header alone, from the first `HEADER_BYTES` of an object. Raises Damaged.
+
+        If the header names a newer master key of the keyring, this codec encrypts with that key from then on.
+        """
         if len(body) < HEADER_BYTES:
             raise Damaged(f"an object of the log has {len(body)} bytes, less than a header")
         head = body[: _HEADER.size]
@@ -246,7 +263,7 @@ class Codec:
         return Header(ObjectKind(kind), epoch, slot, writer.hex(), timeline, Lsn(start), Lsn(end), link)
 
     def _is_authentic(self, head: bytes, tag: bytes) -> bool:
-        """Whether the header's HMAC is valid.
+        """Decide whether ``tag`` is the valid HMAC of the header ``head``.
 
         Raises UnknownMasterKey if the header is plausible but names a master key that is not in the keyring.
         """
@@ -259,6 +276,7 @@ class Codec:
         raise UnknownMasterKey(f"{head[_KEY_SLICE].hex()}...")
 
     def _head(self, header: Header, version: int = _VERSION_ONE_FRAME) -> bytes:
+        """Return the bytes of a header, without its HMAC, with this codec's log and current master key."""
         return _HEADER.pack(
             _MAGIC,
             version,
@@ -275,7 +293,9 @@ class Codec:
         )
 
     def _tag(self, head: bytes) -> bytes:
+        """Return the truncated HMAC that authenticates a header, under the master key that the header names."""
         return self._tag_keys[head[_KEY_SLICE]].digest(head)[:_TAG_BYTES]
 
     def _sealer(self, head: bytes) -> Sealer:
+        """Return the cipher for the one payload that belongs to this header. Its key is derived from the header."""
         return Sealer(self._payload_keys[head[_KEY_SLICE]].digest(head))

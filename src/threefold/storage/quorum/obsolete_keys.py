@@ -15,9 +15,10 @@ from threefold.storage.stores.store import ObjectStore, Page
 
 
 def obsolete_keys_in(copies: Iterable[tuple[str, bytes]], keyring: Keyring) -> set[str]:
-    """The object keys of obsolete wrapped keys. ``copies``: (object key, body) of the wrapped keys found.
+    """Return the object keys of the wrapped keys that an authentic wrapped key among ``copies`` replaces.
 
-    A wrapped key of an older master key cannot replace one of a newer master key: the older one may have been stolen.
+    ``copies`` has the object key and the body of each wrapped key that was found. A wrapped key of an older master key
+    cannot replace one of a newer master key: the older one may have been stolen.
     """
     age = {key_id: number for number, key_id in enumerate(keyring.ids)}
     obsolete: set[str] = set()
@@ -33,7 +34,7 @@ def obsolete_keys_in(copies: Iterable[tuple[str, bytes]], keyring: Keyring) -> s
 
 
 async def obsolete_keys_on(stores: Iterable[ObjectStore], keyring: Keyring) -> set[str]:
-    """The object keys of obsolete wrapped keys, from the stores that answer."""
+    """Read the wrapped keys on the stores that answer, and return the object keys of those that were replaced."""
     found: list[tuple[str, bytes]] = []
     for store in stores:
         page = await store.list(WRAPPED)

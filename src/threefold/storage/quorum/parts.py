@@ -22,7 +22,10 @@ TIMELINE_MAX: Final = 2**_TIMELINE_BITS - 1
 
 
 def line_of(part: int, timeline: int) -> int:
-    """The line of PostgreSQL's ``timeline`` in a part. Raises Refused for numbers out of range."""
+    """Combine a part's number and PostgreSQL's ``timeline`` into the *line* that headers and object keys use.
+
+    For example, timeline 3 in part 1 is the line 0x00100003. Raises Refused for numbers out of range.
+    """
     if not 0 <= part <= PART_MAX:
         raise Refused(
             f"the log has {PART_MAX + 1} parts, which is the maximum",
@@ -37,10 +40,10 @@ def line_of(part: int, timeline: int) -> int:
 
 
 def timeline_of(line: int) -> int:
-    """PostgreSQL's timeline number of a line."""
+    """Return PostgreSQL's timeline from a line, the number that combines a part of the log and a timeline."""
     return line & TIMELINE_MAX
 
 
 def part_of(line: int) -> int:
-    """The part's number of a line."""
+    """Return the number of the log's part from a line, the number that combines a part and a timeline."""
     return line >> _TIMELINE_BITS

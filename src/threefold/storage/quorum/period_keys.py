@@ -10,7 +10,7 @@ PERIODS: Final = "degraded/guard/"
 
 
 class Place(NamedTuple):
-    """Where a period began. ``system``: PostgreSQL's system identifier."""
+    """The position in the WAL at which a guard's period began. ``system`` is PostgreSQL's system identifier."""
 
     system: int
     timeline: int
@@ -18,11 +18,12 @@ class Place(NamedTuple):
 
 
 def period_key(system: int, timeline: int, start: int, unique: str) -> str:
+    """Return the object key that declares a guard's period from the LSN ``start`` on. ``unique`` is the period's id."""
     return f"{PERIODS}{system:016x}-{timeline:08x}-{start:016x}-{unique}"
 
 
 def place_of(key: str) -> Place | None:
-    """None for a key that is not a period's."""
+    """Return where a guard's period began, from its object key, or None for a key that is not a period's."""
     try:
         system, timeline, start = (int(each, 16) for each in key.removeprefix(PERIODS).split("-")[:3])
     except ValueError:

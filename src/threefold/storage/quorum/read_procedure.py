@@ -32,10 +32,10 @@ _MAX_DAMAGED_READS = 3  # damage in transit does not repeat
 
 
 def read_log(scope: Scope, *, up_to_damage: bool = False) -> Procedure[LogState | None]:
-    """The current log; None if it has never started. Retries while too few stores answer.
+    """Read the current state of the log without writing anything, or return None if the log has never started.
 
-    ``up_to_damage``: if a required object is damaged or missing on all stores, return the log before it, instead of
-    raising Damaged.
+    The procedure retries while too few stores answer. If a required object is damaged or missing on all stores, it
+    raises Damaged, or with ``up_to_damage`` returns the log before that object.
 
     The newest epoch is determined before and after reading, and the log is read again if it has changed. A new epoch
     may have moved entries into segments of a new timeline, and deleted them while this procedure was reading.
@@ -82,7 +82,7 @@ def read_part(scope: Scope, number: int) -> Procedure[LogState | None]:
 
 
 def membership_now(scope: Scope) -> Procedure[Membership]:
-    """The membership in the newest slot 0 on these stores; the one of ``scope`` if no epoch has started."""
+    """Return the membership in the newest slot 0 on these stores, or that of ``scope`` if no epoch has started."""
     try:
         yield from find_head(scope, _newest_start)
     except MembershipChangedError as moved:
@@ -93,7 +93,7 @@ def membership_now(scope: Scope) -> Procedure[Membership]:
 def decide_by_reading(scope: Scope, view: SlotView) -> Procedure[None]:
     """Decide one slot by reading only: it has an entry if any store has one, and is vacant if enough stores say so.
 
-    If every copy is damaged, the slot stays undecided (`SlotView.hopeless`).
+    The result is left in ``view``. If every copy is damaged, the slot stays undecided (`SlotView.is_unrecoverable`).
     """
     damaged_reads = 0
     while view.entry is None and view.vacant() < scope.decisive and damaged_reads < _MAX_DAMAGED_READS:
@@ -106,7 +106,10 @@ def decide_by_reading(scope: Scope, view: SlotView) -> Procedure[None]:
 
 
 def _newest_start(scope: Scope) -> Procedure[tuple[int, SlotView | None]]:
-    """The highest claimed epoch, and slot 0 of the highest epoch that has started."""
+    """Return the highest claimed epoch, and slot 0 of the highest epoch that has started, or None if none has.
+
+    Raises MembershipChangedError if that slot 0 has another membership, and Damaged if it has only damaged copies.
+    """
     highest = yield from highest_claim(scope, decisive=1)
     # The highest claimed epochs may have no slot 0. They are usually few, so slot 0s are read in small groups.
     for top in range(highest, 0, -_SLOT_ZEROS_AT_ONCE):

@@ -47,7 +47,7 @@ class Extent:
     """One part of the log at the time of reading: WAL [start, end), ending on PostgreSQL's ``timeline``.
 
     The keys of ``history_files`` are PostgreSQL's timelines. The timelines of `pieces` are lines, as in object keys
-    (parts.py). ``notes``: warnings for the user.
+    (parts.py). ``stores`` names the stores that were read, and ``notes`` are warnings for the user.
     """
 
     format: Format
@@ -60,48 +60,51 @@ class Extent:
 
     @property
     def system_identifier(self) -> int:
-        """PostgreSQL's system identifier in this part."""
+        """Return PostgreSQL's system identifier in this part of the log."""
         return self.system or self.systems[-1]
 
     @property
     def systems(self) -> tuple[int, ...]:
-        """The system identifiers of the log up to this part."""
+        """Return the system identifiers that the log has had up to this part, the oldest first."""
         return systems_of(self.format.log, self.earlier)
 
     @property
     def segment_size(self) -> int:
-        """PostgreSQL's wal_segment_size, bytes."""
+        """Return PostgreSQL's wal_segment_size in bytes, which need not be the size of the log's own segments."""
         return self.format.wal_segment_bytes
 
     @property
     def part(self) -> int:
-        """The number of this part of the log."""
+        """Return the number of this part of the log. The first part has the number 0."""
         return part_of(self.found.timeline)
 
     @property
     def earlier(self) -> tuple[EarlierPart, ...]:
-        """The parts before this one, oldest first."""
+        """Return the parts of the log before this one, oldest first."""
         return self.found.earlier
 
     @property
     def timeline(self) -> int:
+        """Return PostgreSQL's timeline at the end of this part of the log."""
         return timeline_of(self.found.timeline)
 
     @property
     def start(self) -> Lsn:
+        """Return the LSN of the first byte of this part of the log."""
         return self.found.start
 
     @property
     def end(self) -> Lsn:
+        """Return the LSN at the end of this part of the log, including WAL that is not known to be on two stores."""
         return self.found.end
 
     @property
     def epoch(self) -> int:
-        """The newest epoch that has started."""
+        """Return the newest epoch that has started in this part of the log."""
         return self.found.recent[-1].header.epoch if self.found.recent else self.found.spans[-1].epoch
 
     def pieces(self) -> list[Piece]:
-        """The log in order, including the tail."""
+        """Return the range of WAL of each timeline in this part of the log, in order, including the unsettled tail."""
         spans = list(self.found.spans)
         if self.end > self.found.placed:
             spans.append(Span(self.epoch, 0, self.found.timeline, self.found.placed, self.end))
@@ -119,13 +122,14 @@ async def read_extent(
     part: int | None = None,
     cache: EntryCache | None = None,
 ) -> Extent:
-    """Read the extent of the log. Two stores are required, unless ``stores`` contains only one.
+    """Find out which WAL the stores hold: where a part of the log begins and ends, and on which timelines.
 
-    ``part``: the number of an earlier part of the log; None: the newest part.
+    Two stores are required, unless ``stores`` contains only one. ``note`` receives each warning for the user.
 
-    ``hurried``: skip stores that are known to hang when checking for declarations of reduced durability (degraded.py).
-
-    ``cache``: the settled entries of earlier reads, which are not read again.
+    - ``part`` is the number of an earlier part of the log; None means the newest part.
+    - With ``hurried``, the check for declarations of reduced durability (degraded.py) skips stores that are known to
+      hang.
+    - ``cache`` has the settled entries of earlier reads, which are not read again.
 
     Raises NotFound only if there is no log or no such part, Damaged if the log cannot be read, BadInput for a wrong
     master key, Unavailable if too few stores answer, Refused if the stores have different logs.
@@ -173,7 +177,7 @@ async def read_extent(
 
 
 async def read_histories(reader: Reader, keyring: Keyring, found: LogState) -> dict[int, bytes]:
-    """The history files of the log, by PostgreSQL's timeline. Raises Damaged, Unavailable."""
+    """Read PostgreSQL's history file of each timeline of the log after the first. Raises Damaged or Unavailable."""
     timelines = {span.timeline for span in found.spans} | {found.timeline}
     histories = {}
     for timeline in sorted(timelines):
@@ -183,9 +187,9 @@ async def read_histories(reader: Reader, keyring: Keyring, found: LogState) -> d
 
 
 def expected_segments(extent: Extent, start: Lsn) -> Iterator[tuple[str, ...]]:
-    """The segments that must exist for the WAL from ``start`` to the end of the newest segment.
+    """Yield the object keys of each segment that must exist, from the LSN ``start`` to the newest segment's end.
 
-    Yields the possible object keys of each segment; one of them must exist. A segment at the end of a timeline has
+    Each item has the possible keys of one segment, of which one must exist. A segment at the end of a timeline has
     several: it may have been completed by the first entry of the next timeline, and then has a key of that timeline. If
     a fork is within a segment, the newer timeline's segment has all of its WAL. Timelines without segments are skipped.
     """
@@ -205,7 +209,7 @@ def expected_segments(extent: Extent, start: Lsn) -> Iterator[tuple[str, ...]]:
 async def _read_statuses(
     driver: Driver, stores: tuple[str, ...], clock: Clock, decisive: int, timeout_s: float
 ) -> StoreStatuses:
-    """Read the ``format`` objects, and retry briefly.
+    """Find out which stores have the log by reading their ``format`` objects, and retry briefly if too few answer.
 
     With one store down, a single failed request to another one must not stop a recovery.
     """
@@ -219,7 +223,11 @@ async def _read_statuses(
 
 
 def _moved(scope: Scope, named: tuple[str, ...], now: Membership) -> Scope:
-    """``scope`` with the current membership. Raises Refused if the settings lack its stores, Unavailable."""
+    """Return ``scope`` with the membership ``now`` that a read has found, and with only the stores that vote in it.
+
+    ``named`` are the stores in the settings. Raises Refused if they lack a voting store, and Unavailable if too few
+    voting stores answer.
+    """
     voters = ConfiguredStores(named).known(now)
     members = tuple(store for store in scope.stores if store in voters)
     if len(members) < scope.decisive:
@@ -231,6 +239,7 @@ def _moved(scope: Scope, named: tuple[str, ...], now: Membership) -> Scope:
 
 
 def _damage(found: LogState) -> list[str]:
+    """Return a warning for each store on which reading the log has found damaged copies."""
     keys_on: dict[str, list[str]] = {}
     for store, key in found.damaged:
         keys_on.setdefault(store, []).append(key)
@@ -242,7 +251,11 @@ def _damage(found: LogState) -> list[str]:
 
 
 def agreed_format(statuses: StoreStatuses, keyring: Keyring, decisive: int) -> Format:
-    """The ``format`` object that enough stores agree on. Raises as `read_extent`."""
+    """Return the ``format`` object of the log, after checking that ``decisive`` stores have it and agree.
+
+    Raises Unavailable if too few stores have it, NotFound if all stores answer and none has it, Refused if the stores
+    have different logs, and BadInput if the keyring belongs to another log.
+    """
     if len(statuses.members) < decisive:
         silent = "; ".join(f"{name}: {why}" for name, why in statuses.silent.items())
         if statuses.silent:
@@ -292,9 +305,10 @@ async def read_wal(
 ) -> AsyncGenerator[tuple[int, Lsn, bytes]]:
     """Read the WAL [start, end) in order. Yields verified, contiguous pieces: (PostgreSQL's timeline, LSN, bytes).
 
-    ``may_stop``: the caller may not need all of it, so only a long read fetches ahead, by one segment.
+    ``may_stop`` says that the caller may not need all of the WAL. Then only a long read fetches ahead, by one segment.
 
-    Raises NotFound for WAL that no store has, Damaged for WAL that no store has undamaged, Unavailable.
+    Raises NotFound for WAL that no store has, Damaged for WAL that no store has undamaged, and Unavailable if too few
+    stores answer.
     """
     if not extent.start <= start <= end <= extent.end:
         raise BadInput(f"the log contains {extent.start} to {extent.end}, not {start} to {end}")
@@ -337,7 +351,10 @@ class _LogBytes:
         self._recent = effective_wal(extent.found.recent)
 
     def parts(self, start: Lsn, end: Lsn) -> list[Piece]:
-        """Split [start, end) at the ends of segments and timelines, and at the start of the recent entries."""
+        """Split the WAL [start, end) into pieces that `read` can take from one segment, or from the recent entries.
+
+        The cuts are at the ends of segments and timelines, and at the start of the recent entries.
+        """
         size = self._extent.format.segment_bytes
         cuts = {start, end}
         if self._recent:
@@ -350,6 +367,7 @@ class _LogBytes:
         return parts
 
     async def read(self, part: Piece) -> bytes:
+        """Return the WAL of one piece from `parts`: from the recent entries in memory, or else from its segment."""
         if self._recent and part.start >= self._recent[0].start:
             return _slice(self._recent, part.start, part.end)
         number = part.start // self._extent.format.segment_bytes
@@ -364,7 +382,10 @@ class _LogBytes:
         raise NotFound(f"no segment contains {part.start}")
 
     async def _from_segment(self, timeline: int, number: int, part: Piece) -> bytes:
+        """Download a segment from any store that has it intact, and return the WAL of ``part`` from it."""
+
         async def accept(body: bytes) -> bytes:
+            """Verify one store's copy of the segment, and return the wanted WAL from it. Raises Damaged."""
             found = await asyncio.to_thread(self._codec.fork().open, body)
             header = found.header
             if header.kind is not ObjectKind.SEGMENT or header.timeline != timeline:
@@ -379,6 +400,7 @@ class _LogBytes:
 
 
 def _slice(line: Sequence[SettledWal], start: Lsn, end: Lsn) -> bytes:
+    """Return the bytes [start, end) of the consecutive pieces of WAL in ``line``."""
     parts = []
     for part in line:
         one, two = max(part.start, start), min(part.start + len(part.data), end)
@@ -388,7 +410,13 @@ def _slice(line: Sequence[SettledWal], start: Lsn, end: Lsn) -> bytes:
 
 
 async def _history(reader: Reader, keyring: Keyring, timeline: int) -> bytes:
+    """Read and decrypt PostgreSQL's history file of a timeline (a line, see parts.py).
+
+    Raises Damaged if it is missing.
+    """
+
     async def accept(body: bytes) -> bytes:
+        """Verify and decrypt one store's copy of the history file. Raises Damaged."""
         return open_history(keyring, timeline, body)
 
     try:

@@ -2,7 +2,7 @@
 
 The protocol code has two forms. Neither performs I/O, reads a clock or uses random numbers:
 
-- A *procedure* (claim, take-over, reading) is a generator. It yields an `FanOut` (requests to send in parallel, and a
+- A *procedure* (claim, take-over, reading) is a generator. It yields a `FanOut` (requests to send in parallel, and a
   condition for when enough have been answered) or a `Pause`, and receives the answers.
 - The *appender* (appender.py) is a state machine, because the answers for many slots arrive in any order.
 
@@ -57,10 +57,11 @@ class Delete:
 
 Request = Create | Read | List | Delete
 Answer = CreateResult | Gone | bytes | Page | Locked | Unknown | None
-Answers = Mapping[int, Answer]  # by the index of the request in Ask.requests; a missing index has no answer yet
+Answers = Mapping[int, Answer]  # by the index of the request in FanOut.requests; a missing index has no answer yet
 
 
 def _all_answered(_: Answers) -> bool:
+    """Return False, so that a `FanOut` without a condition of its own waits for all answers."""
     return False
 
 

@@ -21,7 +21,7 @@ from threefold.storage.quorum.slot_view import GRACE_S, Scope, decode_answer
 from threefold.storage.stores.store import ABSENT, ListedObject
 
 RETRY_PAUSE_S = 0.2
-_SINGLE_STEPS = 8  # the search for the newest segment reads so many one by one
+_SINGLE_STEPS = 8  # the search for the newest segment finds this many one by one before its steps grow
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,21 +37,24 @@ class SegmentAt:
 
     @property
     def position(self) -> tuple[int, int]:
+        """Return the epoch and the slot at which a reader continues after this segment."""
         return self.next_epoch, self.next_slot
 
 
 def segment_of(scope: Scope, lsn: int) -> int:
-    """The number of the segment with the byte at ``lsn``."""
+    """Return the number of the segment that holds the byte at ``lsn``."""
     return lsn // scope.segment_bytes
 
 
 def newest_segment(
     scope: Scope, timeline: int, known: SegmentAt | None, at: Lsn | None = None
 ) -> Procedure[SegmentAt | None]:
-    """The newest segment of the timeline; None if there is none. Raises Damaged if it cannot be determined (`_usable`).
+    """Find the newest segment of a timeline, or return None if the timeline has none.
 
     The search starts at ``known``, or else at the segment with the byte ``at``: if that byte was trimmed from the
     slots, its segment exists. The stores are listed only if neither is available.
+
+    Raises Damaged if damaged copies make it impossible to tell which segment is the newest (`_usable`).
     """
     newest = known
     if newest is None and at is not None:
@@ -71,7 +74,10 @@ def newest_segment(
 
 
 def _last_segment(scope: Scope, newest: SegmentAt) -> Procedure[SegmentAt]:
-    """The segment from ``newest`` on whose successor is absent. The steps grow: an epoch can have thousands."""
+    """Search forward from the segment ``newest``, and return the last segment: the one whose successor is absent.
+
+    The steps of the search grow, because an epoch can have thousands of segments.
+    """
     step, found = 1, 0
     while step:
         following = yield from _segment(scope, newest.timeline, newest.number + step)
@@ -84,7 +90,7 @@ def _last_segment(scope: Scope, newest: SegmentAt) -> Procedure[SegmentAt]:
 
 
 def _segment(scope: Scope, timeline: int, number: int) -> Procedure[SegmentAt | None]:  # noqa: C901, RUF100 - a protocol step, easier to verify in one function
-    """Read the header of a segment by key; None if enough stores say that it is absent.
+    """Look up a segment by reading its header, and return None if enough stores say that it is absent.
 
     A reader (`Scope.thorough`) gets Damaged if all stores answer and none has a valid header. A leader keeps trying.
     """
@@ -92,12 +98,15 @@ def _segment(scope: Scope, timeline: int, number: int) -> Procedure[SegmentAt | 
     requests = tuple(Read(store, key, HEADER_BYTES) for store in scope.stores)
 
     def header(answer: Answer) -> Header | None:
+        """Return the header in a store's answer if it is the valid header of the wanted segment, or else None."""
         return _header(scope, timeline, number, answer)
 
     def absent(answers: Answers) -> int:
+        """Count the stores that have reported the segment absent."""
         return sum(answer is ABSENT for answer in answers.values())
 
     def enough(answers: Answers) -> bool:
+        """Decide whether one store has returned a valid header, or enough stores have reported the segment absent."""
         return absent(answers) >= scope.decisive or any(header(answer) for answer in answers.values())
 
     while True:
@@ -121,7 +130,9 @@ def _segment(scope: Scope, timeline: int, number: int) -> Procedure[SegmentAt | 
 
 
 def _usable(scope: Scope, at: SegmentAt) -> Procedure[bool]:
-    """Whether enough stores have the segment, or one has it undamaged. A valid header alone is not sufficient.
+    """Decide whether the log can be read on from this segment: enough stores have it, or one has it undamaged.
+
+    A valid header on a single store is not sufficient.
 
     Raises Damaged if all copies found are damaged, and a store that was not read may have an undamaged one. In that
     case the entries of the segment may have been trimmed. Continuing from the previous segment would find the first of
@@ -130,6 +141,7 @@ def _usable(scope: Scope, at: SegmentAt) -> Procedure[bool]:
     key = object_keys.segment_key(at.timeline, at.number)
 
     def headers(answers: Answers) -> bool:
+        """Decide whether enough stores have returned a valid header of the segment."""
         found = sum(_header(scope, at.timeline, at.number, answer) is not None for answer in answers.values())
         return found >= scope.decisive
 
@@ -151,6 +163,7 @@ def _usable(scope: Scope, at: SegmentAt) -> Procedure[bool]:
 
 
 def _header(scope: Scope, timeline: int, number: int, answer: Answer) -> Header | None:
+    """Return the header in a store's answer if it is authentic and belongs to this segment, or else None."""
     if not isinstance(answer, bytes):
         return None
     try:
@@ -162,10 +175,11 @@ def _header(scope: Scope, timeline: int, number: int, answer: Answer) -> Header 
 
 
 def _hints(scope: Scope, timeline: int) -> Procedure[list[int]]:
-    """The newest segment number in the listing of each store, highest first."""
+    """Return the number of the last segment that each store lists, highest first, as starting points for a search."""
     newest: dict[str, str] = {}
 
     def receive(store: str, page: Sequence[ListedObject]) -> None:
+        """Remember the last key on a page of a store's listing, which is its newest segment so far."""
         newest[store] = page[-1].key
 
     yield from list_on_stores(scope, object_keys.wal_prefix(timeline), scope.decisive, receive)

@@ -1,6 +1,7 @@
 """The objects that the appender has to create, and the queue of each store. Pure.
 
-If a second store fails, new entries go before those that wait in a slow store's queue.
+A store gets its objects in order, with one exception. If another store fails, commits depend on a slow store, so the
+unsettled entries go before the older objects in its queue.
 
 An entry that is damaged on two stores is not created anew: readers would not look elsewhere, and a delete could remove
 another leader's seal.
@@ -38,20 +39,23 @@ class QueuedObject:
 
     @property
     def is_settled(self) -> bool:
+        """Return whether the object needs no further copy: two stores have it, or it is a bundle, which is optional.
+
+        An entry may be confirmed only when this also holds for all entries before it.
+        """
         return self.optional or len(self.on) >= QUORUM
 
     def is_unusable_on(self, store: str) -> bool:
-        """The store has a damaged copy, or an object encrypted with an unknown master key, and never this object."""
+        """Decide whether a store can never hold this object: its key is taken by a damaged or undecryptable one."""
         return self.damaged_reads.get(store, 0) >= MAX_DAMAGED_READS or store in self.foreign
 
 
 @dataclass(slots=True)
 class SendQueue:
-    """The send queue of one member (raft: Progress)."""
+    """The objects that wait to be sent to one store, its requests in flight and its failures (raft: Progress)."""
 
-    waiting: deque[tuple[QueuedObject, bool]] = field(
-        default_factory=deque
-    )  # sorted by `order`; the flag: read it back first
+    # Sorted by `order`. An object whose flag is set is read back instead of created.
+    waiting: deque[tuple[QueuedObject, bool]] = field(default_factory=deque)
     waiting_bytes: int = 0
     flying: int = 0
     flying_bytes: int = 0  # of entries and bundles
@@ -61,12 +65,13 @@ class SendQueue:
     retry_at: float = 0.0
     missing: int = 0  # objects that the store lacks and that left the queue; protect/fill.py copies them
     dropped_bytes: int = 0  # the size of the missing objects that left the queue because it was full
-    reason: str = ""
+    reason: str = ""  # the last error, for messages
 
     def may_send(self, flying_bytes: int, flying: int) -> bool:
-        """Whether the next object may be sent. A store gets one segment at a time.
+        """Decide whether the first waiting object may be sent, given these limits on the bytes and requests in flight.
 
-        If the store hangs, the segment stays in memory until the long timeout of bulk requests.
+        A store gets one segment at a time: if the store hangs, the segment stays in memory until the long timeout of
+        bulk requests.
         """
         if not self.waiting or self.flying >= flying:
             return False
@@ -75,7 +80,10 @@ class SendQueue:
         return self.flying_bytes < flying_bytes
 
     def take_unsettled(self, unsettled: int) -> list[tuple[QueuedObject, bool]]:
-        """Remove the entries for which commits wait. They are among the newest ``unsettled`` entries."""
+        """Take the entries for which commits wait out of the queue, so that the caller can send them first.
+
+        They are among the newest ``unsettled`` entries. Each is returned with the flag whether to read it back.
+        """
         newest: deque[tuple[QueuedObject, bool]] = deque()
         entries = 0
         while self.waiting and entries < unsettled:
@@ -87,7 +95,10 @@ class SendQueue:
         return taken
 
     def put_back(self, item: QueuedObject, *, read: bool) -> None:
-        """Queue a failed object again, before all later ones: a higher slot cannot settle before a lower one."""
+        """Queue an object again, before all later ones: a higher slot cannot settle before a lower one.
+
+        With ``read``, the next request reads the object back instead of creating it.
+        """
         before = 0
         while before < len(self.waiting) and self.waiting[before][0].order < item.order:
             before += 1
@@ -95,7 +106,7 @@ class SendQueue:
         self.waiting_bytes += len(item.body)
 
     def count(self, item: QueuedObject, sign: int) -> None:
-        """Update the in-flight counters. ``sign``: 1 when a request is sent, -1 when its answer arrives."""
+        """Update the counters of requests and bytes in flight. ``sign`` is 1 for a request, and -1 for its answer."""
         self.flying += sign
         if item.segment:
             self.flying_segments += sign

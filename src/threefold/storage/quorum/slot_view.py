@@ -1,5 +1,8 @@
 """The state of one slot on all stores: which have an entry, which a seal, and which have confirmed that it is empty.
 
+This module reads slots and writes into them for the take-over, the readers and the start of an epoch. It also has
+`Scope`, the parameters that all procedures share.
+
 A timeout or an error counts as unknown, which is neither present nor absent (invariant 7). A damaged copy never counts
 as "no entry".
 
@@ -32,28 +35,21 @@ _Decoded = dict[bytes, LogObject]  # by body
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """The parameters that all procedures share.
+    """The parameters that all procedures of the log share: which stores to ask, and how to judge their answers.
 
-    ``stores``: the voting members.
-
-    ``writer``: the random id of this writer.
-
-    ``decisive``: how many definite answers are needed for a decision. Two, or one when a single store is read on
-    purpose.
-
-    ``membership``: the membership that ``stores`` belong to. If the newest epoch has another one,
-    MembershipChangedError is raised.
-
-    ``settled``: the entries that earlier walks of these stores have read (entry_cache.py). None: no cache.
-
-    ``thorough``: when enough stores say that an object is absent, wait briefly for the others, too. If two stores have
-    lost an object, the third one may have it.
-
-    ``own_end``: (epoch, slot), if this process wrote that epoch, settled nothing after that slot, and has stopped. A
-    later slot in which no store has an entry is then known to be unsettled, even if few stores answer.
-
-    ``primary_resends``: whether the primary will send its WAL again from the end of the log. If so, the log may end at
-    a slot that is damaged on all stores that had it.
+    - ``stores`` names the voting members.
+    - ``writer`` is the random id of this writer.
+    - ``decisive`` is the number of definite answers that a decision needs: two, or one when a single store is read on
+      purpose.
+    - ``membership`` is the membership that ``stores`` belong to. If the newest epoch has another one,
+      MembershipChangedError is raised.
+    - ``settled`` caches the entries that earlier walks of these stores have read (entry_cache.py), unless it is None.
+    - With ``thorough``, a procedure waits briefly for the other stores when enough stores say that an object is absent.
+      If two stores have lost an object, the third one may have it.
+    - ``own_end`` is an epoch and a slot, if this process wrote that epoch, settled nothing after that slot, and has
+      stopped. A later slot in which no store has an entry is then known to be unsettled, even if few stores answer.
+    - ``primary_resends`` says whether the primary will send its WAL again from the end of the log. If so, the log may
+      end at a slot that is damaged on all stores that had it.
     """
 
     stores: tuple[str, ...]
@@ -71,7 +67,11 @@ class Scope:
 
 @dataclass(slots=True)
 class SlotView:
-    """One slot, and the stores by what they have in it."""
+    """What is known about one slot: its entry, if any store has it, and what each store holds there.
+
+    ``copies`` names the stores with the entry, and ``seals`` those with a seal. A store that is in none of the sets has
+    given no definite answer.
+    """
 
     epoch: int
     slot: int
@@ -84,38 +84,52 @@ class SlotView:
 
     @property
     def key(self) -> str:
+        """Return the object key of the slot."""
         return object_keys.slot_key(self.epoch, self.slot)
 
     def vacant(self) -> int:
-        """The number of stores that have confirmed that there is no entry."""
+        """Count the stores that have confirmed that they hold no entry in the slot: it is empty or sealed there."""
         return len(self.seals) + len(self.absent)
 
     def update_from(self, again: SlotView) -> None:
-        """Replace the state by that of a later read."""
+        """Replace what is known about the slot by the result of a later read, ``again``."""
         self.entry, self.copies, self.seals = again.entry, again.copies, again.seals
         self.absent, self.damaged = again.absent, again.damaged
 
     def is_after_own_end(self, scope: Scope) -> bool:
-        """Whether the slot has no entry, and this process knows from `Scope.own_end` that it never settled one."""
+        """Decide whether the log ends before this slot because this process wrote the epoch and never settled the slot.
+
+        `Scope.own_end` says so. The result is False if any store has an entry in the slot.
+        """
         end = scope.own_end
         return self.entry is None and end is not None and self.epoch == end[0] and self.slot > end[1]
 
     def may_be_sent_again(self, scope: Scope) -> bool:
-        """Whether the slot is unrecoverable after all three stores answered, and the primary sends its WAL again."""
+        """Decide whether the log may end before this damaged slot, because the primary will send its WAL again.
+
+        That also requires that all three stores have answered, and that none has an undamaged entry.
+        """
         return scope.primary_resends and len(scope.stores) > QUORUM and self.is_unrecoverable(scope)
 
     def is_unrecoverable(self, scope: Scope) -> bool:
-        """Whether every store has answered, none has an undamaged entry, and too few confirm that the slot is empty."""
+        """Decide whether damaged copies make it impossible both to read the slot's entry and to call the slot vacant.
+
+        That is so if every store has answered, none has an undamaged entry, and too few confirm that they hold no
+        entry. An example is a slot that is damaged on S1 and S2, and absent on S3.
+        """
         answered = len(self.damaged) + self.vacant() == len(scope.stores)
         return self.entry is None and answered and self.vacant() < scope.decisive
 
     @property
     def damage(self) -> str:
-        """The error message for a `is_unrecoverable` slot."""
+        """Return the error message for a slot that `is_unrecoverable`. It names the stores with damaged copies."""
         return f"{self.key} is damaged on {', '.join(sorted(self.damaged))}, and no store has an undamaged copy"
 
     def learn(self, codec: Codec, store: str, answer: Answer, decoded: _Decoded | None = None) -> None:
-        """Process the answer to a read of this slot. Raises Refused if the slot has entries of two writers."""
+        """Record a store's answer to a read of this slot: an entry, a seal, a damaged copy, or nothing.
+
+        A timeout or an error changes nothing. Raises Refused if the slot has entries of two writers.
+        """
         if answer is ABSENT:
             self.absent.add(store)
             return
@@ -154,7 +168,8 @@ def read_positions(
 ) -> Procedure[list[SlotView]]:
     """Read slots, given as (epoch, slot), in parallel, until `Scope.decisive` stores have answered for each.
 
-    ``grace``: how many seconds longer to wait for the other stores.
+    The other stores are awaited for ``grace`` more seconds. Raises BadInput if the log continues with a master key that
+    is not in the keyring.
     """
     requests = tuple(Read(store, object_keys.slot_key(*position)) for position in positions for store in scope.stores)
     width = len(scope.stores)
@@ -165,6 +180,7 @@ def read_positions(
     decoded: _Decoded = {}
 
     def enough(answers: Answers) -> bool:
+        """Decide whether every slot has enough answers: intact or absent ones, or ones with an unknown master key."""
         nonlocal judged, undecided
         for place in islice(answers, judged, None):  # called after each answer: earlier answers are counted already
             judged += 1
@@ -188,9 +204,10 @@ def read_positions(
 
 
 def confirm_vacant(scope: Scope, view: SlotView) -> Procedure[SlotView]:
-    """With `Scope.thorough`: read a slot that seems to be vacant again, and wait for the other stores as well.
+    """Read a slot that seems to be vacant again, waiting for all stores, and return the view that counts.
 
-    An entry that was appended between the two reads does not count: a reader would follow a busy leader for ever.
+    This is done only with `Scope.thorough`, and only if a store's answer is missing from ``view``. An entry that was
+    appended between the two reads does not count: a reader would follow a busy leader for ever.
     """
     known = len(view.copies) + view.vacant() + len(view.damaged)
     if not scope.thorough or known == len(scope.stores):
@@ -201,9 +218,9 @@ def confirm_vacant(scope: Scope, view: SlotView) -> Procedure[SlotView]:
 
 
 def decode_answer(codec: Codec, answer: Answer, decoded: _Decoded | None = None) -> LogObject | None:
-    """Decode the answer to a read; None if it is damaged or not an object.
+    """Return the verified object in a store's answer to a read, or None if the answer is damaged or no object.
 
-    ``decoded``: the earlier results, so that the equal copies of an object are decoded once.
+    ``decoded`` caches the earlier results, so that the equal copies of an object are decoded once.
     """
     if not isinstance(answer, bytes):
         return None
@@ -217,7 +234,7 @@ def decode_answer(codec: Codec, answer: Answer, decoded: _Decoded | None = None)
 
 
 def named_key(codec: Codec, answer: Answer) -> str | None:
-    """The id of the object's master key, if that key is not in the keyring; None in all other cases."""
+    """Return the id of the master key that a read object names, if the keyring lacks that key, or else None."""
     if not isinstance(answer, bytes):
         return None
     try:
@@ -230,11 +247,13 @@ def named_key(codec: Codec, answer: Answer) -> str | None:
 
 
 def _refuse_other_key(scope: Scope, view: SlotView) -> None:
+    """Raise BadInput if the slot has no readable entry, and enough stores hold an object with an unknown master key."""
     if view.entry is None and len(view.foreign) >= scope.decisive:
         raise scope.codec.other_key(next(iter(view.foreign.values())))
 
 
 def _any(answers: Answers) -> bool:
+    """Decide whether at least one store has returned an object."""
     return any(isinstance(answer, bytes) for answer in answers.values())
 
 
@@ -247,14 +266,16 @@ def put(
     wait_for_all: bool = False,
     needed: int | None = None,
 ) -> Procedure[None]:
-    """Create ``body`` in the slot on ``stores``, and update ``view`` with what the slot contains then.
+    """Create ``body``, an entry or a seal, in a slot on ``stores``, and update ``view`` with what the slot holds then.
 
     For every answer other than CREATED, the slot is read back. The procedure waits for ``needed`` definite answers
-    (default: `Scope.decisive`). ``wait_for_all``: wait for all stores, when an earlier attempt was not sufficient.
+    (default: `Scope.decisive`). With ``wait_for_all`` it waits for all stores, which callers use after an attempt that
+    was not sufficient.
     """
     creates = tuple(Create(store, view.key, body) for store in stores)
 
     def enough(answers: Answers) -> bool:
+        """Decide whether enough stores have answered the create definitely, with "created" or "exists"."""
         made = sum(isinstance(answer, CreateResult) for answer in answers.values())
         return not wait_for_all and made >= min(needed or scope.decisive, len(stores))
 

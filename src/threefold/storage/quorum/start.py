@@ -24,10 +24,11 @@ from threefold.storage.quorum.slot_view import Scope, SlotView, put
 
 @dataclass(frozen=True, slots=True)
 class EpochOpening:
-    """The contents of slot 0. ``wal`` is the WAL [start, start + len(wal)) of ``timeline``.
+    """The contents of the slot 0 with which an epoch is to start.
 
-    ``membership``: the membership from this epoch on. ``earlier``: the parts of the log before this one.
-    ``heirs``: see heirs.py. ``window``: the maximum number of unsettled slots in this epoch.
+    ``history`` lists the earlier epochs, and ``wal`` is the WAL [start, start + len(wal)) of ``timeline``.
+    ``membership`` applies from this epoch on. ``earlier`` are the parts of the log before this one, and ``heirs`` the
+    replicas of catch-ups (heirs.py). ``window`` is the maximum number of unsettled slots in this epoch.
     """
 
     history: History
@@ -41,12 +42,15 @@ class EpochOpening:
 
     @property
     def end(self) -> Lsn:
-        """The LSN of the first byte to append."""
+        """Return the LSN after the WAL in slot 0, at which the epoch's first entry will begin."""
         return Lsn(self.start + len(self.wal))
 
 
 def opening(found: LogState | None, timeline: int, at: Lsn) -> EpochOpening:
-    """The slot 0 that continues the log ``found``. ``at``: the fork of a new timeline, or the first byte of a new log.
+    """Return the contents of the slot 0 that continues the log ``found`` on ``timeline``, or begins a new log.
+
+    ``at`` is the fork of a new timeline, or the first byte of a new log (``found`` is None). On the log's own timeline,
+    ``at`` is ignored, and slot 0 repeats the WAL of the log's tail.
 
     Raises ValueError if the timeline is new and the log has a tail. In that case an epoch of the old timeline must
     first bring the tail to two stores.
@@ -64,9 +68,11 @@ def opening(found: LogState | None, timeline: int, at: Lsn) -> EpochOpening:
 def opening_of_part(
     found: LogState, epoch: int, timeline: int, at: Lsn, *, ended: str, reason: str, successor: int = 0
 ) -> EpochOpening:
-    """The slot 0 with which ``epoch`` starts a new part of the log. ``at``: the part's first byte.
+    """Return the contents of the slot 0 with which ``epoch`` starts a new part of the log, at the LSN ``at``.
 
-    ``timeline``: the line of the new part (parts.py). The keyword arguments are stored with the previous part.
+    ``timeline`` is the line of the new part (parts.py). The keyword arguments are stored with the previous part, as an
+    `EarlierPart`.
+
     Raises ValueError if the previous part has a tail: another epoch must first bring it to two stores.
     """
     if found.tail or not found.spans or part_of(timeline) <= part_of(found.timeline):
@@ -79,7 +85,10 @@ def opening_of_part(
 
 
 def log_after_start(found: LogState, first: LogObject) -> LogState:
-    """The log ``found``, continued on its timeline by the slot 0 that `start` returned, which contains the tail."""
+    """Return the state of the log after `start` has written the slot 0 ``first``, without reading the stores again.
+
+    ``found`` is the log before. ``first`` must continue it on the same timeline, and so contains its tail.
+    """
     header = first.header
     spans = (*found.spans, Span(header.epoch, 0, header.timeline, header.start, header.end))
     recent = (*found.recent[: len(found.recent) - len(found.tail)], first)
@@ -87,10 +96,12 @@ def log_after_start(found: LogState, first: LogObject) -> LogState:
 
 
 def start(scope: Scope, epoch: int, begin: EpochOpening) -> Procedure[LogObject]:
-    """Put slot 0 on two stores. Raises Fenced if the slot has a seal or another writer's slot 0.
+    """Start ``epoch`` by putting its slot 0 on two stores, and return that object.
 
-    With a change of membership, ``scope.stores`` are the two remaining stores. Slot 0 must not be on a third store:
-    a reader could find it there, although a seal on a remaining store has prevented the epoch from starting.
+    Raises Fenced if the slot has a seal or another writer's slot 0.
+
+    With a change of membership, ``scope.stores`` are the two remaining stores. Slot 0 must not be on a third store: a
+    reader could find it there, although a seal on a remaining store has prevented the epoch from starting.
     """
     check_step(scope.stores, scope.membership, begin.membership)
     header = Header(ObjectKind.START, epoch, 0, scope.writer, begin.timeline, begin.start, begin.end)

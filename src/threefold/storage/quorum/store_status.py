@@ -25,9 +25,9 @@ _GRACE_S = 1.0
 
 @dataclass(frozen=True, slots=True)
 class Format:
-    """The ``format`` object: identifies the log in one store.
+    """The ``format`` object, which identifies the log in one store.
 
-    ``incarnation``: a random id of this store's contents. It changes when an emptied store is filled again.
+    ``incarnation`` is a random id of this store's contents. It changes when an emptied store is filled again.
     """
 
     log: int  # the id of the log: PostgreSQL's system identifier in its first part
@@ -38,11 +38,12 @@ class Format:
     version: int = VERSION
 
     def encode(self) -> bytes:
+        """Return the stored bytes of the ``format`` object, which are unencrypted JSON."""
         return json.dumps({name: getattr(self, name) for name in self.__slots__}, sort_keys=True).encode()
 
     @classmethod
     def decode(cls, body: bytes) -> Format:
-        """Raises Damaged."""
+        """Parse the stored bytes of a ``format`` object. Raises Damaged if they are invalid or of another version."""
         try:
             found = cls(**json.loads(body))
         except (ValueError, TypeError) as error:
@@ -60,14 +61,18 @@ class StoreStatuses:
     """The status of each store, by the answer to a read of its ``format`` object."""
 
     members: Mapping[str, Format]
-    uninitialised: tuple[str, ...]  # uninitialised: the store answers and has no format object (new, or emptied)
-    silent: Mapping[str, str]  # no answer, or an invalid one: the reason
+    uninitialised: tuple[str, ...]  # the stores that answer and have no format object: new or emptied ones
+    silent: Mapping[str, str]  # the reason, for each store that gave no answer or an invalid one
 
 
 def read_store_statuses(stores: tuple[str, ...]) -> Procedure[StoreStatuses]:
-    """Read the ``format`` object of every store. Once two have one, the others get `_GRACE_S` seconds to answer."""
+    """Find out which stores vote, by reading the ``format`` object of every store.
+
+    Once two stores have returned one, the others get `_GRACE_S` seconds to answer.
+    """
 
     def has_quorum(answers: Answers) -> bool:
+        """Decide whether two stores have returned a ``format`` object."""
         return sum(isinstance(answer, bytes) for answer in answers.values()) >= QUORUM
 
     answers: Answers = yield FanOut(tuple(Read(store, object_keys.FORMAT) for store in stores), has_quorum, _GRACE_S)
@@ -75,6 +80,7 @@ def read_store_statuses(stores: tuple[str, ...]) -> Procedure[StoreStatuses]:
 
 
 def classify_stores(answers: Mapping[str, Answer]) -> StoreStatuses:
+    """Sort the stores into members, empty stores and silent stores, by their answers to a read of ``format``."""
     members, uninitialised, silent = {}, [], {}
     for store, answer in answers.items():
         if isinstance(answer, bytes):

@@ -43,10 +43,10 @@ _MIN_DAMAGED_READS = 3
 
 
 def take_over(scope: Scope, epoch: int) -> Procedure[LogState | None]:
-    """Fence all epochs below ``epoch``, which the caller has claimed. Returns the log; None if it has never started.
+    """Fence all epochs below ``epoch``, which the caller has claimed, and return the final state of the log.
 
-    Retries while fewer than two stores answer. Raises Fenced if a higher epoch is in use, MembershipChangedError if the
-    membership has changed, Refused if the log contradicts itself.
+    Returns None if the log has never started. Retries while fewer than two stores answer. Raises Fenced if a higher
+    epoch is in use, MembershipChangedError if the membership has changed, Refused if the log contradicts itself.
     """
     head = yield from find_head(scope, partial(_seal_down_to_head, epoch))
     if head is None or head.entry is None:
@@ -66,7 +66,10 @@ def take_over(scope: Scope, epoch: int) -> Procedure[LogState | None]:
 
 
 def _seal_down_to_head(epoch: int, scope: Scope) -> Procedure[SlotView | None]:
-    """The newest slot 0 below ``epoch``. The epochs between the two are sealed."""
+    """Find the newest slot 0 below ``epoch``, and seal slot 0 of each epoch in between, so that it can never start.
+
+    Returns None if no lower epoch has started.
+    """
     for lower in range(epoch - 1, 0, -1):
         (head,) = yield from read_slots(scope, lower, [0])
         check_membership(scope, head)
@@ -77,10 +80,14 @@ def _seal_down_to_head(epoch: int, scope: Scope) -> Procedure[SlotView | None]:
 
 
 def seal_or_adopt(scope: Scope, view: SlotView, window: int = WINDOW) -> Procedure[None]:
-    """Decide one slot. Returns when an entry was found (and copied to two stores, if possible) or two seals exist.
+    """Decide one slot of an old epoch for good: adopt the entry that any store has there, or seal it on two stores.
 
-    Also returns if damaged copies make both impossible. Exception: in slot 0 this would mean giving up everything that
-    the epoch has confirmed, because it is unknown whether the epoch started. So slot 0 is retried.
+    The result is left in ``view``. An adopted entry is copied to two stores, if possible. ``window`` is the old
+    epoch's.
+
+    The procedure also returns if damaged copies make both impossible and the primary will send its WAL again. Slot 0 is
+    an exception, and is retried: it is unknown whether the epoch started, so this would mean giving up everything that
+    the epoch has confirmed.
     """
     seal = scope.codec.encode(Header(ObjectKind.SEAL, view.epoch, view.slot, scope.writer)).body
     contested, damaged_reads = False, 0
@@ -104,7 +111,11 @@ def seal_or_adopt(scope: Scope, view: SlotView, window: int = WINDOW) -> Procedu
 
 
 def _seal_ahead(scope: Scope, epoch: int, slot: int, window: int) -> Procedure[int]:
-    """A `Barrier`. The distance doubles, so it overtakes a leader of any speed. The walk still decides every slot."""
+    """Stop an old leader that keeps appending, by sealing a slot well after ``slot``, and return that slot's number.
+
+    This is the take-over's `Barrier`. The distance doubles until the slot has no entry, so it overtakes a leader of any
+    speed. The walk still decides every slot.
+    """
     distance = min(4 * window, scope.bundle_slots)
     while True:
         (ahead,) = yield from read_slots(scope, epoch, [slot + distance])
@@ -117,6 +128,11 @@ def _seal_ahead(scope: Scope, epoch: int, slot: int, window: int) -> Procedure[i
 
 
 def _copy_to_quorum(scope: Scope, view: SlotView, body: bytes) -> Procedure[None]:
+    """Try to bring an adopted entry to two stores, by creating ``body`` on those that have neither it nor a seal.
+
+    The procedure gives up after `_MAX_COPY_ATTEMPTS`. The entry then belongs to the log's tail, whose WAL the new slot
+    0 repeats.
+    """
     for attempt in range(_MAX_COPY_ATTEMPTS):
         lacking = [store for store in scope.stores if store not in view.copies and store not in view.seals]
         if len(view.copies) >= QUORUM or not lacking:
@@ -128,7 +144,11 @@ def _copy_to_quorum(scope: Scope, view: SlotView, body: bytes) -> Procedure[None
 
 
 def _check_log_end(scope: Scope, epoch: int, found: LogState, window: int) -> Procedure[None]:
-    """Check the end of the log: a writer has at most ``window`` unsettled slots, so no entry is further above it."""
+    """Raise Refused if a store has an entry so far beyond the end of the log that this end cannot be right.
+
+    A writer has at most ``window`` unsettled slots. So if the log ends with slot 100 and the window is 8, an entry in
+    slot 109 means that slot 101 was settled, and ending the log there would lose confirmed changes.
+    """
     last = max((e.header.slot for e in found.recent if e.header.epoch == epoch), default=0)
     after = object_keys.slot_key(epoch, last + window)
     requests = tuple(List(store, object_keys.log_prefix(epoch), after) for store in scope.stores)

@@ -20,7 +20,7 @@ _WEIGHT: Final = 1 / 8  # of a new sample in the smoothed latency
 
 @dataclass(frozen=True, slots=True)
 class BatchLimits:
-    """Times in seconds."""
+    """The thresholds for when batches to the third store begin, are sent, and end. Times are in seconds."""
 
     entries: int = 16  # a batch is sent when it has this many entries,
     size: int = 128 * 1024  # or this many bytes,
@@ -32,7 +32,11 @@ class BatchLimits:
 
 
 class ThirdCopy:
-    """``store``: the one that gets batches, or "". ``capable``: the stores that can sync several entries together."""
+    """Chooses the slowest store to get its entries in batches, and says when each batch is due.
+
+    ``store`` is the store that gets batches, or "" while there is none. ``capable`` names the stores that can sync
+    several entries together.
+    """
 
     def __init__(self, limits: BatchLimits) -> None:
         self.store = ""
@@ -42,7 +46,10 @@ class ThirdCopy:
         self._streak = 0
 
     def settled(self, on: AbstractSet[str], cut_at: float, now: float) -> None:
-        """Record that an entry has settled on these stores."""
+        """Record that an entry has reached the two stores ``on``, and begin or end the batching accordingly.
+
+        After `BatchLimits.streak` quick entries in a row, the store that is not in ``on`` gets batches.
+        """
         limits, took = self._limits, now - cut_at
         quick = took <= limits.quick_s and now - self._settled_at <= limits.quick_s
         self._latency += (min(took, limits.quick_s) - self._latency) * _WEIGHT
@@ -56,13 +63,14 @@ class ThirdCopy:
             self.store, self._until = min(self.capable - on), now + limits.choice_s
 
     def end(self) -> None:
+        """End the batching, so that all three stores get each entry at once again."""
         self.store, self._streak = "", 0
 
     def late_at(self, cut_at: float) -> float:
-        """When an entry that is not settled needs the third store."""
+        """Return when an unsettled entry that was cut at ``cut_at`` is late, so that the third store must get it."""
         return cut_at + 2 * self._latency + self._limits.late_s
 
     def due_at(self, entries: int, size: int, first_cut_at: float) -> float:
-        """When a batch has to be sent."""
+        """Return when a batch with this many entries and bytes is due: at once if it is full, else after a hold."""
         limits = self._limits
         return first_cut_at if entries >= limits.entries or size >= limits.size else first_cut_at + limits.hold_s

@@ -16,12 +16,12 @@ _PURPOSE = "timelines"
 
 
 def seal_history(keyring: Keyring, timeline: int, content: bytes) -> bytes:
-    """The object ``timelines/{timeline}``: the nonce, then the encrypted file."""
+    """Encrypt PostgreSQL's history file of a timeline, and return the object to store: the nonce, then the file."""
     key = timeline_key(timeline)
     nonce = hmac.digest(keyring.subkey("timelines nonce"), key.encode() + b"\0" + content, "sha256")[:NONCE_BYTES]
     return seal_object(content, _PURPOSE, key, keyring, nonce)
 
 
 def open_history(keyring: Keyring, timeline: int, body: bytes) -> bytes:
-    """Decrypt the object: the file as PostgreSQL wrote it. Raises Damaged."""
+    """Decrypt the stored history file of a timeline, and return it as PostgreSQL wrote it. Raises Damaged."""
     return open_object(body, _PURPOSE, timeline_key(timeline), keyring)

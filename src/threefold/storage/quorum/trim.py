@@ -28,10 +28,11 @@ _MIN_SLOT_ZEROS = 3
 
 
 def trim(scope: Scope, spans: History, epoch: int, covered: tuple[int, int]) -> Procedure[int]:
-    """Delete the entries below the position ``covered``: segments on two stores have their WAL.
+    """Delete the entries below ``covered``, an (epoch, slot) up to which segments on two stores have the WAL.
 
-    ``spans``: the epochs before ``epoch``, which is the current one. Slots after the last one of an older epoch are
-    kept: they contain seals, or entries that are not part of the log. Returns the number of deletes requested.
+    ``spans`` are the epochs before ``epoch``, which is the current one. Slots after the last one of an older epoch are
+    kept: they contain seals, or entries that are not part of the log. Returns the number of entries whose deletion was
+    requested, added up over the stores.
     """
     epochs = [span.epoch for span in spans] + [epoch]
     last_slots = {span.epoch: span.last_slot for span in spans}
@@ -44,11 +45,16 @@ def trim(scope: Scope, spans: History, epoch: int, covered: tuple[int, int]) -> 
         below = covered[1] if lower == covered[0] else last_slots[lower] + 1
         for store in scope.stores:
             requested += yield from _trim_epoch(store, lower, first, below)
+            # The last, short bundle of an epoch that is covered completely is deleted, too.
             yield from _trim_bundles(store, lower, below // scope.bundle_slots + (lower < covered[0]))
     return requested
 
 
 def _trim_epoch(store: str, epoch: int, first: int, below: int) -> Procedure[int]:
+    """Delete the entries in the slots [first, below) of one epoch on one store, and keep the seals.
+
+    Returns the number of entries whose deletion was requested.
+    """
     after, requested = "", 0
     while True:
         answers: Answers = yield FanOut((List(store, object_keys.log_prefix(epoch), after),))
@@ -70,7 +76,10 @@ def _trim_epoch(store: str, epoch: int, first: int, below: int) -> Procedure[int
 
 
 def _trim_bundles(store: str, epoch: int, below: int) -> Procedure[None]:
-    """Delete the bundles below a number. Only the first page of the listing is used; the next trim continues."""
+    """Delete the bundles of an epoch on one store whose numbers are less than ``below``.
+
+    Only the first page of the listing is used; the next trim continues.
+    """
     answers: Answers = yield FanOut((List(store, object_keys.bundle_prefix(epoch)),))
     page = answers.get(0)
     if isinstance(page, Page):

@@ -47,7 +47,10 @@ class Successor:
 
 @dataclass(frozen=True, slots=True)
 class UpgradeNotice:
-    """The default is the state of a system that was never upgraded. Times are ISO 8601."""
+    """The stored record of whether PostgreSQL is being upgraded, and of the database system that may follow.
+
+    The default is the state of a system that was never upgraded. Times are ISO 8601.
+    """
 
     number: int = 0  # grows with each write
     written: str = ""
@@ -58,21 +61,27 @@ class UpgradeNotice:
 
     @property
     def in_progress(self) -> bool:
+        """Return whether an upgrade of PostgreSQL has begun and is not over yet."""
         return bool(self.since)
 
     @property
     def sentence(self) -> str:
+        """Return the words with which messages say that an upgrade is in progress."""
         return f"an upgrade {f'to PostgreSQL {self.to_major}' if self.to_major else 'of PostgreSQL'} is in progress"
 
     def ends(self, part: int) -> bool:
-        """Whether another database system was accepted after this part of the log."""
+        """Decide whether another database system was accepted to follow this part of the log, or a later part."""
         return self.successor is not None and self.successor.after_part >= part
 
 
 async def find_notice(
     stores: Mapping[str, ObjectStore], keyring: Keyring, within: float = _TIMEOUT_S
 ) -> tuple[UpgradeNotice, bool]:
-    """The newest notice that was read, and whether that is certain. Returns as soon as two stores have answered."""
+    """Read the upgrade notice, and return the newest copy that was found and whether it is certainly the newest.
+
+    Returns as soon as two stores have answered, or when no further answer arrives for ``within`` seconds. If no copy
+    was found, the notice is that of a system that was never upgraded.
+    """
     tasks = {name: asyncio.create_task(store.read(KEY)) for name, store in stores.items()}
     pending = set(tasks.values())
     try:
@@ -90,7 +99,7 @@ async def find_notice(
 
 
 async def read_notice(stores: Mapping[str, ObjectStore], keyring: Keyring) -> UpgradeNotice:
-    """Raises Unavailable."""
+    """Return the current upgrade notice. Raises Unavailable if too few stores answer to be certain of it."""
     notice, certain = await find_notice(stores, keyring)
     if not certain:
         raise Unavailable("too few stores answer to know whether PostgreSQL is being upgraded", hint=_STORES_HINT)
@@ -100,9 +109,10 @@ async def read_notice(stores: Mapping[str, ObjectStore], keyring: Keyring) -> Up
 async def write_notice(
     stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, changed: UpgradeNotice
 ) -> tuple[UpgradeNotice, list[str]]:
-    """Store a changed result of `read_notice`. Returns it, and the stores that missed it.
+    """Store ``changed``, a modified result of `read_notice`, as the next upgrade notice.
 
-    Raises Unavailable: it is unknown then which notice readers find.
+    Returns the stored notice, and the names of the stores that missed it. Raises Unavailable if fewer than two stores
+    accept it: it is unknown then which notice readers find.
     """
     notice = replace(changed, number=changed.number + 1, written=clock.now().isoformat(timespec="milliseconds"))
     body = _FORMAT.seal(asdict(notice), KEY, keyring, nonce_from(clock.new_id()))
@@ -136,6 +146,7 @@ async def copy_notice(stores: Mapping[str, ObjectStore], targets: Collection[str
 
 
 def _is_behind(answer: object, newest: UpgradeNotice, keyring: Keyring) -> bool:
+    """Decide whether a store needs the ``newest`` notice: its ``answer`` shows an older one, a damaged one or none."""
     try:
         return not isinstance(answer, bytes) or _order(_open(answer, keyring)) < _order(newest)
     except UnknownMasterKey:
@@ -145,14 +156,17 @@ def _is_behind(answer: object, newest: UpgradeNotice, keyring: Keyring) -> bool:
 
 
 def _order(notice: UpgradeNotice) -> tuple[int, str]:
+    """Return the sort key by which the newest upgrade notice is chosen: its number, and then its time."""
     return notice.number, notice.written
 
 
 def _open(body: bytes, keyring: Keyring) -> UpgradeNotice:
+    """Decrypt a stored upgrade notice. Raises Damaged."""
     return _FORMAT.open(body, KEY, keyring, _notice_from)
 
 
 def _notice_from(record: Mapping[str, Any]) -> UpgradeNotice:
+    """Build an upgrade notice from its stored JSON."""
     found = record["successor"]
     successor = Successor(found["after_part"], found["system_identifier"], found["reason"]) if found else None
     return UpgradeNotice(

@@ -59,28 +59,34 @@ def check_log_object(
 
 
 def entry_filter(spans: History, epoch: int, settled_slot: Callable[[], int]) -> EntryFilter:
-    """A predicate (epoch, slot): whether the entry is part of the log.
+    """Return a function of an epoch and a slot that decides whether the entry there is part of the log.
 
-    In a finished epoch that depends on its span, in the current ``epoch`` on the last settled slot.
+    In a finished epoch, the entries up to the last slot of its span are. In the current ``epoch``, those up to the last
+    settled slot are, which ``settled_slot`` returns.
     """
     last_slots: Mapping[int, int] = {span.epoch: span.last_slot for span in spans}
 
     def counts(of_epoch: int, slot: int) -> bool:
+        """Decide whether the entry in this slot of this epoch is part of the log."""
         return slot <= (settled_slot() if of_epoch == epoch else last_slots.get(of_epoch, -1))
 
     return counts
 
 
 def fits_slot(found: LogObject, counts: EntryFilter) -> bool:
-    """Whether ``found`` may be copied into its slot on a store where that slot is empty.
+    """Decide whether the entry or seal ``found`` may be copied into its slot on a store where that slot is empty.
 
-    In a slot that is part of the log, a seal would block the entry's second copy. In all other slots only seals are
-    allowed.
+    ``counts`` says which slots are part of the log. In such a slot, a seal would block the entry's second copy, so only
+    the entry is allowed. In all other slots only seals are allowed.
     """
     return counts(found.header.epoch, found.header.slot) is not found.is_seal
 
 
 def _field(key: str, body: bytes, name: str) -> str:
+    """Return the field ``name`` of the JSON object ``body``.
+
+    Raises Damaged, naming ``key``, if there is no such field.
+    """
     try:
         return str(json.loads(body)[name])
     except (ValueError, KeyError, TypeError):

@@ -1,4 +1,11 @@
-"""Collects the entries of a walk of the log (log_walk.py), from the cache, from bundles and from slots. Pure."""
+"""Collects the entries of a walk of the log (log_walk.py), from the cache, from bundles and from slots. Pure.
+
+The slots of finished epochs are *required*: the history lists them, so each must have an entry, and one intact copy is
+enough. This module never decides where the log ends. If a required slot has no entry, it raises TrimmedError, and the
+walk looks for a newer segment.
+
+The *stride* is the number of slots that are read in parallel.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +31,7 @@ _STRIDE_MAX = 128
 _STRIDE_BYTES = 8 * 2**20
 # After cached entries the log usually ends, so the first read there is small.
 _STRIDE_AFTER_CACHE = 2
-# The same for bundles: a quiet database can write hundreds of them in a day.
+# The number of bundles to read in parallel, initially and at most: a quiet database can write hundreds in a day.
 _BUNDLES_AT_ONCE = 4
 _BUNDLES_AT_ONCE_MAX = 32
 
@@ -32,8 +39,8 @@ _BUNDLES_AT_ONCE_MAX = 32
 class TrimmedError(Exception):
     """A required slot has no undamaged entry. Usually it was put into a newer segment and trimmed during the walk.
 
-    For the case that there is no newer segment: ``damage`` describes the damaged copies, ``missing`` is the object key
-    of a slot that is absent.
+    If no newer segment explains it, the walk reports ``damage``, which describes the damaged copies, or ``missing``,
+    the object key of a slot that is absent.
     """
 
     def __init__(self, damage: str = "", *, missing: str = "") -> None:
@@ -43,17 +50,25 @@ class TrimmedError(Exception):
 
 @dataclass(slots=True)
 class WalkedEntries:
-    """The entries that the walk has read so far. Each is checked to continue the previous one."""
+    """The entries that a walk has read so far. Each is checked to continue the previous one.
+
+    The fields become those of the same names in `LogState`.
+    """
 
     recent: list[LogObject] = field(default_factory=list)
     tail: list[LogObject] = field(default_factory=list)
     damaged: list[tuple[str, str]] = field(default_factory=list)
 
     def reached(self) -> tuple[int, int] | None:
-        """The (epoch, slot) of the last entry."""
+        """Return the epoch and the slot of the last entry that was read, or None if none was read."""
         return (self.recent[-1].header.epoch, self.recent[-1].header.slot) if self.recent else None
 
     def take(self, view: SlotView, entry: LogObject, *, placed: bool) -> None:
+        """Append the next entry of the log, and note the damaged copies that ``view`` shows.
+
+        ``placed`` says whether the entry is known to be on two stores. The first entry that is not begins the tail.
+        Raises Refused if the entry does not continue the previous one of its epoch.
+        """
         self.damaged += [(store, view.key) for store in sorted(view.damaged)]
         before = self.recent[-1] if self.recent else None
         header = entry.header
@@ -73,7 +88,7 @@ class WalkedEntries:
 def take_up_to_head(
     scope: Scope, history: History, head: SlotView, segment: SegmentAt | None, path: WalkedEntries
 ) -> Procedure[None]:
-    """Read the slots of finished epochs after the segment, and slot 0 of the newest epoch."""
+    """Add to ``path`` the entries of finished epochs after ``segment``, and then ``head``, the newest slot 0."""
     yield from take_finished_epochs(scope, history, segment, path)
     if head.entry is not None and (head.epoch, 0) >= (segment.position if segment else (0, 0)):
         path.take(head, head.entry, placed=len(head.copies) >= scope.decisive)
@@ -82,6 +97,10 @@ def take_up_to_head(
 def take_finished_epochs(
     scope: Scope, history: History, segment: SegmentAt | None, path: WalkedEntries
 ) -> Procedure[None]:
+    """Add to ``path`` the entries of the finished epochs in ``history`` that come after ``segment``.
+
+    An entry is taken from the cache, or else from a bundle, or else from its slot. Raises TrimmedError.
+    """
     epoch, slot = segment.position if segment else (0, 0)
     for span in history:
         if span.epoch < epoch:
@@ -101,6 +120,10 @@ def take_finished_epochs(
 
 
 def cache_settled(scope: Scope, segment: SegmentAt | None, path: WalkedEntries) -> None:
+    """Keep the settled entries of a walk and the position of its newest segment for the next walk.
+
+    Nothing is kept if the scope has no cache, or if only one store was read.
+    """
     if scope.settled is not None and scope.decisive >= QUORUM:
         scope.settled.keep(path.recent[: len(path.recent) - len(path.tail)])
         if segment is not None:
@@ -108,10 +131,10 @@ def cache_settled(scope: Scope, segment: SegmentAt | None, path: WalkedEntries) 
 
 
 def take_cached(scope: Scope, epoch: int, slot: int, last: int | None, path: WalkedEntries) -> int:
-    """Take cached entries, from ``slot`` up to at most ``last``. Returns the first slot that was not taken."""
+    """Add cached entries to ``path``, from ``slot`` up to at most ``last``, and return the first slot not added."""
     entries = scope.settled.between(epoch, slot, last) if scope.settled is not None else ()
     if entries:
-        # The walk that cached them has checked that each of the others continues the previous one.
+        # The walk that cached them has checked that each further entry continues the previous one.
         path.take(SlotView(epoch, slot), entries[0], placed=True)
         path.recent += entries[1:]
         if path.tail:
@@ -120,7 +143,7 @@ def take_cached(scope: Scope, epoch: int, slot: int, last: int | None, path: Wal
 
 
 def take_bundled(scope: Scope, epoch: int, slot: int, last: int | None, path: WalkedEntries) -> Procedure[int]:
-    """Read entries from bundles, from ``slot`` up to at most ``last``. Returns the first slot that was not read."""
+    """Add bundled entries to ``path``, from ``slot`` up to at most ``last``, and return the first slot not added."""
     at_once = _BUNDLES_AT_ONCE
     while True:
         first = slot // scope.bundle_slots
@@ -141,10 +164,15 @@ def take_bundled(scope: Scope, epoch: int, slot: int, last: int | None, path: Wa
 
 
 def bundle_end(scope: Scope, slot: int) -> int:
+    """Return the first slot after the bundle to which ``slot`` belongs: 512 for slot 300, with bundles of 256."""
     return (slot // scope.bundle_slots + 1) * scope.bundle_slots
 
 
 def _take_required_slots(scope: Scope, span: Span, slots: range, path: WalkedEntries) -> Procedure[list[SlotView]]:
+    """Read these slots of a finished epoch in parallel, add their entries to ``path``, and return the slots' views.
+
+    Retries while too few stores answer. Raises TrimmedError if a slot is vacant or has only damaged copies.
+    """
     waiting = list(slots)
     views: dict[int, SlotView] = {}
     while waiting:
@@ -171,7 +199,7 @@ def _take_required_slots(scope: Scope, span: Span, slots: range, path: WalkedEnt
 
 
 def _take_before(slot: int, slots: range, views: Mapping[int, SlotView], path: WalkedEntries) -> None:
-    """Take the entries before a missing or damaged slot, up to the first gap."""
+    """Add to ``path`` the entries that were read before the missing or damaged ``slot``, up to the first gap."""
     for each in range(slots.start, slot):
         entry = views[each].entry
         if entry is None:
@@ -185,7 +213,10 @@ def first_stride(scope: Scope) -> int:
 
 
 def next_stride(stride: int, views: Sequence[SlotView]) -> int:
-    """How many slots to read next, depending on the bytes received from all stores for the last ``stride`` slots."""
+    """Return how many slots to read in parallel next: more while the entries are small, and fewer if they are large.
+
+    ``views`` are the ``stride`` slots that were read last. The bytes received for them from all stores decide.
+    """
     received = sum(len(view.entry.body) * len(view.copies) for view in views if view.entry is not None)
     if received > _STRIDE_BYTES:
         return max(stride // 2, _STRIDE)
