@@ -11,12 +11,12 @@ import contextlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
-from typing import Final, Protocol, TypeVar
+from typing import Final, TypeVar
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.keys import Keyring
-from threefold.kernel.majority import QUORUM, STORES
+from threefold.kernel.majority import QUORUM
 from threefold.kernel.postgres_versions import require_known
 from threefold.storage.stores.reads import Reader
 from threefold.storage.stores.store import ABSENT, ObjectStore, Unknown, list_pages
@@ -28,6 +28,7 @@ from threefold.storage.vault.manifest import Manifest, Summary
 from threefold.storage.vault.pack import ChunkLocation
 from threefold.storage.vault.presence import Presence, presence_of
 from threefold.storage.vault.revisions import by_original, original
+from threefold.storage.vault.snapshot_risk import NeededLog, SnapshotRisk, too_few_copies
 from threefold.storage.vault.uploads import UPLOAD_TIMEOUT_S, Uploads
 
 S = TypeVar("S")
@@ -41,17 +42,6 @@ _KNOWN_SNAPSHOTS: Final = 2  # unchanged chunks are in the newest snapshots, so 
 
 
 @dataclass(frozen=True, slots=True)
-class SnapshotRisk:
-    """A snapshot may lose objects that it needs.
-
-    ``why``: the reason. ``known``: False if that is only possible, because too few stores answer.
-    """
-
-    why: str
-    known: bool = True
-
-
-@dataclass(frozen=True, slots=True)
 class Catalogue:
     """All snapshots, oldest first, each with its newest readable revision (vault/revisions.py).
 
@@ -62,14 +52,6 @@ class Catalogue:
     found_on: Mapping[str, frozenset[str]]
     damaged: tuple[str, ...]  # ids without any readable copy or revision
     notes: tuple[str, ...]
-
-
-class NeededLog(Protocol):
-    """The log objects that a snapshot needs (snapshot/needed_log.py)."""
-
-    def needs(self, key: str) -> bool: ...
-
-    async def presence(self, *, enough: int) -> Mapping[str, Presence]: ...
 
 
 class Vault:
@@ -247,10 +229,10 @@ class Vault:
             return SnapshotRisk("too few stores answer whether a prune is deleting objects", known=False)
         # A delete intent may have been carried out and removed since. What it deleted is absent now.
         presence = await self.presence(packs.ends(manifest.places), enough=QUORUM)
-        trouble = _too_few(presence, "packs", needed=QUORUM)
+        trouble = too_few_copies(presence, "packs", needed=QUORUM)
         if trouble is None and log is not None:
             # One copy of a log segment is enough: the manifest protects it from prune, and a scrub adds the second.
-            trouble = _too_few(await log.presence(enough=QUORUM), "segments of the log", needed=1)
+            trouble = too_few_copies(await log.presence(enough=QUORUM), "segments of the log", needed=1)
         return trouble
 
     async def presence(self, reaches: Mapping[str, int], *, enough: int | None = None) -> dict[str, Presence]:
@@ -453,18 +435,6 @@ class Vault:
                 return {}  # its chunks are uploaded again
 
         return index
-
-
-def _too_few(presence: Mapping[str, Presence], what: str, *, needed: int) -> SnapshotRisk | None:
-    """Check that objects are on two stores. The danger is certain if fewer than ``needed`` stores can have one."""
-    few = {key: found for key, found in sorted(presence.items()) if len(found.on) < QUORUM}
-    lost = [key for key, found in few.items() if len(found.absent) > STORES - needed]
-    if lost:
-        return SnapshotRisk(f"{len(lost)} of its {what} were deleted while it was taken (the first is {lost[0]})")
-    if few:
-        why = f"{len(few)} of its {what} may not be on two stores (the first is {next(iter(few))})"
-        return SnapshotRisk(why, known=False)
-    return None
 
 
 async def _map_concurrently(items: Sequence[S], work: Callable[[S], Awaitable[R]]) -> list[R]:
