@@ -45,6 +45,13 @@ class Incremental:
 
 
 @dataclass(frozen=True, slots=True)
+class NoParent:
+    """The decision to read the whole database, with the ``reason`` that the user is told."""
+
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
 class Parent:
     summary: Summary
     files: ParentFiles
@@ -58,10 +65,10 @@ class Parent:
         await self.truncations.read()
         return ChangedBlocks(self.files, self.truncations.until(start))
 
-    def refusal(self, error: ThreefoldError) -> str:
+    def refusal(self, error: ThreefoldError) -> NoParent:
         """The reason to read the whole database, after the server has refused the incremental backup."""
         reason = error.message.removeprefix(f"{BACKUP} failed: ")
-        return f"the server cannot send the changes since snapshot {self.summary.id}: {reason}"
+        return NoParent(f"the server cannot send the changes since snapshot {self.summary.id}: {reason}")
 
     def check_continued_by(self, child: Summary) -> None:
         """Raises Unavailable if the timeline or the part of the log has changed since the parent was chosen."""
@@ -77,30 +84,30 @@ async def choose_parent(  # noqa: PLR0911 - one return for each reason to read e
     vault: Vault,
     known: Mapping[bytes, ChunkLocation],
     incremental: Incremental,
-) -> Parent | str:
+) -> Parent | NoParent:
     """The parent, or the reason to read the whole database. ``show`` reads a setting of the server."""
     if reason := await _unsupported(show):
-        return reason
+        return NoParent(reason)
     manifest = await _newest(vault, identity, incremental.part)
-    if isinstance(manifest, str):
+    if isinstance(manifest, NoParent):
         return manifest
     if reason := await incremental.gate(Feature.INCREMENTAL_SNAPSHOTS):
-        return f"{reason} (see `threefold upgrade check`)"
+        return NoParent(f"{reason} (see `threefold upgrade check`)")
     summary = manifest.summary
     if summary.damaged_pages:
-        return f"snapshot {summary.id} has damaged pages"
+        return NoParent(f"snapshot {summary.id} has damaged pages")
     if manifest.data_checksums is None:
-        return f"snapshot {summary.id} was taken by an earlier version of Threefold"
+        return NoParent(f"snapshot {summary.id} was taken by an earlier version of Threefold")
     if manifest.data_checksums != await show("data_checksums"):
-        return f"data_checksums was {manifest.data_checksums} in snapshot {summary.id}"
+        return NoParent(f"data_checksums was {manifest.data_checksums} in snapshot {summary.id}")
     files = reusable_files(manifest, known)
     if not files:
-        return f"the packs of snapshot {summary.id} are not on two stores, or are being pruned"
+        return NoParent(f"the packs of snapshot {summary.id} are not on two stores, or are being pruned")
     truncations = Truncations(incremental.dsn, summary.timeline, summary.start)
     try:
         await truncations.read()
     except ThreefoldError as error:
-        return f"cannot read the WAL summaries: {error.message}"
+        return NoParent(f"cannot read the WAL summaries: {error.message}")
     segment_blocks = parse_size(await show("segment_size")) // BLOCK_BYTES
     return Parent(summary, ParentFiles(files, manifest.names, known, segment_blocks), truncations)
 
@@ -120,16 +127,18 @@ async def _unsupported(show: Callable[[str], Awaitable[str]]) -> str:
     return ""
 
 
-async def _newest(vault: Vault, identity: Identity, part: int) -> Manifest | str:
+async def _newest(vault: Vault, identity: Identity, part: int) -> Manifest | NoParent:
     line = (identity.system_id, part, identity.timeline)
     try:
         summaries = (await vault.catalogue()).summaries
         candidates = [each for each in summaries if (each.system_identifier, each.part, each.timeline) == line]
         if not candidates:
-            return "this is the first snapshot" + (" on this timeline and part of the log" if summaries else "")
+            return NoParent(
+                "this is the first snapshot" + (" on this timeline and part of the log" if summaries else "")
+            )
         return await vault.restorable(max(candidates, key=lambda each: each.start).id)
     except ThreefoldError as error:
-        return f"cannot read the previous snapshot: {error.message}"
+        return NoParent(f"cannot read the previous snapshot: {error.message}")
 
 
 def _reusable(file: File, manifest: Manifest, known: Mapping[bytes, ChunkLocation]) -> bool:

@@ -30,7 +30,7 @@ from threefold.engine.snapshot.changed_blocks import ChangedBlocks
 from threefold.engine.snapshot.damaged_pages import ServerDamage, record_damage, with_relations
 from threefold.engine.snapshot.pace import Pace
 from threefold.engine.snapshot.packing import Intake
-from threefold.engine.snapshot.parent import Incremental, Parent, choose_parent
+from threefold.engine.snapshot.parent import Incremental, NoParent, Parent, choose_parent
 from threefold.engine.snapshot.server_link import ServerLink, ViaStandby, standby_errors
 from threefold.engine.snapshot.server_record import completed
 from threefold.engine.snapshot.tablespaces import refuse_omitted_tablespaces
@@ -63,6 +63,7 @@ from threefold.storage.vault.uploads import Uploads
 # Reused packs are checked at the start and after step 4. Safety rests on the second check. A longer snapshot also
 # checks them before step 4, so that a manifest rarely has to be withdrawn.
 _RECHECK_AFTER_S: Final = 5.0
+_FULL_ON_REQUEST: Final = NoParent("it was requested")
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +119,7 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
 
     progress.step("snapshot-known", "looking up what the stores already hold", unit="chunks")
     known = await vault.known_chunks()
-    parent = await choose_parent(link.show, identity, vault, known, incremental) if incremental else "it was requested"
+    parent = await choose_parent(link.show, identity, vault, known, incremental) if incremental else _FULL_ON_REQUEST
     await refuse_omitted_tablespaces(dsn, major, progress)
     async with Uploads(vault.stores, clock) as uploads:
         with Intake(vault, known, uploads, pace) as intake:
@@ -182,20 +183,20 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
         missing=missing,
         read=backup.read,
         parent=original(backup.parent.summary.id) if isinstance(backup.parent, Parent) else None,
-        full_reason=backup.parent if isinstance(backup.parent, str) else None,
+        full_reason=backup.parent.reason if isinstance(backup.parent, NoParent) else None,
         slowed_s=pace.yielded_s,
     )
 
 
 class _Backup:
-    """A base backup that has started. ``parent``: or the reason why it has none."""
+    """A base backup that has started."""
 
     def __init__(
         self,
         label: str,
         started: BackupStarted,
         events: AsyncIterator[BackupEvent],
-        parent: Parent | str,
+        parent: Parent | NoParent,
         changes: ChangedBlocks | None,
     ) -> None:
         self.label = label
@@ -269,14 +270,14 @@ class _Backup:
         return ended
 
 
-async def _start(link: ServerLink, label: str, parent: Parent | str, progress: Progress) -> _Backup:
+async def _start(link: ServerLink, label: str, parent: Parent | NoParent, progress: Progress) -> _Backup:
     """Start the base backup. If the server refuses an incremental one, start a full one."""
     progress.step("snapshot-checkpoint", "waiting for the server's checkpoint", unit="checkpoints")
     events = link.base_backup(label=label, previous=parent.manifest_to_upload() if isinstance(parent, Parent) else None)
     try:
         started = await anext(events, None)
     except (Refused, BadInput) as error:
-        if isinstance(parent, str):
+        if isinstance(parent, NoParent):
             raise
         return await _start(link, label, parent.refusal(error), progress)
     if not isinstance(started, BackupStarted):
