@@ -1,1 +1,11 @@
-"""The three object stores, and what is kept in them: the log and the snapshots. Nothing here connects to PostgreSQL."""
+"""The three object stores, and what is kept in them: the log, the snapshots and the application's files.
+
+Nothing here connects to PostgreSQL. The docstring of each package says in which order to read its files.
+
+- `stores` has the clients. Begin with stores/store.py, the interface that all other packages use: an object is created
+  once, and an error or a timeout is the answer "unknown".
+- `quorum` keeps PostgreSQL's WAL on two of three stores. The promise that a confirmed commit survives rests on it.
+- `vault` keeps the snapshots: base backups, as encrypted and deduplicated chunks.
+- `files` keeps the versions of the application's files, in packs like those of `vault`.
+- `server` is Threefold's own object store, `threefold storage serve`.
+"""

@@ -15,7 +15,7 @@ DEFAULT_ACL: Final = b"system.posix_acl_default"
 ACLS: Final = (ACCESS_ACL, DEFAULT_ACL)
 CAPABILITY: Final = b"security.capability"
 OWN_PREFIX: Final = b"threefold."
-LEFT_OUT: Final = OWN_PREFIX + b"left-out"  # their names, separated by NUL
+LEFT_OUT: Final = OWN_PREFIX + b"left-out"  # the names of attributes that were left out, separated by NUL
 MAX_BYTES: Final = 128 * 1024  # of the values of one version, without its ACLs
 
 _ITEM: Final = struct.Struct(">BI")
@@ -32,26 +32,29 @@ _NAMED: Final = {0x02: "user", 0x08: "group"}
 
 
 class Account(NamedTuple):
-    """``kind``: "user" or "group"."""
+    """A user or a group that an ACL mentions, by its numeric id. ``kind`` is "user" or "group"."""
 
     kind: str
     number: int
 
     @property
     def key(self) -> bytes:
-        """The item that has the account's name."""
+        """Return the name of the stored item whose value is the account's name, such as ``threefold.user.1000``."""
         return OWN_PREFIX + f"{self.kind}.{self.number}".encode()
 
 
 def is_stored(name: bytes) -> bool:
+    """Decide whether an extended attribute with this name is stored. Those that belong to the machine are not."""
     return name in ACLS or (name.startswith(_STORED) and not name.startswith(_OF_THE_MACHINE))
 
 
 def pack(items: Mapping[bytes, bytes]) -> bytes:
+    """Encode extended attributes, given by name, as the bytes that a version stores."""
     return b"".join(_ITEM.pack(len(name), len(value)) + name + value for name, value in sorted(items.items()))
 
 
 def unpack(packed: bytes) -> dict[bytes, bytes]:
+    """Decode the bytes that `pack` made into extended attributes by name."""
     items, at = {}, 0
     while at < len(packed):
         name_bytes, value_bytes = _ITEM.unpack_from(packed, at)
@@ -62,13 +65,16 @@ def unpack(packed: bytes) -> dict[bytes, bytes]:
 
 
 def accounts_in(items: Mapping[bytes, bytes]) -> set[Account]:
-    """The users and groups that the ACLs mention."""
+    """Return the users and groups that the ACLs among these extended attributes mention."""
     entries = (each for name in ACLS for each in _entries(items.get(name, b"")))
     return {Account(_NAMED[tag], number) for tag, _, number in entries if tag in _NAMED}
 
 
 def renumbered(acl: bytes, number_of: Callable[[Account], int]) -> bytes:
-    """Give the accounts of an ACL other numbers. Two entries with the same new number get their common rights."""
+    """Return an ACL in which each user and group has the numeric id that ``number_of`` gives it.
+
+    Two entries with the same new number get only the rights that they have in common.
+    """
     rights_of: dict[tuple[int, int], int] = {}
     for tag, rights, number in _entries(acl):
         key = tag, number_of(Account(_NAMED[tag], number)) if tag in _NAMED else number
@@ -78,11 +84,16 @@ def renumbered(acl: bytes, number_of: Callable[[Account], int]) -> bytes:
 
 
 def mode_without_acl(mode: int, acl: bytes) -> int:
-    """The mode for an entry that loses its access ACL. With the ACL, the group's bits of the mode are the mask."""
+    """Return the mode for a file or folder that loses its access ACL, so that its group gains no rights.
+
+    With the ACL, the group's bits of the mode are the mask. They are reduced to the rights of the owning group: mode
+    660 with an ACL in which that group may only read becomes 640.
+    """
     rights = next((rights for tag, rights, _ in _entries(acl) if tag == _OWNING_GROUP), 0o7)
     return mode & (~0o070 | rights << 3)
 
 
 def _entries(acl: bytes) -> Iterator[tuple[int, int, int]]:
+    """Yield the tag, the rights and the numeric id of each entry of an ACL in the kernel's format."""
     body = acl[_ACL_HEADER_BYTES:]
     return _ACL_ENTRY.iter_unpack(body[: len(body) - len(body) % _ACL_ENTRY.size])

@@ -30,13 +30,15 @@ class _Block(NamedTuple):
     records: list[bytes]
 
     def rows(self, first: int = 0, end: int | None = None) -> Iterator[Row]:
+        """Return the block's versions from index ``first`` to before ``end``, as rows of key, number and record."""
         return zip(self.keys[first:end], self.numbers[first:end], self.records[first:end], strict=True)
 
 
 class BlockTable(VersionTable):
-    """Only `add` changes the blocks, and no other thread may use the table during that call.
+    """A table of versions that keeps runs of neighbouring paths together as blocks, to load a large set quickly.
 
-    `replace` leaves the earlier versions that are in blocks. They come before the new ones.
+    Only `add` changes the blocks, and no other thread may use the table during that call. `replace` leaves the earlier
+    versions that are in blocks. They come before the new ones.
     """
 
     def __init__(self) -> None:
@@ -46,6 +48,7 @@ class BlockTable(VersionTable):
         self._last_read: _Block | None = None  # a scan asks for neighbouring paths, and decoding a block is slow
 
     def add(self, records: bytes) -> None:
+        """Add the versions of an entry or of a manifest's piece: as blocks, and a small remainder as rows."""
         keys, parts = versions.split_all(records)
         found = _Block(keys, list(islice(self._numbers, len(keys))), parts)
         if keys != sorted(keys):
@@ -58,7 +61,11 @@ class BlockTable(VersionTable):
         self._insert(found.rows(first))
 
     def _add_block(self, block: _Block) -> None:
-        """Add a block, or its rows if it overlaps several blocks. A single block that it overlaps becomes rows."""
+        """Store a block so that the key ranges of all blocks stay apart.
+
+        If it overlaps several blocks, its versions are stored as rows instead. A single block that it overlaps is
+        turned into rows.
+        """
         first, last, self._last_read = block.keys[0], block.keys[-1], None
         following = self.query("SELECT first, last FROM blocks WHERE last >= ? ORDER BY last LIMIT 2", first)
         overlapped = [end for start, end in following if start <= last]
@@ -78,11 +85,13 @@ class BlockTable(VersionTable):
         return _Block(*marshal.loads(found[0][0])) if found and found[0][0] else None  # noqa: S302 - written above
 
     def _blocks(self, first: bytes, end: bytes) -> Iterator[_Block]:
+        """Yield, in order, the blocks whose ranges overlap the keys from ``first`` to before ``end``."""
         while first < end and (block := self._block_from(first, end)):
             yield block
             first = block.keys[-1] + b"\0"
 
     def records(self, path: bytes) -> list[bytes]:
+        """Return the records of all versions of a path, from its block and from rows, in the order of adding."""
         key, block = versions.sort_key(path), self._last_read
         if block is None or not block.keys[0] <= key <= block.keys[-1]:
             if (block := self._block_from(key, key + b"\0")) is None:
@@ -93,10 +102,12 @@ class BlockTable(VersionTable):
         return [record for _, _, record in sorted(rows)]
 
     def deletions(self) -> int:
+        """Count the versions that delete a path, in blocks and in rows."""
         blocks = self._blocks(*versions.below(b""))
         return super().deletions() + sum(not each[versions.KIND_AT] for block in blocks for each in block.records)
 
     def paths_with_inode(self, inode: int) -> list[bytes]:
+        """Return the paths that have a version with this inode number. The first call builds an index."""
         with self._indexing:
             if not self._has_inodes:
                 self._index_inodes()
@@ -104,6 +115,7 @@ class BlockTable(VersionTable):
         return list(dict.fromkeys([*(key.replace(b"\0", b"/") for (key,) in rows), *super().paths_with_inode(inode)]))
 
     def _index_inodes(self) -> None:
+        """Build the table by which `paths_with_inode` finds the versions that are in blocks."""
         inode_of = itemgetter(slice(versions.INODE_AT, versions.INODE_AT + 8))
         self.query("DROP TABLE IF EXISTS block_inodes")
         self.query("CREATE TABLE block_inodes (inode BLOB, key BLOB)")
@@ -114,6 +126,7 @@ class BlockTable(VersionTable):
         self._has_inodes = True
 
     def _pages(self, first: bytes, end: bytes) -> Iterator[Page]:
+        """Yield the versions with keys from ``first`` to before ``end`` in pages, merging blocks and rows in order."""
         for block in self._blocks(first, end):
             at, block_end = bisect_left(block.keys, first), min(end, block.keys[-1] + b"\0")
             for rows in filter(None, self._rows(first, block_end)):

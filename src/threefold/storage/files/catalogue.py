@@ -36,9 +36,12 @@ _PLACES: Final = f"SELECT * FROM chunks WHERE name IN (?{',?' * (_NAMES_AT_ONCE 
 
 
 class Catalogue:
-    """``chunks``: also read where the content is. ``settled``: omit the last entries unless two stores have them.
+    """All kept versions of one set of files, loaded from the stores into a temporary database.
 
-    ``in_blocks``: use a `BlockTable`, which loads faster. No thread may then read the table during a `refresh`.
+    - With ``chunks``, the location of the content is loaded, too.
+    - With ``settled``, the last entries of the journal are omitted unless two stores have them.
+    - With ``in_blocks``, the table is a `BlockTable`, which loads faster. No thread may then read the table during a
+      `refresh`.
     """
 
     def __init__(
@@ -51,42 +54,44 @@ class Catalogue:
         self._clear()
 
     def _clear(self) -> None:
+        """Start with a new, empty table and summary, as before anything was loaded."""
         self.table = BlockTable() if self._in_blocks else VersionTable()
         self.summary = Summary()
         self.containers: list[Container] = []
         self.manifest_number = 0
-        self.entries = 0  # since the manifest
-        self.tail: deque[Slot] = deque(maxlen=WINDOW)  # the last of these in the head, without their settled ones
+        self.entries = 0  # the number of journal entries since the manifest
+        self.tail: deque[Slot] = deque(maxlen=WINDOW)  # the last entries, not yet known to be on two stores
         self._pieces: set[int] = set()  # the containers of the manifest's pieces
         self._changed: set[bytes] | None = None
-        self._unseen: dict[int, Notice] | None = None  # by run; None until it is needed
+        self._unseen: dict[int, Notice] | None = None  # the periods without an agent, by run; None until needed
 
     def close(self) -> None:
         self.table.close()
 
-    # --- what it says ---
+    # --- queries ---
 
     @property
     def source(self) -> str:
-        """The path from which the set was last stored."""
+        """Return the path on the application's host from which the set was last stored."""
         return self.summary.source
 
     @property
     def lost(self) -> list[str]:
-        """The keys of entries that no store has intact, unless the agent has stored everything again since."""
+        """Return the keys of journal entries that no store has intact, unless the agent has stored all again since."""
         return [key for key, healed_us in self.summary.lost.items() if not healed_us]
 
     def require_stored(self) -> None:
-        """Raises NotFound if no agent has stored the set."""
+        """Raise NotFound if no agent has ever stored the set."""
         if not self.summary.branches:
             raise NotFound(f"the stores have no files of {self.stores.name}", hint="`threefold files run` stores them")
 
     def select(
         self, moment: Moment, under: bytes = b"", *, deleted: bool = False, start: bytes = b""
     ) -> Iterator[Chosen]:
-        """The versions of a moment, of a path and everything below it, in tree order. A parent may be missing.
+        """Yield the version that each path had at a moment, for the path ``under`` and all below it, in tree order.
 
-        ``start``: the lowest sort key.
+        The parent folder of a path may be missing. ``start`` is the lowest sort key to include. With ``deleted``, a
+        path that was deleted before the moment yields its last content.
         """
         chooser = Chooser(self.summary.branches, moment)
         records = self.table.walk(under, start)
@@ -94,18 +99,22 @@ class Catalogue:
         return as_tree(filter(None, chosen))
 
     def versions(self, path: bytes) -> list[Version]:
-        """The versions of a path in all histories, oldest first."""
+        """Return all versions of a path, oldest first, including those of abandoned histories."""
         return list(map(decode, dict.fromkeys(self.table.records(path))))
 
     def moment_at(self, at: datetime | None) -> Moment:
-        """The moment of a time, in the history that was current then; None for now. It has no extra files."""
+        """Return the moment that selects the files as they were at the time ``at``, or now if that is None.
+
+        The moment is in the history that was current at that time. It names no commit, so no files are added that were
+        deleted shortly before it or appeared shortly after it.
+        """
         branches = sorted(self.summary.branches.values(), key=lambda each: each.first_run)
         begun = [each for each in branches if at is None or each.began_us <= microseconds(at)]
         line = (begun or branches[:1])[-1].line
         return Moment(part_of(line), timeline_of(line), at=at)
 
     def incomplete(self, moment: Moment) -> str:
-        """Why files may be missing at this moment; "" if there is no reason."""
+        """Return a sentence that says why files may be missing at this moment, or "" if there is no such reason."""
         lines, name = list(lineage(self.summary.branches, moment)), self.stores.name
         for key, healed_us in self.summary.lost.items():
             if not healed_us or _is_before(moment, healed_us):
@@ -126,7 +135,11 @@ class Catalogue:
         return ""
 
     def unstored(self, moment: Moment) -> list[Unstored]:
-        """The first paths that the agent had not stored at its last entry. An earlier moment gets those it can lack."""
+        """Return the paths that a restore of this moment can lack, because the agent had not stored them.
+
+        They come from the list in the agent's last entry, which has only the first such paths. A pending change is
+        included if it may precede the moment, and any other path only at the end of the log.
+        """
         lines = (line for line in lineage(self.summary.branches, moment) if line in self.summary.completeness)
         if (state := self.summary.completeness.get(next(lines, 0))) is None:
             return []
@@ -134,7 +147,10 @@ class Catalogue:
         return [each for each in paths if (state.up_to < moment.end if each.pending else moment.at is None)]
 
     def unseen_period(self, version: Version) -> Notice | None:
-        """The period without an agent after which this version was found. It has changed at any time in it."""
+        """Return the period without an agent after which a scan found this version, or None if there is none.
+
+        The file may have changed at any time in that period.
+        """
         if version.watched:
             return None
         if self._unseen is None:
@@ -143,14 +159,14 @@ class Catalogue:
         return period if period and version.changed_us <= period.until_us else None
 
     def place(self, name: bytes) -> Place:
-        """Raises NotFound."""
+        """Return where the chunk with this name is stored. Raises NotFound if the stores have lost it."""
         rows = self.table.query("SELECT container, offset, stored, size FROM chunks WHERE name = ?", name)
         if not rows:
             raise NotFound(f"the stores have lost a chunk of {self.stores.name}")
         return objects.place_of(self.containers, *rows[0])
 
     def places(self, names: Sequence[bytes]) -> dict[bytes, Place]:
-        """Look up many chunks at a time. The result lacks those that the stores have lost."""
+        """Return where each of these chunks is stored, by name. Chunks that the stores have lost are left out."""
         found: dict[bytes, Place] = {}
         for first in range(0, len(names), _NAMES_AT_ONCE):
             wanted = names[first : first + _NAMES_AT_ONCE]
@@ -159,14 +175,17 @@ class Catalogue:
         return found
 
     def objects(self) -> dict[str, int]:
-        """The objects with content or with pieces of the manifest, and their sizes."""
+        """Return the size, by key, of each object that holds content of the set or a piece of its manifest."""
         used = {index for (index,) in self.table.query("SELECT DISTINCT container FROM chunks")} | self._pieces
         return {each.key: each.base + each.size for each in map(self.containers.__getitem__, used)}
 
-    # --- reading it ---
+    # --- loading from the stores ---
 
     async def load(self) -> None:
-        """Read everything. Raises Unavailable, Damaged."""
+        """Load the catalogue from the beginning: the newest manifest, and the journal after it.
+
+        It starts again if a newer manifest has appeared meanwhile. Raises Unavailable or Damaged.
+        """
         newest = await newer_manifest(self.stores, 0)
         while True:
             self.close()
@@ -189,7 +208,10 @@ class Catalogue:
             ) from failure
 
     async def refresh(self) -> set[bytes] | None:
-        """Read what was stored since. Returns the paths with new versions; None: any. Raises as `load` does."""
+        """Read what was stored since the last read, and return the paths that have new versions.
+
+        Returns None if any path may have changed. Raises as `load` does.
+        """
         self._changed = set()
         try:
             await self._read_journal(thorough=False)
@@ -201,6 +223,7 @@ class Catalogue:
         return None
 
     async def _read_manifest(self, number: int, manifest: Manifest) -> None:
+        """Fill the empty catalogue from a manifest: its summary, its versions and, if wanted, its chunk table."""
         self.manifest_number, self.summary, self.containers = number, manifest.summary, list(manifest.containers)
         self._pieces = {row[1] for row in (*manifest.version_pieces, *manifest.chunk_pieces)}
         async for piece in self._read_pieces(manifest.version_pieces):
@@ -209,12 +232,18 @@ class Catalogue:
             await asyncio.to_thread(self.table.add_chunks, objects.unpack_rows(piece))
 
     async def _read_pieces(self, rows: Sequence[ChunkRow]) -> AsyncIterator[bytes]:
+        """Download these pieces of a manifest, a few at a time, and yield their content in order."""
         for first in range(0, len(rows), _PIECES_AT_ONCE):
             wanted = [(row[0], objects.place_of(self.containers, *row[1:])) for row in rows[first:][:_PIECES_AT_ONCE]]
             for (piece,) in await asyncio.gather(*(self.stores.chunks([one]) for one in wanted)):
                 yield piece
 
     async def _read_journal(self, *, thorough: bool) -> None:
+        """Apply the slots of the journal that come after those already in the catalogue.
+
+        A catalogue of settled entries stops before the first entry that is not known to be on two stores. ``thorough``
+        is as in `read_journal`.
+        """
         unsure: deque[Slot] = deque()
         async for each in read_journal(self.stores, self.summary.run, self.summary.count, thorough=thorough):
             if each.entry is None and self._settled:
@@ -228,7 +257,10 @@ class Catalogue:
             self.add(each)
 
     async def _require_all_answers(self, lost: Slot) -> None:
-        """A manifest would drop the entry permanently."""
+        """Raise Unavailable if a store that does not answer may still have the entry that seems ``lost``.
+
+        A manifest written from this catalogue would drop the entry permanently.
+        """
         key = object_keys.slot_key(self.stores.name, lost.run, lost.slot)
         for store in self.stores.stores.values():
             answer = await store.read(key, length=1)
@@ -236,7 +268,7 @@ class Catalogue:
                 raise Unavailable(f"only {store.name} can have {key}, and it does not answer")
 
     def add(self, slot: Slot) -> None:
-        """Apply the next slot of the journal."""
+        """Apply the next slot of the journal to the catalogue. A slot without an entry is recorded as lost."""
         entry = slot.entry or Entry(packs=self.summary.packs, settled=slot.slot)
         if slot.entry is None:
             self.summary.lost.setdefault(object_keys.slot_key(self.stores.name, slot.run, slot.slot), 0)
@@ -257,7 +289,10 @@ class Catalogue:
 
 
 async def newer_manifest(stores: SetStores, than: int) -> tuple[int, Manifest] | None:
-    """The newest manifest with its number, if that is above ``than``. Raises Unavailable, Damaged."""
+    """Return the number and the content of the set's newest manifest, or None unless its number is above ``than``.
+
+    Raises Unavailable or Damaged.
+    """
     claim = await stores.newest(object_keys.CLAIMS, than)
     while claim > than:
         for number in range(claim, than, -1):
@@ -272,21 +307,26 @@ async def newer_manifest(stores: SetStores, than: int) -> tuple[int, Manifest] |
 
 
 def _is_before(moment: Moment, time_us: int) -> bool:
+    """Decide whether a moment's target time is before ``time_us``. The end of the log is before no time."""
     return moment.at is not None and microseconds(moment.at) < time_us
 
 
 def _settles(later: Slot, earlier: Slot) -> bool:
-    """Whether the later slot shows that the earlier one was on two stores."""
+    """Decide whether the ``later`` slot proves that the ``earlier`` one was on two stores."""
     return later.run > earlier.run or (later.entry is not None and later.entry.settled > earlier.slot)
 
 
 def _shifted(rows: Iterable[ChunkRow], by: int) -> list[ChunkRow]:
+    """Add ``by`` to the container index of each row, so that an entry's chunks refer to the catalogue's list."""
     return [(name, container + by, offset, stored, size) for name, container, offset, stored, size in rows]
 
 
 @asynccontextmanager
 async def open_catalogue(stores: SetStores, *, settled: bool = False) -> AsyncIterator[Catalogue]:
-    """Raises NotFound if the set was never stored; Unavailable, Damaged."""
+    """Load the catalogue of a set for the duration of a ``with`` block, and close it afterwards.
+
+    Raises NotFound if the set was never stored, and Unavailable or Damaged if it cannot be read.
+    """
     catalogue = Catalogue(stores, settled=settled)
     try:
         await catalogue.load()

@@ -37,13 +37,18 @@ SHORTLY_US: Final = 60_000_000  # how long before its row a file may be deleted,
 _CLOCK_ERROR_US: Final = 100_000  # of the agent's estimate of the primary's clock, and of concurrent commits' order
 
 Forks = Sequence[tuple[int, int]]  # each ancestor of a timeline, with the position at which it was left
-# Line → its visible versions: the highest ``after``, the first hidden run, and the highest ``before`` of a scan.
+# The lines of a history, each with three limits. A version of that line is visible if its ``after`` is at most the
+# first, its run is below the second, and, if a scan found it, its ``before`` is at most the third.
 Lineage = Mapping[int, tuple[int, int, int]]
 
 
 @dataclass(frozen=True, slots=True)
 class Branch:
-    """A line on which an agent has run. ``parent``: the line that it inherits from, up to ``limit``; 0 for none."""
+    """A line (part and timeline) of the database's history on which an agent has run.
+
+    The branch inherits the versions of the line ``parent``, up to the WAL position ``limit``. ``parent`` is 0 if it
+    inherits nothing.
+    """
 
     line: int
     first_run: int
@@ -56,8 +61,9 @@ class Branch:
 class Moment:
     """The target of a recovery. The WAL is replayed up to ``end``, and its last transaction ends at ``committed``.
 
-    ``committed_at``: the time of that transaction, or of the snapshot if that is later; None adds no extra files.
-    ``at``: the target's time; None for the end of the log.
+    ``committed_at`` is the time of that transaction, or of the snapshot if that is later. If it is None, no files are
+    added that were deleted shortly before or appeared shortly after. ``at`` is the target's time, or None for the end
+    of the log.
     """
 
     part: int
@@ -70,12 +76,13 @@ class Moment:
 
     @property
     def line(self) -> int:
+        """Return the moment's part and timeline as one number, its *line* (quorum/parts.py)."""
         return line_of(self.part, self.timeline)
 
 
 @dataclass(frozen=True, slots=True)
 class Horizon:
-    """No kept recovery point has a lower line, a lower position or an earlier time."""
+    """The oldest point that can still be recovered: no kept one has a lower line or position, or an earlier time."""
 
     line: int
     lsn: int
@@ -83,6 +90,8 @@ class Horizon:
 
 
 class Why(Enum):
+    """The reason why a version of a path was chosen for a moment."""
+
     CURRENT = "current"
     CHANGED_AFTER_LAST_COMMIT = "changed-after-last-commit"  # current, but the rows may describe the version before
     DELETED_SHORTLY_BEFORE = "deleted-shortly-before"
@@ -91,12 +100,18 @@ class Why(Enum):
 
 
 class Chosen(NamedTuple):
+    """The version of a path that a restore uses, and the reason for the choice."""
+
     version: Version
     why: Why
 
 
 def parent_of(branches: Mapping[int, Branch], part: int, timeline: int, forks: Forks, position: int) -> tuple[int, int]:
-    """The line that a new branch inherits from, and up to which position. ``position``: where the new line is now."""
+    """Choose the line from which a new branch inherits its versions, and return it with the position up to which.
+
+    The parent is the highest earlier line on the new line's timeline or an ancestor of it, or else the highest earlier
+    line, or 0 if there is none. ``position`` is the WAL position at which the new line is now.
+    """
     left_at = {**dict(forks), timeline: position}
     earlier = [line for line in branches if line < line_of(part, timeline)]
     ancestors = [line for line in earlier if timeline_of(line) in left_at]
@@ -105,7 +120,11 @@ def parent_of(branches: Mapping[int, Branch], part: int, timeline: int, forks: F
 
 
 def lineage(branches: Mapping[int, Branch], moment: Moment) -> Lineage:
-    """The versions that belong to the history of a moment."""
+    """Return the lines whose versions belong to the history of a moment, newest first, each with its limits.
+
+    For example, if timeline 2 left timeline 1 at position 500, a moment on timeline 2 sees all versions of timeline 2,
+    and those of timeline 1 with ``after`` up to 500 that earlier runs have stored.
+    """
     own = branches.get(moment.line)
     found = {own.line: (NO_LIMIT, NO_LIMIT, NO_LIMIT)} if own else {}
     parent = parent_of(branches, moment.part, moment.timeline, moment.forks, moment.end)
@@ -122,16 +141,18 @@ def lineage(branches: Mapping[int, Branch], moment: Moment) -> Lineage:
 
 
 def is_visible(lines: Lineage, run: int, line: int, after: int, before: int, watched: bool) -> bool:
+    """Decide whether a version with these fields of `Version` belongs to the history that ``lines`` describes."""
     ends = lines.get(line)
     return ends is not None and after <= ends[0] and run < ends[1] and (watched or before <= ends[2])
 
 
 def visible(versions: Iterable[Version], lines: Lineage) -> list[Version]:
+    """Return those of the versions that belong to the history that ``lines`` describes."""
     return [v for v in versions if is_visible(lines, v.run, v.line, v.after, v.before, v.watched)]
 
 
 class Chooser:
-    """The rule for one moment."""
+    """Chooses the version of each path that a restore of one moment uses."""
 
     def __init__(self, branches: Mapping[int, Branch], moment: Moment) -> None:
         self._moment = moment
@@ -141,7 +162,12 @@ class Chooser:
         self._committed_at = None if moment.committed_at is None else microseconds(moment.committed_at)
 
     def choose(self, versions: Sequence[Version], *, deleted: bool = False) -> Chosen | None:
-        """``versions``: of one path, in the order of the journal. ``deleted``: also choose for a deleted path."""
+        """Choose the version of one path that a restore uses, or return None if the path is not restored.
+
+        ``versions`` are the path's, in the order of the journal. The choice is the last version before the moment. A
+        path that does not exist then is still restored if it was deleted shortly before or appeared shortly after,
+        because a row may refer to it. With ``deleted``, any deleted path gets its last content.
+        """
         history = visible(versions, self._lines)
         count = len(history)
         while count and not self._has_happened(history[count - 1]):
@@ -156,12 +182,18 @@ class Chooser:
         return Chosen(contents[-1], Why.DELETED) if contents and deleted else None
 
     def _has_happened(self, version: Version) -> bool:
+        """Decide whether the change that a version records was made before the moment, by its position and its time."""
         if version.after < self._moment.committed:
             return version.watched or version.changed_us - _CLOCK_ERROR_US <= self._at
         margin = _CLOCK_ERROR_US if self._moment.committed else 0
         return version.after <= self._moment.end and version.changed_us + margin <= self._at
 
     def _why_current(self, contents: Sequence[Version]) -> Why:
+        """Return the reason for choosing the last of ``contents``, which are a path's versions up to the moment.
+
+        It is CHANGED_AFTER_LAST_COMMIT if other content was replaced after the last replayed commit, and otherwise
+        CURRENT.
+        """
         last, committed = contents[-1], self._moment.committed
         if committed and last.after >= committed:
             before = [each for each in contents if each.after < committed]
@@ -170,13 +202,21 @@ class Chooser:
         return Why.CURRENT
 
     def _is_recent(self, deletion: Version) -> bool:
-        """Whether the row may still exist. The time of a deletion that a scan found is that of the scan."""
+        """Decide whether a file was deleted so shortly before the moment that a row may still refer to it.
+
+        The time of a deletion that a scan found is that of the scan.
+        """
         if self._committed_at is None:
             return False
         return deletion.before >= self._moment.committed or deletion.changed_us >= self._committed_at - SHORTLY_US
 
     def _appeared(self, later: Sequence[Version], versions: Sequence[Version]) -> Version | None:
-        """A version of a path that does not exist at the moment, but that one of its rows may refer to."""
+        """Find a version for a path that does not exist at the moment, but to which a recovered row may refer.
+
+        An example is a file that the application wrote just after it committed the row. ``later`` are the path's
+        visible versions after the moment, and ``versions`` are all of its versions. Returns None if there is no such
+        version.
+        """
         if self._committed_at is None:
             return None
         if possible := [each for each in later if each.kind and each.after < self._moment.committed]:
@@ -192,7 +232,11 @@ class Chooser:
 
 
 def as_tree(chosen: Iterable[Chosen]) -> Iterator[Chosen]:
-    """Leave out what is below a file or a link: it is an extra file of a folder that was replaced. In tree order."""
+    """Yield the chosen versions, which are in tree order, without those below a path that is a file or a link.
+
+    Such a version is an extra file of a folder that was replaced: if the folder ``a`` has become a file, a recently
+    deleted ``a/b`` cannot be restored as well.
+    """
     leaf: bytes | None = None
     for each in chosen:
         path = each.version.path
@@ -216,7 +260,7 @@ class Retention:
         self._lineages = [lineage(branches, moment) for moment in moments]
 
     def kept(self, versions: Sequence[Version]) -> list[Version]:
-        """``versions``: of one path, in the order of the journal."""
+        """Return those of one path's ``versions``, in the order of the journal, that a kept recovery point can need."""
         histories = [self._from_horizon(visible(versions, lines)) for lines in self._lineages]
         needed = {id(each) for history in histories for each in history}
         found = [each for each in versions if id(each) in needed]
@@ -225,5 +269,6 @@ class Retention:
         return found
 
     def _from_horizon(self, history: list[Version]) -> list[Version]:
+        """Return a path's versions in one history, from the last one that is older than the horizon on."""
         old = (at for at, each in enumerate(history) if each.before < self._lsn and each.changed_us < self._time)
         return history[max(old, default=0) :]

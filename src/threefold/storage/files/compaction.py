@@ -38,7 +38,11 @@ _ROWS_IN_PIECE: Final = CHUNK_BYTES // objects.CHUNK_ROW_BYTES
 
 @dataclass(frozen=True, slots=True)
 class Compacted:
-    """``manifest``: the number of the newest one. ``written``: it is new. ``dropped``: versions."""
+    """The result of a compaction, or what it would do.
+
+    ``manifest`` is the number of the newest manifest, and ``written`` says whether this compaction wrote it.
+    ``dropped`` counts the expired versions, and ``moved_bytes`` the content that goes into new packs.
+    """
 
     manifest: int
     written: bool
@@ -49,7 +53,13 @@ class Compacted:
 async def compact(
     stores: SetStores, horizon: Horizon | None = None, *, repack: bool = False, dry_run: bool = False
 ) -> Compacted:
-    """With a horizon, nothing is written if nothing would change. Raises NotFound, Unavailable, Damaged."""
+    """Write a new manifest for a set, which replaces the previous manifest and the journal since.
+
+    With a ``horizon``, versions that no kept recovery point needs are dropped, and nothing is written if nothing would
+    change. With ``repack``, sparse and small packs are rewritten. ``dry_run`` only reports what would be done.
+
+    Raises NotFound if the set was never stored, and Unavailable or Damaged.
+    """
     if horizon is not None or dry_run:
         async with open_catalogue(stores, settled=True) as catalogue:
             dropped = await asyncio.to_thread(_drop_versions, catalogue, horizon)
@@ -69,7 +79,7 @@ async def compact(
 
 
 def _drop_versions(catalogue: Catalogue, horizon: Horizon | None) -> int:
-    """Leave only the kept versions in the catalogue, and their chunks. Returns how many were dropped."""
+    """Remove from the catalogue the versions, chunks and notices that have expired, and count those versions."""
     if horizon is None:
         return 0
     table, retention, dropped = catalogue.table, Retention(catalogue.summary.branches, horizon), 0
@@ -94,7 +104,10 @@ def _drop_versions(catalogue: Catalogue, horizon: Horizon | None) -> int:
 
 
 def _to_move(catalogue: Catalogue, *, repack: bool) -> dict[int, int]:
-    """The containers to empty, with their live bytes: entries, and with ``repack`` sparse and small packs."""
+    """Choose the containers whose chunks are to be moved into new packs, and return the live bytes of each.
+
+    These are all entries of the journal that hold content, and with ``repack`` also sparse and small packs.
+    """
     statement = "SELECT container, sum(stored + ?) FROM chunks GROUP BY container"
     live, containers = dict(catalogue.table.query(statement, RECORD_BYTES)), catalogue.containers
     moving = {at for at in live if containers[at].base}
@@ -106,9 +119,14 @@ def _to_move(catalogue: Catalogue, *, repack: bool) -> dict[int, int]:
 
 
 async def _write(catalogue: Catalogue, number: int, moving: Collection[int]) -> Manifest:
+    """Upload all packs for the manifest ``number``, and return that manifest, which is not stored yet.
+
+    The packs hold the chunks of the containers ``moving``, and the pieces of the lists of versions and chunks.
+    """
     stores, indexes = catalogue.stores, count()
 
     def new_id() -> str:
+        """Return the id for the next pack that this compaction writes."""
         return object_keys.new_pack_id(object_keys.BY_MANIFEST, number, next(indexes), stores.clock.new_id())
 
     async with Uploads(stores.stores, stores.clock, in_memory=2) as uploads:
@@ -131,6 +149,7 @@ async def _move(catalogue: Catalogue, packer: Packer, moving: Collection[int]) -
     await asyncio.to_thread(table.query, "CREATE INDEX places ON chunks (container, offset)")
 
     async def read(at: int) -> list[tuple[bytes, int, bytes]]:
+        """Read the live chunks of one container, and return the name, size and compressed content of each."""
         rows = table.query("SELECT * FROM chunks WHERE container = ? ORDER BY offset", at)
         wanted = [(row[0], objects.place_of(catalogue.containers, *row[1:])) for row in rows]
         found = []
@@ -154,10 +173,12 @@ async def _move(catalogue: Catalogue, packer: Packer, moving: Collection[int]) -
 def _compressed(
     wanted: Sequence[tuple[bytes, objects.Place]], plain: Iterable[bytes]
 ) -> list[tuple[bytes, int, bytes]]:
+    """Compress chunks that were read, and return the name, plain size and compressed bytes that `Packer.add` takes."""
     return [(name, place.size, compress(each)) for (name, place), each in zip(wanted, plain, strict=True)]
 
 
 def _parallel_groups(containers: Sequence[Container], moving: Iterable[int]) -> Iterator[list[int]]:
+    """Divide the containers to move into groups that are read at the same time, limited in number and bytes."""
     group: list[int] = []
     for at in moving:
         group.append(at)
@@ -168,6 +189,7 @@ def _parallel_groups(containers: Sequence[Container], moving: Iterable[int]) -> 
 
 
 def _version_pieces(catalogue: Catalogue) -> Iterator[bytes]:
+    """Yield the records of all versions in tree order, cut into the pieces of about 1 MiB that a manifest stores."""
     piece = bytearray()
     for _, records in catalogue.table.walk():
         piece += b"".join(records)
@@ -178,6 +200,10 @@ def _version_pieces(catalogue: Catalogue) -> Iterator[bytes]:
 
 
 def _chunk_pieces(catalogue: Catalogue, renumbered: dict[int, int]) -> Iterator[bytes]:
+    """Yield the table of all chunks' locations, cut into the pieces that a manifest stores.
+
+    ``renumbered`` maps the index of a container in the catalogue to its index in the new manifest.
+    """
     last = b""
     while rows := catalogue.table.query("SELECT * FROM chunks WHERE name > ? ORDER BY 1 LIMIT ?", last, _ROWS_IN_PIECE):
         yield objects.pack_rows((name, renumbered[at], offset, stored, size) for name, at, offset, stored, size in rows)
@@ -185,9 +211,11 @@ def _chunk_pieces(catalogue: Catalogue, renumbered: dict[int, int]) -> Iterator[
 
 
 async def _store_pieces(stores: SetStores, packer: Packer, pieces: Iterator[bytes]) -> tuple[ChunkRow, ...]:
+    """Store pieces of a manifest as chunks in packs, and return the location of each."""
     namer = ChunkNamer(stores.keyring)
 
     def add_next() -> list[ChunkRow]:
+        """Add the next piece to the pack, and return its location in a list, which is empty after the last piece."""
         return [packer.add(namer.name(piece), len(piece), compress(piece)) for piece in islice(pieces, 1)]
 
     rows: list[ChunkRow] = []
@@ -198,6 +226,11 @@ async def _store_pieces(stores: SetStores, packer: Packer, pieces: Iterator[byte
 
 
 async def _publish(catalogue: Catalogue, number: int, manifest: Manifest, horizon: Horizon | None) -> None:
+    """Store a manifest on two stores under its claimed number, so that readers use it.
+
+    Raises Unavailable if versions were dropped by a horizon and a new branch has begun meanwhile, or if too few stores
+    answer. The membership of the stores is checked before and after.
+    """
     stores = catalogue.stores
     key = object_keys.numbered(object_keys.MANIFESTS, stores.name, number)
     body = objects.encode_manifest(manifest, key, stores.keyring, stores.nonce())
@@ -211,6 +244,7 @@ async def _publish(catalogue: Catalogue, number: int, manifest: Manifest, horizo
 
 
 async def _has_new_branch(catalogue: Catalogue) -> bool:
+    """Decide whether a run that the catalogue does not have yet has begun a branch, which may inherit old versions."""
     stores, summary = catalogue.stores, catalogue.summary
     for run in range(summary.run + 1, await stores.newest(object_keys.RUNS, summary.run) + 1):
         found = await stores.copies(object_keys.slot_key(stores.name, run, 0), objects.decode_slot, wanted=QUORUM)
@@ -220,9 +254,10 @@ async def _has_new_branch(catalogue: Catalogue) -> bool:
 
 
 async def needed(stores: SetStores) -> dict[str, int]:
-    """The objects that a recovery reads, with their sizes; 0 where that is unknown. Raises Unavailable, Damaged.
+    """Return the objects that a recovery of the set reads: the size of each by key, or 0 where that is unknown.
 
-    Reads the newest manifest without its pieces, and the headers of the journal since.
+    Only the newest manifest without its pieces, and the headers of the journal since, are read. Raises Unavailable or
+    Damaged.
     """
     number, manifest = await newer_manifest(stores, 0) or (0, Manifest(objects.Summary(), (), (), ()))
     found = {object_keys.numbered(object_keys.MANIFESTS, stores.name, number): 0} if number else {}
@@ -235,7 +270,10 @@ async def needed(stores: SetStores) -> dict[str, int]:
 
 
 async def settled_manifest(stores: SetStores) -> tuple[int, Manifest] | None:
-    """The manifest with the newest claim, if two stores have it. Raises Unavailable, Damaged."""
+    """Return the number and content of the manifest on account of which prune may delete, or None if there is none.
+
+    That is the manifest with the newest claim, if two stores have it. Raises Unavailable or Damaged.
+    """
     number = await stores.newest(object_keys.CLAIMS)
     key = object_keys.numbered(object_keys.MANIFESTS, stores.name, number)
     copies = await stores.copies(key, objects.decode_manifest, wanted=QUORUM)
@@ -245,14 +283,21 @@ async def settled_manifest(stores: SetStores) -> tuple[int, Manifest] | None:
 
 
 def unneeded(name: str, number: int, manifest: Manifest, listed: Iterable[str]) -> set[str]:
-    """Those of the keys that a `settled_manifest` has replaced. Before deleting them, check that its packs exist."""
+    """Return those of the ``listed`` keys of the set ``name`` that a `settled_manifest` has made unnecessary.
+
+    Before deleting them, the caller has to check that the manifest's packs exist.
+    """
     named = {each.key for each in manifest.containers}
     keys = ((each, object_keys.parse(each)) for each in listed if each not in named)
     return {each for each, at in keys if at and at.name == name and _is_replaced(at, number, manifest.summary)}
 
 
 def _is_replaced(key: object_keys.Key, manifest: int, covered: objects.Summary) -> bool:
-    """Claims stay. So do the slots after the end of a run, because one of them is its seal (invariant 4)."""
+    """Decide whether the manifest with this number supersedes an object that it does not name, so that it may go.
+
+    ``covered`` is the manifest's summary. Claims stay. So do the slots after the end of a run, because one of them is
+    its seal (invariant 4).
+    """
     if key.kind == object_keys.JOURNAL:
         return key.index < (covered.count if key.number == covered.run else covered.ends.get(key.number, 0))
     if key.writer == object_keys.BY_RUN:

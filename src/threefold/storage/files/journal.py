@@ -23,7 +23,7 @@ _PARALLEL: Final = 16
 
 
 class Slot(NamedTuple):
-    """``entry`` is None if it is lost on all stores."""
+    """A position in the journal that counts, with its entry. ``entry`` is None if it is lost on all stores."""
 
     run: int
     slot: int
@@ -35,16 +35,20 @@ class RewoundError(Exception):
 
 
 async def copies_of(stores: SetStores, run: int, slot: int, wanted: int = 1) -> list[Entry]:
-    """The copies of the entry in a slot; none if it is empty or sealed. Raises Unavailable, Damaged."""
+    """Read the entry in a slot until ``wanted`` stores have returned it, and return the copies that were found.
+
+    The list is empty if the slot is empty or sealed. Raises Unavailable or Damaged.
+    """
     key = object_keys.slot_key(stores.name, run, slot)
     found = await stores.copies(key, decode_slot, counts=lambda each: isinstance(each, Entry), wanted=wanted)
     return [each for each in found if isinstance(each, Entry)]
 
 
 async def read_journal(stores: SetStores, run: int, count: int, *, thorough: bool) -> AsyncIterator[Slot]:
-    """The slots after the first ``count`` of ``run``. Raises Unavailable, Damaged.
+    """Yield the slots of the journal that count, in order, beginning after the first ``count`` slots of ``run``.
 
-    ``thorough``: also look for entries beyond a lost one at the end. Without it, raises RewoundError.
+    With ``thorough``, the reader also looks for entries beyond a lost one at the end. Without it, RewoundError is
+    raised if a newer run counts fewer than ``count`` slots of ``run``. Also raises Unavailable or Damaged.
     """
     spans = await _spans(stores, run)
     counted = spans.get(run, 0)
@@ -64,7 +68,11 @@ async def read_journal(stores: SetStores, run: int, count: int, *, thorough: boo
 
 
 async def _spans(stores: SetStores, first: int) -> dict[int, int | None]:
-    """The runs from ``first`` on that count, each with its number of slots; None for the head."""
+    """Return the runs from ``first`` on that count, each with its number of slots, or with None for the head.
+
+    The search follows each run's slot 0 backwards. For example, if slot 0 of run 7 says that it follows 40 slots of run
+    5, the result for ``first`` = 5 is {7: None, 5: 40}.
+    """
     spans: dict[int, int | None] = {}
     run: int = await stores.newest(object_keys.RUNS, first)
     end: int | None = None
@@ -83,9 +91,13 @@ async def _spans(stores: SetStores, first: int) -> dict[int, int | None]:
 
 
 async def _read_slots(stores: SetStores, run: int, first: int, end: int | None) -> AsyncIterator[Slot]:
-    """Up to ``end``, or else to the first slot without an entry."""
+    """Yield the slots of a run from ``first`` to before ``end``, reading several at a time.
+
+    If ``end`` is None, the slots end before the first one that is empty or sealed. A damaged slot is yielded as lost.
+    """
 
     async def read(slot: int) -> Slot:
+        """Read one slot. If it has only damaged copies, note that and return it without an entry."""
         try:
             return Slot(run, slot, next(iter(await copies_of(stores, run, slot)), None))
         except UnknownMasterKey:
@@ -111,7 +123,11 @@ async def _read_slots(stores: SetStores, run: int, first: int, end: int | None) 
 
 
 async def _known_end(stores: SetStores, run: int, first: int) -> int:
-    """How many slots were on two stores, according to the last listed entry after slot ``first``."""
+    """Find out whether a run continues beyond the empty slot ``first``, and return how many slots it is known to have.
+
+    The last listed entry after that slot says how many slots were on two stores. Without such an entry, the result is
+    ``first``.
+    """
     listed = await stores.listed(object_keys.slot_key(stores.name, run, 0).rpartition("/")[0])
     for slot in sorted((key.index for key in map(object_keys.parse, listed) if key), reverse=True):
         if slot > first and (found := await copies_of(stores, run, slot)):

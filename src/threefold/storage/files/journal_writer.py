@@ -36,7 +36,10 @@ _AHEAD: Final = 8 * WINDOW
 
 
 class JournalWriter:
-    """The writer of one run. ``on_change`` is called when ``settled`` has grown or ``failure`` is set."""
+    """Appends the entries of one run to a set's journal, and counts how many of them are on two stores.
+
+    ``on_change`` is called when ``settled`` has grown or ``failure`` is set.
+    """
 
     def __init__(self, stores: SetStores, run: int) -> None:
         self.run = run
@@ -53,10 +56,14 @@ class JournalWriter:
         self._counting = threading.Lock()
 
     def packer(self, uploads: Uploads) -> Packer:
-        """A packer for one entry. Prune keeps its packs until `append` or `discard` has been called with it."""
+        """Return a packer for the content of one entry.
+
+        Prune keeps the packer's packs until `append` or `discard` has been called with it.
+        """
         clock = self._stores.clock
 
         def new_id() -> str:
+            """Return the id for the run's next pack. Several threads may call this."""
             with self._counting:
                 self._packs += 1
                 return object_keys.new_pack_id(object_keys.BY_RUN, self.run, self._packs - 1, clock.new_id())
@@ -66,16 +73,17 @@ class JournalWriter:
         return packer
 
     def discard(self, packer: Packer) -> None:
+        """Give up a packer, so that its packs are not kept from prune unless an entry names them."""
         self._packers.pop(packer, None)
 
     async def wait_for_room(self) -> None:
-        """Wait until the next entry may be sent. Raises Fenced."""
+        """Wait until the next entry may be sent: fewer than `WINDOW` entries are unsettled. Raises Fenced."""
         await self.wait_for_slots(0)
         while self.sent - self.settled >= WINDOW:
             await self.wait_for_slots(self.settled + 1)
 
     async def wait_for_slots(self, slots: int) -> None:
-        """Wait until that many slots are on two stores. Raises Fenced."""
+        """Wait until the first ``slots`` slots of the run are on two stores. Raises Fenced."""
         while self.failure is None and self.settled < slots:
             self._changed.clear()
             await self._changed.wait()
@@ -83,7 +91,11 @@ class JournalWriter:
             raise self.failure
 
     def append(self, entry: Entry, own_pack: bytes = b"", packer: Packer | None = None) -> int:
-        """Send an entry whose other packs are on two stores, after `wait_for_room`. Returns its size."""
+        """Begin to store an entry in the next slot, and return its size in bytes. Call `wait_for_room` first.
+
+        ``own_pack`` is the content that is stored inside the entry. The entry's other packs must be on two stores
+        already. ``packer`` is the one that made them, and is released.
+        """
         if packer is not None:
             self.discard(packer)
         packs = min(self._packers.values(), default=self._packs)
@@ -98,6 +110,7 @@ class JournalWriter:
         await cancel_and_wait(*self._open.values())
 
     async def _write(self, slot: int, key: str, body: bytes) -> None:
+        """Store one entry on two stores and advance `settled`, or set `failure` if its slot is taken."""
         try:
             if not all(isinstance(answer, Stored) for answer in await self._stores.create(key, body)):
                 raise Fenced(f"another process has taken over the files of {self._stores.name}")
@@ -113,7 +126,9 @@ class JournalWriter:
 
 
 async def begin_run(catalogue: Catalogue, opening: Callable[[Summary, int], Entry]) -> JournalWriter:
-    """Take the journal over, and load the catalogue. ``opening``: slot 0 without content, from the summary and the run.
+    """Take the journal over from any earlier agent, load the catalogue, and return the writer of the new run.
+
+    ``opening`` returns the entry for slot 0, without content, given the catalogue's summary and the new run's number.
 
     Raises Fenced, Unavailable, Damaged, and what ``still_members`` raises.
     """
@@ -142,7 +157,10 @@ async def begin_run(catalogue: Catalogue, opening: Callable[[Summary, int], Entr
 
 
 async def fence(stores: SetStores) -> None:
-    """End the newest run. Its agent begins another one before it stores anything. Raises as `begin_run` does."""
+    """End the newest run of a set's journal, so that its agent has to begin another before it stores anything.
+
+    Raises as `begin_run` does.
+    """
     catalogue = Catalogue(stores, chunks=False)
     try:
         await begin_run(catalogue, lambda *_: Entry())
@@ -152,7 +170,11 @@ async def fence(stores: SetStores) -> None:
 
 
 async def _seal_earlier_runs(catalogue: Catalogue, own: int) -> None:
-    """Afterwards the catalogue has every entry that an earlier writer can confirm."""
+    """Seal the end of the newest started run, and slot 0 of each later run below ``own``, so that none can grow.
+
+    Afterwards the catalogue has every entry that an earlier writer can confirm. Raises Fenced if a higher run has
+    started.
+    """
     stores = catalogue.stores
     for attempt in count():
         head, end = catalogue.summary.run, catalogue.summary.count
@@ -170,16 +192,21 @@ async def _seal_earlier_runs(catalogue: Catalogue, own: int) -> None:
 
 
 async def _seal(stores: SetStores, run: int, slot: int) -> bool:
-    """Whether two stores have a seal in the slot. Otherwise it has an entry. Raises TimeoutError."""
+    """Try to seal a slot, and return True once two stores have a seal there, or False if a store has an entry.
+
+    Raises TimeoutError if too few stores answer.
+    """
     key = object_keys.slot_key(stores.name, run, slot)
 
     def is_seal(answer: Stored | KeyTaken) -> bool | None:
+        """Decide whether a store's answer shows a seal in the slot. Return None if the object there is damaged."""
         try:
             return isinstance(answer, Stored) or objects.is_seal(key, answer.existing, stores.keyring)
         except Damaged:
             return None
 
     def decided(answers: Sequence[Stored | KeyTaken]) -> bool:
+        """Decide whether the answers settle the slot: two stores have a seal, or one has an entry."""
         found = list(map(is_seal, answers))
         return found.count(True) >= QUORUM or False in found
 
@@ -189,7 +216,12 @@ async def _seal(stores: SetStores, run: int, slot: int) -> bool:
 
 
 async def _weak_tail(catalogue: Catalogue) -> tuple[list[Entry], tuple[int, int]]:
-    """The last entries, from the first that is not on two stores, and the run and the count of slots before them."""
+    """Return the last entries of the journal that the new run has to repeat, and the place that it follows.
+
+    These are the entries from the first one that is not on two stores. The place is the run, and the number of its
+    slots, before them. For example, if slot 11 of run 4 is on one store and slot 12 is the last, both are returned with
+    (4, 11).
+    """
     tail = [(each, each.entry) for each in catalogue.tail if each.entry]
     for at, (each, entry) in enumerate(tail):
         if len(await copies_of(catalogue.stores, each.run, each.slot, QUORUM)) < QUORUM:
@@ -198,7 +230,10 @@ async def _weak_tail(catalogue: Catalogue) -> tuple[list[Entry], tuple[int, int]
 
 
 async def _with_own_content(stores: SetStores, packer: Packer, entry: Entry) -> tuple[Entry, bytes]:
-    """Copy the entry's chunks. Also those in packs: a manifest may cover the original, and have replaced them."""
+    """Copy all chunks of a repeated entry into ``packer``, and return the entry with the copies, and its own pack.
+
+    Chunks in packs are copied, too: a manifest may cover the original entry, and have replaced those packs.
+    """
     rows = objects.unpack_rows(entry.chunks)
     for _, own in groupby(rows, itemgetter(1)):
         for group in read_groups([(row[0], objects.place_of(entry.containers, *row[1:])) for row in own]):

@@ -14,7 +14,10 @@ _AFTER_TRIMMING: Final = 1500
 
 
 class NoticeKind(StrEnum):
-    """The values are stored, and begin the keys of the setting ``accept``."""
+    """The reasons for which the stored files may differ from the application's.
+
+    The values are stored, and begin the keys of the setting ``accept``.
+    """
 
     UNSEEN = "unseen"  # no agent is known to have watched the set; the first scan of a run has ended this period
     SCANNED = "scanned"  # the set was scanned instead of watched
@@ -29,9 +32,11 @@ class NoticeKind(StrEnum):
 class Notice(NamedTuple):
     """A period in which the stored files may differ from the application's. A recovery into it shows ``text``.
 
-    ``kind``: a `NoticeKind`, or one of a later version. ``path``: as people read it; "" is the whole set.
-    ``run``, ``line``: where the notice began. The times are by the primary's clock; ``until_us`` is 0 while it lasts.
-    ``key``: accepts it in the settings.
+    - ``kind`` is a `NoticeKind`, or a kind of a later version.
+    - ``path`` is the affected path as people read it, or empty for the whole set.
+    - ``run`` and ``line`` say where the notice began.
+    - The times are by the primary's clock, and ``until_us`` is 0 while the period lasts.
+    - ``key`` is the value by which the settings accept the notice.
     """
 
     kind: str
@@ -45,7 +50,7 @@ class Notice(NamedTuple):
 
     @property
     def identity(self) -> tuple[str, str, int, int]:
-        """A later record with the same identity replaces this one."""
+        """Return the fields that identify the notice. A later record with the same identity replaces this one."""
         return self[:4]
 
 
@@ -53,7 +58,8 @@ class Volume(NamedTuple):
     """What the agent found at the root of a set, at a mount point in it, or behind a link that it follows.
 
     ``folder`` identifies that folder or file, and ``mount`` the mount that has it; both are "" if nothing is there.
-    They were first found at ``seen_us``. ``held_us``: since when missing files are kept instead of deleted, or 0.
+    They were first found at ``seen_us``. ``held_us`` is the time since which missing files are kept instead of deleted,
+    or 0.
     """
 
     path: str
@@ -68,7 +74,10 @@ Notices = dict[tuple[str, str, int, int], Notice]
 
 
 def add_notices(known: Notices, new: Iterable[Notice]) -> None:
-    """Add the notices of an entry. Above the limit, old ones are dropped, and first those of the frequent kinds."""
+    """Add the notices of an entry to ``known``, and drop ended ones if there are more than `_MAX_NOTICES`.
+
+    The oldest notices of the frequent kinds are dropped first.
+    """
     known |= {each.identity: each for each in new}
     if len(known) > _MAX_NOTICES:
         ended = sorted((each for each in known.values() if each.until_us), key=_importance)
@@ -77,4 +86,5 @@ def add_notices(known: Notices, new: Iterable[Notice]) -> None:
 
 
 def _importance(notice: Notice) -> tuple[bool, int]:
+    """Return the key that sorts first the notices to drop first: the frequent kinds, and of each the oldest."""
     return notice.kind not in {NoticeKind.OPEN, NoticeKind.UNSEEN}, notice.until_us

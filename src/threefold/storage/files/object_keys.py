@@ -34,7 +34,11 @@ _TAILS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Key:
-    """A parsed key. ``number``: of the run or the manifest. ``index``: the slot, or the count of a pack."""
+    """The parts of the key of an object of the set ``name``.
+
+    ``number`` is that of the run or the manifest. ``index`` is the slot of a journal entry, or the count of a pack.
+    ``writer`` is `BY_RUN` or `BY_MANIFEST` for a pack.
+    """
 
     kind: str
     name: str
@@ -44,29 +48,35 @@ class Key:
 
 
 def prefix(kind: str, name: str) -> str:
+    """Return the prefix under which the objects of one kind of the set ``name`` are listed."""
     return f"{PREFIX}/{kind}/{name}"
 
 
 def numbered(kind: str, name: str, number: int) -> str:
-    """The key of a claim or a manifest."""
+    """Return the object key of the claim or the manifest with this number, in the set ``name``."""
     return f"{prefix(kind, name)}/{number:08x}"
 
 
 def slot_key(name: str, run: int, slot: int) -> str:
+    """Return the object key of a slot in the journal of the set ``name``."""
     return f"{prefix(JOURNAL, name)}/{run:08x}/{slot:012x}"
 
 
 def pack_key(name: str, pack: str) -> str:
+    """Return the object key of a pack of the set ``name``."""
     return f"{prefix(PACKS, name)}/{pack}"
 
 
 def new_pack_id(writer: str, number: int, index: int, random_hex: str) -> str:
-    """The 96 random bits make the pack's encryption key unique (vault/pack.py)."""
+    """Return the id for pack ``index`` of the run or the manifest ``number``, depending on ``writer``.
+
+    The 96 random bits make the pack's encryption key unique (vault/pack.py).
+    """
     return f"{writer}{number:08x}-{index:08x}-{random_hex[:24]}"
 
 
 def parse(key: str) -> Key | None:
-    """None for a key that this version does not write."""
+    """Split an object key of the files into its parts, or return None for a key that this version does not write."""
     whole = _KEY.fullmatch(key)
     tail = _TAILS[whole[1]].fullmatch(whole[3]) if whole and whole[1] in _TAILS else None
     if whole is None or tail is None:

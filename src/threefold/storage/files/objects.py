@@ -40,7 +40,10 @@ ChunkRow = tuple[bytes, int, int, int, int]  # name, index of the container, off
 
 
 class Container(NamedTuple):
-    """An object with a pack, which begins at ``base`` and has ``size`` bytes."""
+    """An object that holds chunks: a pack of its own, or a journal entry that ends with a pack.
+
+    The pack begins at offset ``base`` of the object, and has ``size`` bytes.
+    """
 
     key: str
     pack: str
@@ -60,11 +63,15 @@ class Place(NamedTuple):
 
     @property
     def location(self) -> packs.ChunkLocation:
+        """Return the chunk's location within its pack, in the form that vault/pack.py needs to decrypt it."""
         return packs.ChunkLocation(self.pack, self.offset, self.stored, self.size)
 
 
 class Completeness(NamedTuple):
-    """On a line, every change from before the position ``up_to`` is stored. ``pending``: known changes that are not."""
+    """How far the stored files are complete on a line: every change from before the position ``up_to`` is stored.
+
+    ``pending`` counts the known changes that are not stored yet.
+    """
 
     line: int
     up_to: int
@@ -72,7 +79,10 @@ class Completeness(NamedTuple):
 
 
 class Unstored(NamedTuple):
-    """A path whose current state the stores lack, as people read it. ``pending``: it counts in `Completeness`."""
+    """A path, as people read it, whose current state the stores lack.
+
+    ``pending`` says whether the path is counted in `Completeness.pending`.
+    """
 
     path: str
     reason: str
@@ -81,14 +91,19 @@ class Unstored(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A slot of the journal. The entry's own pack is the container with an empty key.
+    """The content of a slot of the journal: new versions, the locations of their chunks, and the agent's state.
 
-    ``settled``: the slots of its run that were on two stores when it was sent. ``packs``: later entries of its run name
-    no pack with a lower count. ``follows``, in slot 0: the previous run, and how many of its slots count.
-    ``healed``: lost entries after which everything was stored again, with the time of that.
-    ``unstored``: the first such paths, on the line of the last ``completeness``. ``known_us``: every change from before
-    this time is stored; 0 if that is unknown. ``stopped``: the agent ends with this entry. ``notices``: the new and
-    changed ones. ``volumes``: all of them, or None if they are unchanged.
+    The entry's own pack is the container with an empty key.
+
+    - ``settled`` is the number of slots of its run that were on two stores when it was sent.
+    - ``packs`` promises that later entries of its run name no pack with a lower count.
+    - ``follows``, in slot 0, names the previous run, and how many of its slots count.
+    - ``healed`` has the keys of lost entries after which everything was stored again, each with the time of that.
+    - ``unstored`` lists the first paths that the stores lack, on the line of the last ``completeness``.
+    - ``known_us`` is a time before which every change is stored, or 0 if that is unknown.
+    - ``stopped`` says that the agent ends with this entry.
+    - ``notices`` has the new and the changed notices.
+    - ``volumes`` has all volumes, or is None if they are unchanged.
     """
 
     versions: bytes = b""
@@ -110,7 +125,7 @@ class Entry:
 
 @dataclass(slots=True)
 class Summary:
-    """What the journal says apart from versions and chunks, up to slot ``count`` of ``run``."""
+    """What the journal says apart from versions and chunks, after the first ``count`` slots of ``run``."""
 
     run: int = 0
     count: int = 0
@@ -128,6 +143,7 @@ class Summary:
     volumes: tuple[Volume, ...] = ()
 
     def add(self, run: int, slot: int, entry: Entry) -> None:
+        """Update the summary with the next entry of the journal, which is in this slot of this run."""
         self.run, self.count, self.packs = run, slot + 1, entry.packs
         self.source = entry.source or self.source
         self.branches |= {each.line: each for each in entry.branches}
@@ -144,7 +160,10 @@ class Summary:
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """The versions in tree order and the chunk table are in pieces, which are chunks in ``containers``."""
+    """The state of a set up to a slot of its journal, which replaces the journal up to there.
+
+    The versions, in tree order, and the chunk table are cut into pieces, which are stored as chunks in ``containers``.
+    """
 
     summary: Summary
     containers: tuple[Container, ...]
@@ -153,23 +172,27 @@ class Manifest:
 
 
 class Seal:
-    """Occupies a slot, so that the run ends before it."""
+    """The content of a slot that ends its run: no entry can be stored there. A claim decodes as a seal, too."""
 
 
 def pack_rows(rows: Iterable[ChunkRow]) -> bytes:
+    """Encode the locations of chunks as the bytes of a chunk table."""
     return b"".join(_CHUNK.pack(*row) for row in rows)
 
 
 def unpack_rows(table: bytes) -> Iterator[ChunkRow]:
+    """Decode the bytes of a chunk table into the locations of its chunks."""
     return _CHUNK.iter_unpack(table)
 
 
 def place_of(containers: Sequence[Container], index: int, offset: int, stored: int, size: int) -> Place:
+    """Return where a chunk is stored, given the numbers of its row in a chunk table that refers to ``containers``."""
     key, pack, base, _ = containers[index]
     return Place(key, pack, base, offset, stored, size)
 
 
 def encode_entry(entry: Entry, pack: bytes, key: str, keyring: Keyring, nonce: bytes) -> bytes:
+    """Return the stored bytes of a journal entry: its encrypted header, and then ``pack``, its own content."""
     record = {
         "containers": entry.containers,
         "branches": list(map(astuple, entry.branches)),
@@ -190,11 +213,12 @@ def encode_entry(entry: Entry, pack: bytes, key: str, keyring: Keyring, nonce: b
 
 
 def encode_marker(key: str, keyring: Keyring, nonce: bytes) -> bytes:
-    """A seal or a claim. The nonce identifies its writer."""
+    """Return the stored bytes of a seal or a claim. The nonce makes them unique, and so identifies their writer."""
     return _encode({"marker": True}, b"", key, keyring, nonce)
 
 
 def encode_manifest(manifest: Manifest, key: str, keyring: Keyring, nonce: bytes) -> bytes:
+    """Return the stored bytes of a manifest, which are valid only under the object key ``key``."""
     summary = manifest.summary
     record = {
         "covers": (summary.run, summary.count),
@@ -217,14 +241,14 @@ def encode_manifest(manifest: Manifest, key: str, keyring: Keyring, nonce: bytes
 
 
 def header_end(key: str, start: bytes) -> int:
-    """The size of the object without its pack, from its first bytes. Raises Damaged."""
+    """Return the offset at which an object's header ends and its pack begins, from its first bytes. Raises Damaged."""
     if len(start) < _START.size or not start.startswith(_MAGIC):
         raise Damaged(f"{key} has an invalid header, or a newer format version")
     return _START.size + int(_START.unpack_from(start)[1])
 
 
 def decode_slot(key: str, body: bytes, keyring: Keyring) -> Entry | Seal:
-    """Decode the header of an entry, a seal or a claim. Raises Damaged."""
+    """Decode the header of an entry, a seal or a claim. A claim is returned as a `Seal`. Raises Damaged."""
     record, rest = _decode(key, body, keyring)
     if "marker" in record:
         return Seal()
@@ -250,7 +274,7 @@ def decode_slot(key: str, body: bytes, keyring: Keyring) -> Entry | Seal:
 
 
 def decode_manifest(key: str, body: bytes, keyring: Keyring) -> Manifest:
-    """Raises Damaged."""
+    """Verify and decode the stored manifest of a set, without reading its pieces. Raises Damaged."""
     record, rest = _decode(key, body, keyring)
     pieces = tuple(unpack_rows(rest))
     summary = Summary(
@@ -274,7 +298,7 @@ def decode_manifest(key: str, body: bytes, keyring: Keyring) -> Manifest:
 
 
 def is_seal(key: str, body: bytes, keyring: Keyring) -> bool:
-    """Raises Damaged."""
+    """Decide whether the object in a slot of the journal is a seal, and not an entry. Raises Damaged."""
     return isinstance(decode_slot(key, body, keyring), Seal)
 
 
@@ -296,7 +320,10 @@ def check_object(key: str, body: bytes, keyring: Keyring) -> None:
 
 
 def joined(entries: Sequence[Entry]) -> Entry:
-    """One entry that says the same as these, in their order. Its chunks stay in their containers."""
+    """Merge entries, in their order, into one entry, as slot 0 of a new run needs to repeat them.
+
+    The chunks stay in their containers. ``settled``, ``packs``, ``follows`` and ``healed`` are not carried over.
+    """
     found = Entry()
     for entry in entries:
         rows = ((name, at + len(found.containers), *rest) for name, at, *rest in unpack_rows(entry.chunks))
@@ -318,12 +345,14 @@ def joined(entries: Sequence[Entry]) -> Entry:
 
 
 def _encode(record: Mapping[str, Any], rest: bytes, key: str, keyring: Keyring, nonce: bytes) -> bytes:
+    """Return the encrypted header of an object, which holds ``record`` as a line of JSON, and then ``rest``."""
     plain = packs.compress(json.dumps(record).encode() + b"\n" + rest)
     header = seal_object(plain, _PURPOSE, key, keyring, nonce)
     return _START.pack(_MAGIC, len(header)) + header
 
 
 def _decode(key: str, body: bytes, keyring: Keyring) -> tuple[dict[str, Any], bytes]:
+    """Decrypt the header of an object, and return its JSON and the bytes that follow that. Raises Damaged."""
     if (end := header_end(key, body)) > len(body):
         raise Damaged(f"{key} is truncated")
     plain = open_object(body[_START.size : end], _PURPOSE, key, keyring)

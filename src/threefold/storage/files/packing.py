@@ -16,7 +16,10 @@ _INLINE_BYTES: Final = 2 * 2**20  # an entry holds this much content itself; com
 
 
 class Packer:
-    """``new_id``: the id of the next pack. Use `add` in one thread at a time, and not during `upload_full`."""
+    """Collects the chunks of one journal entry or manifest in packs, and records the location of each.
+
+    ``new_id`` returns the id of the next pack. Use `add` in one thread at a time, and not during `upload_full`.
+    """
 
     def __init__(self, stores: SetStores, uploads: Uploads, new_id: Callable[[], str]) -> None:
         self.containers: list[Container] = []
@@ -28,28 +31,33 @@ class Packer:
 
     @property
     def full(self) -> bool:
+        """Return whether the current pack is full, so that the caller should call `upload_full`."""
         return self._builder is not None and self._builder.full
 
     def add(self, name: bytes, size: int, compressed: bytes) -> ChunkRow:
-        """Encrypt and add a chunk."""
+        """Encrypt a compressed chunk of ``size`` plain bytes, add it to the current pack, and return its location."""
         self._builder = self._builder or PackBuilder(self._new_id(), self._stores.keyring)
         place = self._builder.add(name, size, compressed)
         self.rows.append((name, len(self.containers), place.offset, place.stored, size))
         return self.rows[-1]
 
     async def upload_full(self) -> None:
-        """Raises Unavailable."""
+        """Begin the upload of the current pack if it is full. Raises Unavailable."""
         if self.full:
             await self.end_pack()
 
     async def end_pack(self) -> None:
-        """Begin the upload of the current pack. Raises Unavailable."""
+        """Begin the upload of the current pack, if there is one, even if it is not full. Raises Unavailable."""
         if self._builder is not None:
             key = object_keys.pack_key(self._stores.name, self._builder.pack)
             await self._uploads.put(key, self._finish(self._builder, key))
 
     async def entry(self, entry: Entry) -> tuple[Entry, bytes]:
-        """The entry with these chunks, and its own pack. Its other packs are on two stores after `Uploads.settle`."""
+        """Finish packing, and return ``entry`` with the locations of the chunks, and the pack to store inside it.
+
+        The last pack goes inside the entry if it is small; otherwise it is uploaded, and the returned pack is empty.
+        The uploaded packs are on two stores after `Uploads.settle`.
+        """
         own = b""
         if self._builder is not None and self._builder.size <= _INLINE_BYTES:
             own = self._finish(self._builder, "")
@@ -57,6 +65,7 @@ class Packer:
         return replace(entry, chunks=pack_rows(self.rows), containers=tuple(self.containers)), own
 
     def _finish(self, builder: PackBuilder, key: str) -> bytes:
+        """Complete the current pack, record it as a container with the object key ``key``, and return its bytes."""
         body, self._builder = builder.finish(), None
         self.containers.append(Container(key, builder.pack, 0, len(body)))
         return body

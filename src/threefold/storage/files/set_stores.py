@@ -51,15 +51,20 @@ class Copies(Generic[T]):
 
     @property
     def answered(self) -> set[str]:
+        """Return the stores whose state is known: they have a valid copy, a damaged copy, or none."""
         return {*self.valid, *self.absent, *self.damaged}
 
 
 async def _always_members() -> None:
+    """Accept the stores without a check. This is the default for `SetStores.still_members`."""
     return
 
 
 class SetStores:
-    """``still_members`` raises if a store was replaced, so that these are no longer the stores that count."""
+    """Reads and creates the objects of the set of files ``name``, and counts the stores' answers.
+
+    ``still_members`` raises if a store was replaced, so that these are not the stores that count any more.
+    """
 
     def __init__(
         self,
@@ -84,12 +89,13 @@ class SetStores:
         self._third_copies: dict[asyncio.Task[Stored | KeyTaken], int] = {}  # with their bytes
 
     def another(self) -> SetStores:
-        """The same set, for a user that calls `close` at another time."""
+        """Return a second instance for the same set and stores, for a caller that calls `close` at another time."""
         return SetStores(
             self.stores, self.keyring, self.clock, self.name, note=self.note, still_members=self.still_members
         )
 
     def nonce(self) -> bytes:
+        """Return a new random nonce for encrypting an object."""
         return nonce_from(self.clock.new_id())
 
     # --- reading ---
@@ -102,17 +108,21 @@ class SetStores:
         counts: Callable[[T], bool] = lambda _: True,
         wanted: int = 1,
     ) -> list[T]:
-        """The headers of up to ``wanted`` copies that count; none if the object is absent.
+        """Read the header of the object ``key`` from the stores, and return the decoded copies; none if it is absent.
 
-        A valid copy that does not count is like an absent one. Raises Unavailable, Damaged.
+        The read waits for ``wanted`` copies, but may return fewer or more. A valid copy that ``counts`` rejects is
+        treated like an absent one. Raises Unavailable if too few stores answer, and Damaged if damaged copies leave the
+        result open.
         """
         found: Copies[T] = Copies()
         until, pause = self.clock.monotonic() + TIMEOUT_S, _PAUSES_S[0]
 
         def counting() -> list[T]:
+            """Return the valid copies found so far that the caller's ``counts`` accepts."""
             return list(filter(counts, found.valid.values()))
 
         def grace() -> float | None:
+            """Return how many more seconds to wait for the other stores, or None while the answers are too few."""
             if len(counting()) >= wanted:
                 return _PRESENCE_GRACE_S
             return _ABSENCE_GRACE_S if len(found.valid) + len(found.absent) >= self.decisive else None
@@ -129,20 +139,31 @@ class SetStores:
             pause = min(2 * pause, _PAUSES_S[1])
 
     async def _is_decisive(self, found: Copies[T]) -> bool:
+        """Decide whether the answers prove that no copy that counts exists: all stores have answered, or enough voters.
+
+        A store that lacks the log's ``format`` object is no voter, because it may have lost its data.
+        """
         if len(found.answered) == len(self.stores):
             return True
         votes = await asyncio.gather(*(self.votes(self.stores[name]) for name in found.absent))
         return len(found.valid) + sum(votes) >= self.decisive
 
     async def votes(self, store: ObjectStore) -> bool:
+        """Find out whether a store votes: it returns the log's ``format`` object, which an emptied store lacks."""
         return isinstance(await store.read(FORMAT, length=1), bytes)
 
     async def _ask(
         self, key: str, decode: Callable[[str, bytes, Keyring], T], found: Copies[T], grace: Callable[[], float | None]
     ) -> None:
+        """Read the header of ``key`` once from each store that has not answered yet, and record the answers.
+
+        The answers go into ``found``. ``grace`` returns how long to wait for further ones, or None while they are too
+        few.
+        """
         reading: list[asyncio.Task[Any]] = []
 
         async def ask(name: str) -> None:
+            """Read and decode one store's copy, and record it as valid, absent or damaged."""
             try:
                 body = await _header(self.stores[name], key, reading, lambda: grace() == _PRESENCE_GRACE_S)
                 if isinstance(body, bytes):
@@ -168,11 +189,15 @@ class SetStores:
             await cancel_and_wait(*pending)
 
     async def listed(self, prefix: str) -> set[str]:
-        """The keys that any store lists. Raises Unavailable if too few stores list them."""
+        """Return the keys under ``prefix`` that any store lists. Raises Unavailable if too few stores list them."""
         return await _listed(self.stores, prefix, self.clock)
 
     async def newest(self, kind: str, known: int = 0) -> int:
-        """The highest number that is claimed; 0 for none. Claims have no gaps. ``known``: one that exists."""
+        """Return the highest claimed number of a run or a manifest, depending on ``kind``, or 0 if there is none.
+
+        Claims have no gaps, so the search reads upwards by key. It starts at ``known``, a number that is claimed, or
+        else at what a listing shows.
+        """
         if not known and kind not in self._newest:
             listed = map(object_keys.parse, await self.listed(object_keys.prefix(kind, self.name)))
             known = max((key.number for key in listed if key), default=0)
@@ -183,10 +208,14 @@ class SetStores:
         return known
 
     async def chunks(self, wanted: Sequence[tuple[bytes, Place]]) -> list[bytes]:
-        """Read chunks of one object with one request, in the order of their offsets. Raises as `Reader.read` does."""
+        """Read chunks of one object with one request, and return their verified content.
+
+        ``wanted`` must be in the order of the offsets. Raises as `Reader.read` does.
+        """
         first, last = wanted[0][1], wanted[-1][1]
 
         def opened(data: bytes) -> list[bytes]:
+            """Verify and decrypt the wanted chunks in the range that one store has returned. Raises Damaged."""
             content = self.opener.content_of(data, first.offset)
             return [content(place, name) for name, place in wanted]
 
@@ -210,10 +239,10 @@ class SetStores:
     async def create(
         self, key: str, body: bytes, decided: Callable[[Sequence[Stored | KeyTaken]], bool] | None = None
     ) -> list[Stored | KeyTaken]:
-        """Create an object, and repeat that until two stores have answered or ``decided``. Returns the answers.
+        """Create an object on all stores, retrying until two have answered definitely, and return the answers.
 
-        There is no time limit. The third copy continues in the background for a while. With ``decided``, only stores
-        that vote are written to.
+        There is no time limit. The third copy continues in the background for a while. If ``decided`` is given, it says
+        instead when the answers are enough, and only stores that vote are written to.
         """
         voters = decided is not None
         pending = {asyncio.create_task(self._create_on(each, key, body, voters)) for each in self.stores.values()}
@@ -230,7 +259,7 @@ class SetStores:
         return answers
 
     async def put(self, key: str, body: bytes) -> bool:
-        """Create an object on two stores. False: a store has other bytes. Raises Unavailable."""
+        """Create an object on two stores, and return False if one of them has other bytes. Raises Unavailable."""
         try:
             async with asyncio.timeout(2 * TIMEOUT_S):
                 return all(isinstance(answer, Stored) for answer in await self.create(key, body))
@@ -238,7 +267,10 @@ class SetStores:
             raise Unavailable(f"cannot store {key} on two stores", hint=_HINT) from None
 
     async def claim(self, kind: str) -> int:
-        """A number above all that were claimed before, and that no other writer gets. Raises Unavailable."""
+        """Claim the number for a new run or manifest, depending on ``kind``, and return it.
+
+        The number is above all that were claimed before, and no other writer gets it. Raises Unavailable.
+        """
         number = await self.newest(kind)
         if number:  # its writer may have reached one store only, whose loss would leave a gap
             await self._put_marker(kind, number)
@@ -247,16 +279,21 @@ class SetStores:
         return number
 
     async def close(self) -> None:
-        """Give the third copies a moment, and cancel them."""
+        """Give the unfinished third copies of created objects a moment to complete, and then cancel them."""
         if self._third_copies:
             await asyncio.wait(self._third_copies, timeout=2 * _ABSENCE_GRACE_S)
         await cancel_and_wait(*self._third_copies)
 
     async def _put_marker(self, kind: str, number: int) -> bool:
+        """Try to create the claim of a number on two stores, and return False if another writer's claim is there."""
         key = object_keys.numbered(kind, self.name, number)
         return await self.put(key, objects.encode_marker(key, self.keyring, self.nonce()))
 
     async def _create_on(self, store: ObjectStore, key: str, body: bytes, if_voter: bool) -> Stored | KeyTaken:
+        """Create an object on one store, and retry without a time limit until the answer is definite.
+
+        With ``if_voter``, the create is sent only while the store votes.
+        """
         pause = _PAUSES_S[0]
         while True:
             if not if_voter or await self.votes(store):
@@ -267,6 +304,7 @@ class SetStores:
             pause = min(2 * pause, _PAUSES_S[1])
 
     def _continue(self, task: asyncio.Task[Stored | KeyTaken], size: int) -> None:
+        """Let the create of a third copy go on in the background for a while, or cancel it if too many bytes wait."""
         size += _FIRST_READ_BYTES * 16  # limits the number of small ones, too
         if sum(self._third_copies.values()) + size > _THIRD_COPY_BYTES:
             task.cancel()
@@ -278,7 +316,10 @@ class SetStores:
 
 
 def read_groups(wanted: Sequence[tuple[bytes, Place]]) -> Iterator[Sequence[tuple[bytes, Place]]]:
-    """Divides the chunks of one object among requests, by their plain size, which can be far above the stored one."""
+    """Divide the chunks of one object into groups that are each read with one request.
+
+    The groups are limited by their plain size, which can be far above the stored size.
+    """
     first = size = 0
     for end, (_, place) in enumerate(wanted, 1):
         size += place.size
@@ -290,9 +331,10 @@ def read_groups(wanted: Sequence[tuple[bytes, Place]]) -> Iterator[Sequence[tupl
 async def _header(
     store: ObjectStore, key: str, reading: list[asyncio.Task[Any]], enough: Callable[[], bool]
 ) -> bytes | Gone | Unknown:
-    """The object up to the end of its header. Raises Damaged.
+    """Read an object from one store up to the end of its header, without its pack. Raises Damaged.
 
-    One copy of a long header is usually ``enough``, so this first waits a while for the tasks that are ``reading`` one.
+    One copy of a long header is usually enough. So this function first waits a while for the other stores' tasks that
+    are already ``reading`` one, and gives up if ``enough`` then returns True.
     """
     start = await store.read(key, length=_FIRST_READ_BYTES)
     if not isinstance(start, bytes) or (end := objects.header_end(key, start)) <= len(start):
@@ -305,13 +347,16 @@ async def _header(
 
 
 async def stored_sets(stores: Mapping[str, ObjectStore], clock: Clock | None = None) -> list[str]:
-    """The names of the sets in the stores. Raises Unavailable if too few stores list them."""
+    """Return the names of all sets of files in the stores. Raises Unavailable if too few stores list them."""
     keys = await _listed(stores, f"{object_keys.PREFIX}/{object_keys.RUNS}", clock)
     return sorted({key.name for key in map(object_keys.parse, keys) if key})
 
 
 async def _listed(stores: Mapping[str, ObjectStore], prefix: str, clock: Clock | None) -> set[str]:
-    """With a ``clock``, a quick failure is retried: while one store is lost, a single 503 leaves too few."""
+    """Return the keys under ``prefix`` that any store lists. Raises Unavailable if too few stores answer.
+
+    With a ``clock``, a quick failure is retried: while one store is lost, a single 503 leaves too few.
+    """
     if clock:
         until = clock.monotonic() + sum(_LISTING_PAUSES_S)
         for pause in _LISTING_PAUSES_S:
@@ -325,6 +370,7 @@ async def _listed(stores: Mapping[str, ObjectStore], prefix: str, clock: Clock |
 
 
 async def _listed_once(stores: Mapping[str, ObjectStore], prefix: str) -> set[str]:
+    """List ``prefix`` on all stores without a retry, and return all keys. Raises Unavailable if too few answer."""
     pending = {asyncio.create_task(list_keys(store, prefix)) for store in stores.values()}
     listings: list[set[str]] = []
     decisive = min(QUORUM, len(stores))

@@ -28,6 +28,8 @@ _MICROSECOND: Final = timedelta(microseconds=1)
 
 
 class Kind(IntEnum):
+    """What a path is in a version. DELETED records that the path has ceased to exist."""
+
     DELETED = 0
     FILE = 1
     FOLDER = 2
@@ -37,8 +39,8 @@ class Kind(IntEnum):
 class Flag:
     """The bits of `Version.flags`. They are plain numbers, because a scan combines them for each file."""
 
-    ATTRIBUTES_READ: Final = 0o010000  # the entry had exactly the version's extended attributes
-    ATTRIBUTES_OMITTED: Final = 0o020000  # it had some, but the feature was held back
+    ATTRIBUTES_READ: Final = 0o010000  # the path had exactly the version's extended attributes
+    ATTRIBUTES_OMITTED: Final = 0o020000  # the path had some, but the feature for them was held back
     OWNERS_BY_NUMBER: Final = 0o040000  # of the root: the set is a container's volume, or its settings say so
     OWNERS_BY_NAME: Final = 0o100000  # of the root: its settings say so
     ALL: Final = 0o170000
@@ -49,12 +51,14 @@ _FILE, _FOLDER = int(Kind.FILE), int(Kind.FOLDER)
 
 
 class Version(NamedTuple):
-    """``path`` is relative to the set; b"" is its root, which is a folder or the set's only file.
+    """The state of one path of a set after a change, and where that change lies in the WAL and in time.
+
+    ``path`` is relative to the set; b"" is its root, which is a folder or the set's only file.
 
     The change happened after the agent had received the WAL up to ``after`` on ``line`` (quorum/parts.py), and was read
-    when it had received it up to ``before``. ``changed_us`` is its time by the primary's clock. ``watched``: the kernel
-    reported the change directly. Otherwise a scan found it, ``after`` may be much earlier, and the time is an estimate
-    (engine/files/dating.py).
+    when it had received it up to ``before``. ``changed_us`` is its time by the primary's clock. ``watched`` says that
+    the kernel reported the change directly. Otherwise a scan found it, ``after`` may be much earlier, and the time is
+    an estimate (engine/files/dating.py).
     """
 
     path: bytes
@@ -80,38 +84,44 @@ class Version(NamedTuple):
 
     @property
     def chunks(self) -> list[bytes]:
+        """Return the names of the chunks of a file's content, in order. Any other kind of path has none."""
         data = self.data if self.kind is Kind.FILE else b""
         return [data[at : at + CHUNK_ID_BYTES] for at in range(0, len(data), CHUNK_ID_BYTES)]
 
     @property
     def target(self) -> bytes:
+        """Return the path to which the symbolic link points, if this is the version of a link."""
         return self.data
 
     @property
     def changed(self) -> datetime:
+        """Return the time of the change, by the primary's clock."""
         return time_of(self.changed_us)
 
     @property
     def id(self) -> str:
-        """Selects this version among those of its path, for `threefold files restore --version`."""
+        """Return the short id by which `threefold files restore --version` selects this version of its path."""
         return sha256(encode(self)).hexdigest()[:8]
 
 
 def microseconds(moment: datetime) -> int:
-    """A time in the unit of `Version.changed_us`."""
+    """Convert a time to microseconds since 1970, the unit of `Version.changed_us`."""
     return (moment - _EPOCH) // _MICROSECOND
 
 
 def time_of(micros: int) -> datetime:
+    """Convert microseconds since 1970, the unit of `Version.changed_us`, to a time in UTC."""
     return _EPOCH + micros * _MICROSECOND
 
 
 def encode(version: Version) -> bytes:
+    """Return the *record* of a version: the bytes that journal entries, manifests and tables store."""
     parts = *version[:3], version.data + version.attributes
     return b"".join((_FIXED.pack(*map(len, parts), version.kind, version.mode | version.flags, *version[6:18]), *parts))
 
 
 def decode(record: bytes) -> Version:
+    """Return the version that a record from `encode` describes."""
     path, user, group, _, kind, mode, *numbers = _FIXED.unpack_from(record)
     path += _FIXED.size
     user += path
@@ -136,7 +146,7 @@ stat_bytes: Final = itemgetter(slice(KIND_AT, _STAT.size))
 
 
 def split(records: bytes | bytearray) -> Iterator[tuple[bytes | bytearray, bytes | bytearray]]:
-    """The `sort_key` and the record of each version in a sequence of records. Raises Damaged."""
+    """Split concatenated records, and yield the `sort_key` and the record of each version. Raises Damaged."""
     at, fixed = 0, _FIXED.size
     while at + fixed <= len(records):
         lengths = _LENGTHS.unpack_from(records, at)
@@ -148,7 +158,7 @@ def split(records: bytes | bytearray) -> Iterator[tuple[bytes | bytearray, bytes
 
 
 def split_all(records: bytes) -> tuple[list[bytes], list[bytes]]:
-    """Return the results of `split` as two lists, in half the time. Raises Damaged."""
+    """Split concatenated records as `split` does, in half the time, into a list of keys and a list of records."""
     keys, parts, at, fixed, lengths = [], [], 0, _FIXED.size, _LENGTHS.unpack_from
     last, as_keys = len(records) - fixed, sort_key(records)
     while at <= last:
@@ -162,21 +172,24 @@ def split_all(records: bytes) -> tuple[list[bytes], list[bytes]]:
 
 
 def sort_key(path: bytes) -> bytes:
-    """Sorts paths as a tree: everything below a folder directly follows it."""
+    """Return the key that sorts paths in *tree order*: everything below a folder directly follows that folder.
+
+    For example, ``a/b`` sorts before ``a.txt``, although "/" comes after ".".
+    """
     return path.replace(b"/", b"\0")
 
 
 def below(path: bytes) -> tuple[bytes, bytes]:
-    """The range [first, end) of the sort keys of a path and of everything below it."""
+    """Return the range [first, end) of the sort keys of a path and of everything below it."""
     return (sort_key(path), sort_key(path) + b"\x01") if path else (b"", b"\xff" * 300)
 
 
 def is_safe(path: bytes) -> bool:
-    """Whether the path stays inside its set."""
+    """Decide whether a path stays inside its set: it has no NUL, and no empty, "." or ".." component."""
     return not path or (b"\0" not in path and not {b"", b".", b".."} & set(path.split(b"/")))
 
 
 def shown(path: bytes) -> str:
-    """A name for people, on one line. Bytes that are not printable UTF-8 are escaped."""
+    """Return a path as text for people, on one line. Bytes that are not printable UTF-8 are escaped."""
     text = path.decode(errors="backslashreplace")
     return text if text.isprintable() else "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)

@@ -29,7 +29,10 @@ CREATE TABLE chunks (name BLOB PRIMARY KEY, container, offset, stored, size) WIT
 
 
 class Scratch:
-    """A temporary database. Thread-safe: no cursor stays open between calls. Its methods raise ThreefoldError."""
+    """A temporary SQLite database. Its methods raise ThreefoldError if its file cannot be used.
+
+    It is thread-safe: no cursor stays open between calls.
+    """
 
     def __init__(self, schema: str) -> None:
         self._lock = threading.Lock()
@@ -37,6 +40,7 @@ class Scratch:
         self._database.executescript(f"{_SETTINGS} {schema} BEGIN;")
 
     def query(self, statement: str, *values: object) -> list[Any]:
+        """Execute one SQL statement with these parameters, and return all rows of its result."""
         try:
             with self._lock:
                 return self._database.execute(statement, values).fetchall()
@@ -44,7 +48,7 @@ class Scratch:
             raise _disk_error(error) from None
 
     def write(self, statement: str, rows: Iterable[Sequence[object]]) -> int:
-        """Returns the number of changed rows."""
+        """Execute one SQL statement for each of ``rows``, and return the number of changed rows."""
         try:
             with self._lock:
                 return self._database.executemany(statement, rows).rowcount
@@ -57,6 +61,7 @@ class Scratch:
 
 
 def _disk_error(error: sqlite3.OperationalError) -> ThreefoldError:
+    """Return the error that tells the user that the temporary database has failed, and how much space it needs."""
     return ThreefoldError(
         f"cannot keep the list of the files in a temporary file: {error}",
         hint="it needs about 400 bytes for each version, in TMPDIR or else /var/tmp",
@@ -64,11 +69,12 @@ def _disk_error(error: sqlite3.OperationalError) -> ThreefoldError:
 
 
 def page_of(rows: Sequence[Row]) -> Page:
+    """Convert rows of versions to a page: the list of their sort keys, and the list of their records."""
     return [row[0] for row in rows], [row[2] for row in rows]
 
 
 class VersionTable(Scratch):
-    """The records of each path, in the order in which they were added."""
+    """The versions of each path of a set, as records in the order of adding, and the location of each chunk."""
 
     def __init__(self) -> None:
         super().__init__(_SCHEMA)
@@ -79,53 +85,64 @@ class VersionTable(Scratch):
         self._add_rows(records)
 
     def _add_rows(self, records: bytes) -> None:
+        """Split concatenated records, and insert each as a row with the next number."""
         # sqlite3 binds a bytearray faster than bytes.
         self._insert((key, next(self._numbers), record) for key, record in versions.split(bytearray(records)))
 
     def _insert(self, rows: Iterator[Sequence[object]]) -> None:
-        """Insert rows into ``versions``. sqlite3 is slow with one row in a statement."""
+        """Insert rows into ``versions``, many in each statement, because sqlite3 is slow with one at a time."""
         while values := list(chain.from_iterable(islice(rows, _ROWS_IN_INSERT))):
             self.query("INSERT INTO versions VALUES " + ",".join(["(?,?,?)"] * (len(values) // 3)), *values)  # noqa: S608
 
     def replace(self, records: bytes) -> None:
-        """Add versions, and then forget the earlier ones of their paths. So a reader never finds an older one last."""
+        """Add versions, and then remove the earlier versions of their paths.
+
+        In this order, a concurrent reader never finds an older version last.
+        """
         earlier = next(self._numbers)
         self._add_rows(records)
         keys = [(key, earlier) for key, _ in versions.split(records)]
         self.write("DELETE FROM versions WHERE key = ? AND number < ?", keys)
 
     def add_chunks(self, rows: Iterable[ChunkRow]) -> None:
+        """Record the locations of chunks. A new location of a known chunk replaces the old one."""
         self.write("INSERT OR REPLACE INTO chunks VALUES (?, ?, ?, ?, ?)", rows)
 
     def records(self, path: bytes) -> list[bytes]:
+        """Return the records of all versions of a path, in the order in which they were added."""
         rows = self.query("SELECT record FROM versions WHERE key = ? ORDER BY number", versions.sort_key(path))
         return [record for (record,) in rows]
 
     def deletions(self) -> int:
-        """The number of versions that delete a path."""
+        """Count the versions that delete a path."""
         statement = "SELECT count(*) FROM versions WHERE substr(record, ?, 1) = x'00'"
         return int(self.query(statement, versions.KIND_AT + 1)[0][0])
 
     def paths_with_inode(self, inode: int) -> list[bytes]:
-        """The paths that have a version with this inode number. The first call builds an index."""
+        """Return the paths that have a version with this inode number. The first call builds an index."""
         self.query(f"CREATE INDEX IF NOT EXISTS inodes ON versions ({_INODE})")
         rows = self.query(f"SELECT DISTINCT +key FROM versions WHERE {_INODE} = ?", inode.to_bytes(8))  # noqa: S608
         return [key.replace(b"\0", b"/") for (key,) in rows]
 
     def walk(self, under: bytes = b"", start: bytes = b"") -> Iterator[tuple[bytes, list[bytes]]]:
-        """The sort key and the records of a path and of each path below it, in tree order, from the key ``start``."""
+        """Yield the sort key and the records of the path ``under`` and of each path below it, in tree order.
+
+        Paths whose sort key is below ``start`` are skipped.
+        """
         for key, rows in groupby(chain.from_iterable(starmap(zip, self.pages(under, start))), itemgetter(0)):
             yield key, [row[1] for row in rows]
 
     def pages(self, under: bytes = b"", start: bytes = b"") -> Iterator[Page]:
-        """Return the versions that `walk` gives in pages. A page has all versions of its paths."""
+        """Return the versions that `walk` yields, in pages of many paths. A page has all versions of its paths."""
         first, end = versions.below(under)
         return self._pages(max(first, start), end)
 
     def _pages(self, first: bytes, end: bytes) -> Iterator[Page]:
+        """Return the versions with sort keys from ``first`` to before ``end``, in pages."""
         return map(page_of, self._rows(first, end))
 
     def _rows(self, first: bytes, end: bytes) -> Iterator[list[Row]]:
+        """Yield the rows with sort keys from ``first`` to before ``end``, in batches that never split a path."""
         statement = "SELECT key, number, record FROM versions WHERE key >= ? AND key < ? ORDER BY key, number LIMIT ?"
         while len(rows := self.query(statement, first, end, _PAGE)) == _PAGE:
             last = rows[-1][0]

@@ -43,9 +43,9 @@ _KNOWN_SNAPSHOTS: Final = 2  # unchanged chunks are in the newest snapshots, so 
 
 @dataclass(frozen=True, slots=True)
 class Catalogue:
-    """All snapshots, oldest first, each with its newest readable revision (vault/revisions.py).
+    """The list of all snapshots, oldest first, each with its newest readable revision (vault/revisions.py).
 
-    ``found_on``: for each snapshot or revision id, the stores that list it.
+    ``found_on`` names, for the id of each snapshot or revision, the stores that list it.
     """
 
     summaries: tuple[Summary, ...]
@@ -55,7 +55,7 @@ class Catalogue:
 
 
 class Vault:
-    """The snapshots on ``stores``: on all stores, or on the single one to restore from."""
+    """Lists, publishes and reads the snapshots on ``stores``: all stores, or the single one to restore from."""
 
     def __init__(
         self,
@@ -97,22 +97,30 @@ class Vault:
         return Catalogue(tuple(oldest_first), where, lost, tuple(notes))
 
     async def manifest(self, snapshot: str) -> Manifest:
-        """Read the manifest with this id. Raises NotFound, Damaged, Unavailable."""
+        """Read the manifest of the snapshot or revision with exactly this id. Raises NotFound, Damaged, Unavailable."""
 
         async def accept(data: bytes) -> Manifest:
+            """Verify and decode one store's copy of the manifest, in a thread. Raises Damaged."""
             return await asyncio.to_thread(manifests.decode, snapshot, data, self.keyring)
 
         self._read_snapshots.add(original(snapshot))
         return await self.reader.read(manifests.snapshot_key(snapshot), accept)
 
     async def restorable(self, snapshot: str) -> Manifest:
-        """`any_revision`, for a caller that reads the database's files or its log. Also raises UnknownVersion."""
+        """Read a snapshot's manifest as `any_revision` does, and check that its PostgreSQL version is supported.
+
+        This is for a caller that reads the database's files or its log. Raises UnknownVersion for another major
+        version.
+        """
         manifest = await self.any_revision(snapshot)
         require_known(manifest.summary.major, f"snapshot {original(snapshot)}")
         return manifest
 
     async def any_revision(self, snapshot: str) -> Manifest:
-        """Read the manifest with this id, or else another revision of it. Raises NotFound, Damaged, Unavailable."""
+        """Read the manifest with this id, or if that fails, the newest readable revision of the same snapshot.
+
+        Raises NotFound, Damaged or Unavailable if no revision can be read.
+        """
         try:
             return await self.manifest(snapshot)
         except (Damaged, NotFound, Unavailable) as error:
@@ -128,9 +136,10 @@ class Vault:
     async def publish(
         self, manifest: Manifest, *, on_size: Callable[[int], None] = lambda _: None
     ) -> tuple[int, Mapping[str, Sequence[str]]]:
-        """Write the manifest to all stores. Its packs and its WAL must be there already.
+        """Make a snapshot visible by writing its manifest to the stores. Its packs and its WAL must be there already.
 
-        Returns the size of the manifest, and the keys that each store lacks. ``on_size`` is called before the upload.
+        Returns the size of the manifest, and the keys that each store lacks. ``on_size`` is called with that size
+        before the upload.
         """
         body = await asyncio.to_thread(manifests.encode, manifest, self.keyring, self.clock.new_id())
         on_size(len(body))
@@ -140,9 +149,10 @@ class Vault:
         return len(body), uploads.missing
 
     async def known_chunks(self) -> dict[bytes, ChunkLocation]:
-        """The chunks that need no new upload: those of the newest snapshots, and of an interrupted one.
+        """Return the chunks that a new snapshot need not upload: those of the newest snapshots and of interrupted ones.
 
-        Only chunks in packs that are on two stores are included. The stores are asked for each pack.
+        A chunk is included only if its pack is on two stores, which the stores are asked for each pack, and if prune
+        has not marked that pack.
         """
         found_on, _ = await self._listed(manifests.PREFIX)
         known: dict[bytes, ChunkLocation] = {}
@@ -168,8 +178,8 @@ class Vault:
     async def unaffected(self, manifest: Manifest, log: NeededLog) -> None:
         """Check after `publish` that no prune is deleting objects of this snapshot.
 
-        Raises Unavailable if one is, or if that is unknown. The manifest is deleted only in the first case: another
-        prune may already rely on it, and a missing answer is no reason to remove a valid snapshot.
+        Raises Unavailable if a prune is deleting some, or if that is unknown. The manifest is deleted only in the first
+        case: another prune may already rely on it, and a missing answer is no reason to remove a valid snapshot.
         vault/delete_intents.py explains why this order of steps is safe.
         """
         trouble = await self.endangered(manifest, log)
@@ -186,7 +196,7 @@ class Vault:
         raise Unavailable(f"{trouble.why}{also}", hint="take the snapshot again; only missing data is uploaded")
 
     async def _withdraw(self, key: str) -> list[str]:
-        """Delete a manifest on all stores. Returns the stores that may still have it.
+        """Delete the manifest ``key`` on all stores, and return the names of the stores that may still have it.
 
         A remaining copy must be reported: filling would copy it back to the other stores.
         """
@@ -204,9 +214,10 @@ class Vault:
         return held
 
     async def endangered(self, manifest: Manifest, log: NeededLog | None = None) -> SnapshotRisk | None:
-        """Whether objects that the snapshot needs may be deleted at this moment: the reason; None if all are safe.
+        """Return why objects that a snapshot needs may be deleted or missing at this moment, or None if all are safe.
 
-        ``log``: None to check the packs only. A revision needs the same log as its original, which was checked before.
+        If ``log`` is None, only the packs are checked. That suffices for a revision, which needs the same log as its
+        original, and that was checked before.
 
         While stores do not answer, the result is unknown (invariant 7), and the check is repeated until the timeout of
         an upload. A prune that starts during this time sees the manifest and keeps its packs.
@@ -219,6 +230,7 @@ class Vault:
             await self.clock.sleep(_RETRY_PAUSES_S[-1])
 
     async def _endangered(self, manifest: Manifest, log: NeededLog | None) -> SnapshotRisk | None:
+        """Check once that no delete intent names an object of the snapshot and that all exist. Return any risk."""
         marks = await read_marks(self.stores, self.keyring)
         going = marks.intent_keys()
         if marks.unreadable_intent or not going.isdisjoint(manifest.pack_keys()):
@@ -236,12 +248,15 @@ class Vault:
         return trouble
 
     async def presence(self, reaches: Mapping[str, int], *, enough: int | None = None) -> dict[str, Presence]:
-        """The stores that have each pack. ``reaches``: for each pack, the end of its last needed chunk (`ends`).
+        """Find out which stores have a usable copy of each pack in ``reaches``.
 
-        Reads the last bytes before that end, so a truncated copy does not count. ``enough``: see `presence_of`.
+        ``reaches`` has, for each pack, the end of its last needed chunk (`pack.ends`). The last bytes before that end
+        are read, so a truncated copy does not count. With ``enough``, slower stores are not awaited once each pack was
+        found on that many stores.
         """
 
         async def has(store: ObjectStore, pack: str) -> bool | Unknown:
+            """Ask one store whether its copy of a pack reaches to the end of the last needed chunk."""
             start = reaches[pack] - packs.TAG_BYTES
             answer = await store.read(packs.pack_key(pack), start=start, length=packs.TAG_BYTES)
             return answer if isinstance(answer, Unknown) else isinstance(answer, bytes) and packs.ends_as_chunk(answer)
@@ -259,7 +274,7 @@ class Vault:
         return await self._chunks(wanted, self._open)
 
     async def compressed_chunks(self, wanted: Sequence[tuple[bytes, ChunkLocation]]) -> list[bytes]:
-        """As `chunks`, but only authenticated and decrypted. Pass each to `expand`."""
+        """Read chunks as `chunks` does, but only authenticate and decrypt them. The caller passes each to `expand`."""
         return await self._chunks(wanted, self._opener.decrypt)
 
     def expand(self, name: bytes, place: ChunkLocation, compressed: bytes, buffer: memoryview) -> memoryview:
@@ -270,6 +285,11 @@ class Vault:
         return plain
 
     async def _chunks(self, wanted: Sequence[tuple[bytes, ChunkLocation]], open_chunk: _Open) -> list[bytes]:
+        """Read adjacent chunks of one pack, or from other revisions' packs if that fails, and open each.
+
+        ``open_chunk`` verifies a chunk's stored bytes and returns the form that the caller wants. Raises as `chunks`
+        does.
+        """
         pack = wanted[0][1].pack
         if pack in self._unavailable_packs:  # do not wait for the timeout again
             with contextlib.suppress(Damaged, NotFound, Unavailable):
@@ -289,14 +309,17 @@ class Vault:
         return list(chain.from_iterable([await self._chunks([one], open_chunk) for one in wanted]))
 
     async def _read_adjacent(self, wanted: Sequence[tuple[bytes, ChunkLocation]], open_chunk: _Open) -> list[bytes]:
+        """Read the range of a pack that holds these chunks, from a store on which all of them are intact."""
         pack, start = wanted[0][1].pack, wanted[0][1].offset
         last = wanted[-1][1]
 
         def opened(data: bytes) -> list[bytes]:
+            """Cut the wanted chunks out of the range that was read, and open each. Raises Damaged."""
             view = memoryview(data)
             return [open_chunk(name, place, view[place.offset - start :][: place.stored]) for name, place in wanted]
 
         async def accept(data: bytes) -> list[bytes]:
+            """Verify one store's copy of the range by opening its chunks, in a thread."""
             return await asyncio.to_thread(opened, data)
 
         return await self.reader.read(
@@ -306,7 +329,10 @@ class Vault:
     async def _from_other_revision(
         self, name: bytes, place: ChunkLocation, error: Damaged | NotFound | Unavailable, open_chunk: _Open
     ) -> bytes:
-        """Read a chunk from a pack of another revision. Raises ``error`` if there is none, Unavailable if unknown."""
+        """Read a chunk that is unreadable at ``place`` from another pack, in which another revision has it.
+
+        Raises ``error``, the first failure, if there is no such copy, and Unavailable if that is unknown.
+        """
         async with self._revisions_lock:
             now = self.clock.monotonic()
             if self._revisions_cache is None or now - self._revisions_cache[0] >= _REVISIONS_CACHE_S:
@@ -324,7 +350,7 @@ class Vault:
         raise unknown or error
 
     async def _revisions(self) -> tuple[list[dict[bytes, ChunkLocation]], Unavailable | None]:
-        """The chunk locations in all revisions of the snapshots read so far, newest revision first.
+        """Return the locations of the chunks in each revision of the snapshots read so far, newest revision first.
 
         The second value is an error if there may be further revisions, because a store does not answer.
         """
@@ -350,9 +376,13 @@ class Vault:
     async def bad_chunks(
         self, store: str, pack: str, chunks: Mapping[bytes, ChunkLocation]
     ) -> set[bytes] | None | Unavailable:
-        """The damaged chunks in one store's copy of a pack. None: the store does not have the pack."""
+        """Verify these chunks in one store's copy of a pack, and return the names of the damaged ones.
+
+        Returns None if the store does not have the pack, and an Unavailable error if it does not answer.
+        """
 
         def bad(data: bytes) -> set[bytes]:
+            """Return the names of the chunks that fail verification in the pack ``data``."""
             view = memoryview(data)
             return {
                 name
@@ -372,10 +402,12 @@ class Vault:
         return plain
 
     def _check_name(self, name: bytes, place: ChunkLocation, plain: bytes | memoryview) -> None:
+        """Raise Damaged unless ``name`` is the name of the content ``plain``, which is derived from its hash."""
         if not self._namer.is_named(plain, name):
             raise Damaged(f"the content of a chunk in pack {place.pack} does not match its name")
 
     def _opens(self, name: bytes, place: ChunkLocation, sealed: bytes) -> bool:
+        """Decide whether the stored bytes of a chunk are intact: they decrypt, and match the chunk's name."""
         try:
             self._open(name, place, sealed)
         except Damaged:
@@ -383,11 +415,16 @@ class Vault:
         return True
 
     async def _listed(self, prefix: str, *, after: str = "") -> tuple[dict[str, dict[str, int]], list[str]]:
-        """List all stores. Returns key → store → size, and an error message for each store that does not answer."""
+        """List the objects under ``prefix`` on all stores, and return each key with its size on each store.
+
+        The second value has an error message for each store that does not answer. Raises Unavailable if no store
+        answers.
+        """
         found: dict[str, dict[str, int]] = {}
         notes: list[str] = []
 
         async def ask(name: str) -> None:
+            """Add one store's listing to the result, or a message if the store does not answer."""
             async for page in list_pages(self.stores[name], prefix, after=after):
                 if isinstance(page, Unknown):
                     notes.append(f"cannot list {prefix}/ on {self.stores[name].name} ({page.reason})")
@@ -404,9 +441,11 @@ class Vault:
         return found, notes
 
     async def _summary(self, snapshot: str) -> Summary | Damaged | NotFound | Unavailable:
+        """Read only the summary at the beginning of a snapshot's manifest. An error is returned, not raised."""
         length = manifests.SUMMARY_READ_BYTES
 
         async def accept(data: bytes) -> Summary | int:
+            """Decode the summary from one store's first bytes, or return how many bytes that needs."""
             return manifests.decode_summary(snapshot, data, self.keyring)
 
         try:
@@ -422,11 +461,18 @@ class Vault:
     def _index_of(
         self, sizes: Mapping[str, Mapping[str, int]]
     ) -> Callable[[str], Awaitable[dict[bytes, ChunkLocation]]]:
+        """Return a function that reads the index of a pack, to find the chunks of a pack that no manifest names.
+
+        ``sizes`` has the listed size of each pack on each store.
+        """
+
         async def index(key: str) -> dict[bytes, ChunkLocation]:
+            """Return the chunks that the index of the pack ``key`` lists, or none if the index cannot be read."""
             pack, size = key.rpartition("/")[2], max(sizes[key].values())
             start = max(0, size - packs.INDEX_READ_BYTES)
 
             async def accept(data: bytes) -> dict[bytes, ChunkLocation]:
+                """Decrypt the index in one store's copy of the pack's end. Raises Damaged."""
                 return dict(self._opener.index(pack, data, size))
 
             try:
@@ -442,6 +488,7 @@ async def _map_concurrently(items: Sequence[S], work: Callable[[S], Awaitable[R]
     room = asyncio.Semaphore(_MAX_CONCURRENT)
 
     async def one(item: S) -> R:
+        """Run the work on one item, as soon as the limit on concurrent work allows."""
         async with room:
             return await work(item)
 

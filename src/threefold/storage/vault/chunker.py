@@ -28,16 +28,16 @@ class ChunkNamer:
         self._keys = [Hmac(keyring.subkey("vault chunk names", key_id)) for key_id in in_force + others]
 
     def names(self, plain: bytes | memoryview) -> list[bytes]:
-        """The 32-byte names of some content, one for each master key. The first is the name for new chunks."""
+        """Return the 32-byte names of some content, one for each master key. The first is the name for new chunks."""
         content = sha256(plain).digest()
         return [key.digest(content) for key in self._keys]
 
     def name(self, plain: bytes) -> bytes:
-        """The name for a new chunk."""
+        """Return the name under which a new chunk with this content is stored."""
         return self.names(plain)[0]
 
     def is_named(self, plain: bytes | memoryview, name: bytes) -> bool:
-        """Whether ``name`` is the name of this content with any master key of the keyring."""
+        """Decide whether ``name`` is the name of this content with any master key of the keyring."""
         return name in self.names(plain)
 
 

@@ -3,7 +3,7 @@
     prune/{id}             a *mark*: object keys that are no longer needed. It is created once, and deleted when all
                            these objects are deleted or needed again. If some are needed again and others still have to
                            wait, a new mark with the same time replaces it.
-    prune/{id}.{run}-now   a *delete intent* (`Marks.sentences`): the keys of a mark that one run is deleting. That run
+    prune/{id}.{run}-now   a *delete intent* (`Marks.intents`): the keys of a mark that one run is deleting. That run
                            deletes it together with the mark; another run may delete it only when it is a day old.
 
 Both are on two stores before prune acts on them. They allow a prune and a new snapshot that reuses chunks to run at the
@@ -21,7 +21,7 @@ twelve hours, and checks before every delete request that its delete intent stil
 than that, or a suspended machine, can affect at most the one request in flight.
 
 Marks are written a grace period earlier, which makes conflicts rare: new snapshots do not reuse chunks in marked packs
-(chunk_store.known_chunks). A marked pack may still be needed, by a snapshot that started before the mark and finishes
+(`Vault.known_chunks`). A marked pack may still be needed, by a snapshot that started before the mark and finishes
 later. So filling and scrub treat marked packs like all others. They ignore objects with a delete intent, so that an
 object that was deleted on one store is not copied back from another. If it is copied back because they read the delete
 intents too early, the next prune marks it again.
@@ -48,10 +48,10 @@ _MAX_ATTEMPTS: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class Mark:
-    """A mark or a delete intent: object keys that were not needed ``at`` that time.
+    """A mark or a delete intent: prune's record of the object keys that were not needed at the time ``at``.
 
-    ``kept``: the snapshots that the policy kept at that time. ``sentence``: the id of the prune run, if this is a
-    delete intent.
+    ``kept`` names the snapshots that the policy kept at that time. ``sentence`` is the id of the prune run if this is a
+    delete intent, and is empty for a mark.
     """
 
     id: str
@@ -62,12 +62,13 @@ class Mark:
 
     @property
     def key(self) -> str:
+        """Return the object key under which this mark or delete intent is stored."""
         return f"{PREFIX}/{self.id}" + (f".{self.sentence}{_INTENT_SUFFIX}" if self.sentence else "")
 
 
 @dataclass(slots=True)
 class Marks:
-    """All marks and delete intents in the stores. ``listed``: the stores that returned a complete listing."""
+    """All marks and delete intents in the stores. ``listed`` names the stores that returned a complete listing."""
 
     marks: list[Mark] = field(default_factory=list)
     intents: list[Mark] = field(default_factory=list)  # the delete intents
@@ -76,23 +77,26 @@ class Marks:
     listed: frozenset[str] = frozenset()
 
     def marked_keys(self) -> frozenset[str]:
-        """The object keys in all marks and delete intents."""
+        """Return the keys of all objects that prune plans to delete: those in any mark or delete intent."""
         return frozenset[str]().union(*(mark.keys for mark in (*self.marks, *self.intents)))
 
     def intent_keys(self) -> frozenset[str]:
-        """The object keys in all delete intents: those that a prune may be deleting at this moment."""
+        """Return the keys of the objects that a prune may be deleting at this moment: those in any delete intent."""
         return frozenset[str]().union(*(mark.keys for mark in self.intents))
 
     @property
     def unreadable_intent(self) -> bool:
+        """Return whether a delete intent has only damaged copies, so that a prune may be deleting any object."""
         return any(key.endswith(_INTENT_SUFFIX) for key in self.unreadable)
 
     @property
     def intent_unanswered(self) -> bool:
+        """Return whether a listed delete intent could not be read, because a store did not answer."""
         return any(key.endswith(_INTENT_SUFFIX) for key in self.silent)
 
 
 def encode(mark: Mark, keyring: Keyring, nonce: bytes) -> bytes:
+    """Return the encrypted object that stores a mark or a delete intent."""
     record = {"at": mark.at.isoformat(), "keys": sorted(mark.keys), "kept": mark.kept}
     return _FORMAT.seal(record, mark.key, keyring, nonce)
 
@@ -102,6 +106,7 @@ def decode(key: str, body: bytes, keyring: Keyring) -> Mark:
     name, _, run = key.rpartition("/")[2].removesuffix(_INTENT_SUFFIX).partition(".")
 
     def read(record: Mapping[str, Any]) -> Mark:
+        """Build the mark from its stored JSON, with the ids from its object key."""
         return Mark(name, datetime.fromisoformat(record["at"]), frozenset(record["keys"]), tuple(record["kept"]), run)
 
     return _FORMAT.open(body, key, keyring, read)

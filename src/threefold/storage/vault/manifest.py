@@ -53,7 +53,7 @@ _RECORD: Final = struct.Struct(f">{CHUNK_ID_BYTES}sIIII")
 
 @dataclass(frozen=True, slots=True)
 class Tablespace:
-    """A tablespace other than the default ones. ``location``: its directory on the primary."""
+    """A tablespace other than the default ones. ``location`` is its directory on the primary."""
 
     oid: int
     location: str
@@ -61,7 +61,10 @@ class Tablespace:
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """The data for choosing a recovery point: by LSN (invariant 2), or by ``stopped`` if the target is a time."""
+    """The short description of a snapshot, which can be read without the rest of its manifest.
+
+    It has the data for choosing a recovery point: by LSN (invariant 2), or by ``stopped`` if the target is a time.
+    """
 
     id: str
     label: str
@@ -82,7 +85,10 @@ class Summary:
 
 @dataclass(frozen=True, slots=True)
 class File:
-    """A regular file. ``path`` as in PostgreSQL's backup manifest; ``chunks`` are indexes into the chunk table."""
+    """A regular file of a snapshot.
+
+    ``path`` is as in PostgreSQL's backup manifest, and ``chunks`` are indexes into the manifest's chunk table.
+    """
 
     path: str
     mode: int
@@ -94,7 +100,10 @@ class File:
 
     @property
     def combined(self) -> bool:
-        """Whether it was never read in one piece: it has no checksum, may have patches, and may end within a chunk."""
+        """Return whether the file was put together from an earlier snapshot and changed blocks, not read in one piece.
+
+        Such a file has no checksum, may have patches, and may end within a chunk.
+        """
         return self.crc32c is None
 
 
@@ -106,7 +115,10 @@ class Directory:
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """The manifest. ``names[n]`` and ``places[n]`` describe chunk n."""
+    """The list of a snapshot's files and directories, and of the location of each of its chunks.
+
+    ``names[n]`` and ``places[n]`` describe chunk n of the chunk table.
+    """
 
     summary: Summary
     files: tuple[File, ...]
@@ -119,32 +131,34 @@ class Manifest:
 
     @property
     def version(self) -> int:
-        """The lowest version of the format that can express it."""
+        """Return the lowest version of the stored format that can express this manifest: 2 with combined files."""
         return 2 if any(file.combined for file in self.files) else 1
 
     def packs(self) -> list[str]:
-        """The ids of the packs that contain its chunks, sorted."""
+        """Return the ids of the packs that contain the snapshot's chunks, sorted."""
         return sorted({place.pack for place in self.places})
 
     def pack_keys(self) -> list[str]:
-        """The object keys of its packs, all of which a restore needs."""
+        """Return the object keys of the snapshot's packs, all of which a restore needs."""
         return [pack_key(pack) for pack in self.packs()]
 
     def known(self) -> dict[bytes, ChunkLocation]:
+        """Return the location of each of the snapshot's chunks, by the chunk's name."""
         return dict(zip(self.names, self.places, strict=True))
 
 
 def new_snapshot_id(now: datetime, random_hex: str) -> str:
-    """A new id. It starts with the time, so that ids sort by time."""
+    """Return an id for a new snapshot. It starts with the time, so that ids sort by time."""
     return f"{now:%Y%m%dT%H%M%SZ}-{random_hex[:8]}"
 
 
 def snapshot_key(snapshot: str) -> str:
+    """Return the object key of the manifest of the snapshot or revision with this id."""
     return f"{PREFIX}/{snapshot}"
 
 
 def encode(manifest: Manifest, keyring: Keyring, random_hex: str) -> bytes:
-    """The body of the manifest object. ``random_hex``: at least 16 new random digits."""
+    """Return the encrypted object that stores a manifest. ``random_hex`` must have at least 16 new random digits."""
     packs = manifest.packs()
     numbers = {pack: number for number, pack in enumerate(packs)}
     table = b"".join(
@@ -172,9 +186,9 @@ def encode(manifest: Manifest, keyring: Keyring, random_hex: str) -> bytes:
 
 
 def decode_summary(snapshot: str, data: bytes, keyring: Keyring) -> Summary | int:
-    """Decode the summary from the first bytes of the object.
+    """Decode a snapshot's summary from the first bytes of its stored manifest.
 
-    Returns the number of bytes needed, if ``data`` is too short. Raises Damaged.
+    If ``data`` is too short, the number of bytes needed is returned instead. Raises Damaged.
     """
     header, summary_bytes, _ = _header(snapshot, data)
     if len(data) < HEADER_BYTES + summary_bytes:
@@ -187,7 +201,7 @@ def decode_summary(snapshot: str, data: bytes, keyring: Keyring) -> Summary | in
 
 
 def decode(snapshot: str, data: bytes, keyring: Keyring) -> Manifest:
-    """Decode the whole manifest. Raises Damaged."""
+    """Verify and decode the whole stored manifest of the snapshot with this id. Raises Damaged."""
     header, summary_bytes, body_bytes = _header(snapshot, data)
     summary = decode_summary(snapshot, data, keyring)
     if isinstance(summary, int) or len(data) != HEADER_BYTES + summary_bytes + body_bytes:
@@ -208,18 +222,20 @@ def decode(snapshot: str, data: bytes, keyring: Keyring) -> Manifest:
 
 
 def _file_record(file: File) -> list[object]:
+    """Convert a file to the JSON list that the manifest stores. Each patch is a further element."""
     patches = ([patch.chunk, b64encode(patch.packed).decode()] for patch in file.patches)
     return [file.path, file.mode, file.size, file.mtime, file.crc32c, file.chunks, *patches]
 
 
 def _file(record: Sequence[Any]) -> File:
+    """Convert a JSON list of the stored manifest back to a file."""
     path, mode, size, mtime, crc32c, chunks, *rest = record
     patches = tuple(Patch(chunk, b64decode(blocks)) for chunk, blocks in rest)
     return File(path, mode, size, mtime, crc32c, tuple(chunks), patches)
 
 
 def _server(stored: Mapping[str, Any] | None) -> ServerRecord | None:
-    """Decode the server record. None also if it is unreadable, because the snapshot can be restored without it."""
+    """Decode a manifest's server record. Return None if it is missing or invalid: a restore works without it."""
     try:
         return None if stored is None else server_record.from_json(stored)
     except (TypeError, ValueError):
@@ -227,6 +243,7 @@ def _server(stored: Mapping[str, Any] | None) -> ServerRecord | None:
 
 
 def _header(snapshot: str, data: bytes) -> tuple[bytes, int, int]:
+    """Check the header of a stored manifest, and return it with the sizes of summary and body. Raises Damaged."""
     if len(data) < HEADER_BYTES:
         raise Damaged(f"the manifest of snapshot {snapshot} is truncated")
     magic, summary_bytes, body_bytes, _ = _HEADER.unpack_from(data)
@@ -236,6 +253,7 @@ def _header(snapshot: str, data: bytes) -> tuple[bytes, int, int]:
 
 
 def _open(snapshot: str, keyring: Keyring, header: bytes, part: int, sealed: bytes) -> dict[str, Any]:
+    """Decrypt and parse one part of a stored manifest: 0 is the summary, and 1 the body. Raises Damaged."""
     nonce = header[-8:] + part.to_bytes(4, "big")
     plain = keyring.sealer(f"vault snapshot {snapshot}").open(sealed, nonce=nonce, header=header)
     record: dict[str, Any] = json.loads(zstandard.decompress(plain))
@@ -243,6 +261,7 @@ def _open(snapshot: str, keyring: Keyring, header: bytes, part: int, sealed: byt
 
 
 def _summary_record(summary: Summary) -> dict[str, Any]:
+    """Convert a summary to the JSON object that the manifest stores."""
     return {
         "id": summary.id,
         "label": summary.label,
@@ -263,6 +282,7 @@ def _summary_record(summary: Summary) -> dict[str, Any]:
 
 
 def _summary(record: Mapping[str, Any]) -> Summary:
+    """Convert the JSON object of a stored manifest back to a summary."""
     return Summary(
         id=record["id"],
         label=record["label"],

@@ -64,21 +64,26 @@ class ChunkLocation(NamedTuple):
 
 
 def new_pack_id(now: datetime, random_hex: str) -> str:
-    """A new id: the time, so that a listing can start at the newest, and 96 random bits, so that each key is unique."""
+    """Return an id for a new pack.
+
+    It begins with the time, so that a listing can start at the newest packs. It has 96 random bits, so that each pack's
+    encryption key is unique.
+    """
     return f"{now:%Y%m%dT%H%M%SZ}-{random_hex[:24]}"
 
 
 def pack_key(pack: str) -> str:
+    """Return the object key of the pack with this id."""
     return f"{PREFIX}/{pack}"
 
 
 def begins_as_pack(data: bytes) -> bool:
-    """Whether ``data``, the first `HEADER_BYTES` of an object, is the header of a pack."""
+    """Decide whether ``data``, the first `HEADER_BYTES` of an object, is the header of a pack."""
     return data == _HEADER
 
 
 def ends(places: Iterable[ChunkLocation]) -> dict[str, int]:
-    """For each pack, the end of the last of these chunks: the minimum size of a usable copy."""
+    """Return, for each pack, the offset at which the last of these chunks ends: the minimum size of a usable copy."""
     found: dict[str, int] = {}
     for place in places:
         found[place.pack] = max(found.get(place.pack, 0), place.offset + place.stored)
@@ -86,7 +91,7 @@ def ends(places: Iterable[ChunkLocation]) -> dict[str, int]:
 
 
 def ends_as_chunk(data: bytes) -> bool:
-    """Whether ``data`` can be the last `TAG_BYTES` of a chunk: complete, and not a hole in a sparse file."""
+    """Decide whether ``data`` can be the last `TAG_BYTES` of a chunk: complete, and not a hole in a sparse file."""
     return len(data) == TAG_BYTES and any(data)
 
 
@@ -99,7 +104,7 @@ def compress(plain: bytes) -> bytes:
 
 
 class PackBuilder:
-    """Builds a pack."""
+    """Collects encrypted chunks in memory, and returns the bytes of one pack with its index."""
 
     def __init__(self, pack: str, keyring: Keyring) -> None:
         self.pack = pack
@@ -110,14 +115,16 @@ class PackBuilder:
 
     @property
     def empty(self) -> bool:
+        """Return whether no chunk was added to the pack yet."""
         return not self._records
 
     @property
     def full(self) -> bool:
+        """Return whether the pack has reached its size or its number of chunks, and should be finished."""
         return self.size >= PACK_BYTES or len(self._records) >= CHUNKS_MAX
 
     def add(self, name: bytes, plain_bytes: int, compressed: bytes) -> ChunkLocation:
-        """Encrypt and add a chunk. Returns its location."""
+        """Encrypt a compressed chunk, add it to the pack, and return its location. ``plain_bytes`` is its full size."""
         sealed = self._sealer.seal(compressed, nonce=_nonce(self.size), header=name)
         place = ChunkLocation(self.pack, self.size, len(sealed), plain_bytes)
         self._records.append(_RECORD.pack(name, place.offset, place.stored, place.size))
@@ -147,8 +154,9 @@ class PackOpener:
         return self._sealer(place.pack).open(sealed, nonce=_nonce(place.offset), header=name)
 
     def index(self, pack: str, tail: bytes, pack_bytes: int) -> Iterator[tuple[bytes, ChunkLocation]]:
-        """The chunks in a pack, with their locations. ``tail``: the end of the pack, including at least the index.
+        """Yield the name and the location of each chunk in a pack, from the pack's index.
 
+        ``tail`` is the end of the pack, including at least the index, and ``pack_bytes`` is the size of the whole pack.
         Raises Damaged.
         """
         begin = index_begin(tail)
@@ -161,7 +169,7 @@ class PackOpener:
 
 
 def index_begin(tail: bytes) -> int:
-    """The offset of the index. ``tail``: the last bytes of the pack. Raises Damaged."""
+    """Return the offset at which a pack's index begins, from ``tail``, the pack's last bytes. Raises Damaged."""
     if len(tail) < TRAILER_BYTES:
         raise Damaged("the pack is truncated")
     magic, begin, zero = _TRAILER.unpack(tail[-TRAILER_BYTES:])
@@ -171,14 +179,17 @@ def index_begin(tail: bytes) -> int:
 
 
 def _sealer(keyring: Keyring, pack: str) -> KeyringSealer:
+    """Return the cipher for the chunks and the index of one pack. Its key is derived from the pack's id."""
     return keyring.sealer(f"vault pack {pack}")
 
 
 def _nonce(offset: int) -> bytes:
+    """Return the nonce for the ciphertext at this offset of a pack."""
     return offset.to_bytes(NONCE_BYTES, "big")
 
 
 def _decompressor() -> zstandard.ZstdDecompressor:
+    """Return the calling thread's own zstd decompressor, because one cannot be shared between threads."""
     if not hasattr(_local, "decompressor"):
         _local.decompressor = zstandard.ZstdDecompressor(max_window_size=8 * CHUNK_BYTES)
     decompressor: zstandard.ZstdDecompressor = _local.decompressor
@@ -186,7 +197,7 @@ def _decompressor() -> zstandard.ZstdDecompressor:
 
 
 def decompress_into(compressed: bytes, plain: memoryview) -> None:
-    """Decompress a chunk that has the size of ``plain``. Thread-safe. Raises Damaged."""
+    """Decompress a chunk into the buffer ``plain``, which must have exactly its size. Thread-safe. Raises Damaged."""
     try:
         size = zstandard.frame_content_size(compressed)
         if size == len(plain):
@@ -198,6 +209,7 @@ def decompress_into(compressed: bytes, plain: memoryview) -> None:
 
 
 def _decompress(compressed: bytes, size: int) -> bytes:
+    """Decompress a chunk and return its content. Raises Damaged unless that has exactly ``size`` bytes."""
     try:
         plain = _decompressor().decompress(compressed, max_output_size=max(size, 1))
     except zstandard.ZstdError:

@@ -1,4 +1,4 @@
-"""Pages of a PostgreSQL server that have a wrong checksum: the mark of a snapshot that contains them. Pure."""
+"""Describes the pages of a PostgreSQL server that have a wrong checksum, for a snapshot that contains them. Pure."""
 
 from __future__ import annotations
 
@@ -11,10 +11,12 @@ _MAX_NAMED: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class DamagedFile:
-    """``path``: as in the manifest; "" for all files that are not named.
+    """A file of the server that has pages with a wrong checksum.
 
-    ``pages``: how many are damaged, at least. ``blocks``: the first of them, counted from the start of the file.
-    ``relation``: such as "table public.customer in database crm"; "" if it is unknown.
+    - ``path`` is as in the manifest. An empty path stands for all damaged files that are not named.
+    - ``pages`` is the number of damaged pages; there may be more.
+    - ``blocks`` are the numbers of the first damaged pages, counted from the start of the file.
+    - ``relation`` is, for example, "table public.customer in database crm", or empty if it is unknown.
     """
 
     path: str
@@ -23,6 +25,7 @@ class DamagedFile:
     relation: str = ""
 
     def __str__(self) -> str:
+        """Describe the damage for a message, such as "table t in database d (file base/5/16384, block 7)"."""
         if not self.path:
             return "files that the server's log names"
         more = f" and {self.pages - len(self.blocks)} more" if self.pages > len(self.blocks) else ""
@@ -33,7 +36,7 @@ class DamagedFile:
 
 
 def describe(files: Sequence[DamagedFile]) -> str:
-    """The first files, for a message."""
+    """Return the text with which a message names the first three damaged files, and counts the others."""
     more = len(files) - _MAX_NAMED
     return "; ".join(map(str, files[:_MAX_NAMED])) + (f"; and {more} more" if more > 0 else "")
 

@@ -26,25 +26,35 @@ _MIN_COUNT_LIMIT: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class Patch:
-    """``chunk``: an index into the chunk table. ``packed``: `blocks`, as big-endian integers of 4 bytes."""
+    """A chunk that holds changed blocks of one file, with the position of each block in that file.
+
+    ``chunk`` is an index into the manifest's chunk table. ``packed`` has the numbers that `blocks` returns, as
+    big-endian integers of 4 bytes.
+    """
 
     chunk: int
     packed: bytes
 
     @classmethod
     def of(cls, chunk: int, blocks: Sequence[int]) -> Patch:
+        """Create the patch for a chunk that holds the blocks of a file with these numbers, in this order."""
         return cls(chunk, struct.pack(f">{len(blocks)}i", *blocks))
 
     @property
     def count(self) -> int:
+        """Return the number of blocks in the patch's chunk, including those that are not used any more."""
         return len(self.packed) // _NUMBER_BYTES
 
     def blocks(self) -> tuple[int, ...]:
-        """For each block of the chunk its number in the file, or -1 if it was replaced or cut off since."""
+        """Return, for each block of the chunk, its number in the file, or -1 if it was replaced or cut off since."""
         return struct.unpack(f">{self.count}i", self.packed)
 
     def runs(self) -> Iterator[tuple[int, slice]]:
-        """For each run of consecutive blocks, its offset in the file and its bytes in the chunk."""
+        """Yield the writes that apply the patch: each has an offset in the file, and the slice of the chunk to write.
+
+        Consecutive blocks are written together. For example, the blocks (7, 8, -1, 20) yield the chunk's first two
+        blocks for block 7 of the file, and its fourth block for block 20.
+        """
         used = ((at, block) for at, block in enumerate(self.blocks()) if block != _UNUSED)
         for _, run in groupby(enumerate(used), lambda each: (each[1][0] - each[0], each[1][1] - each[0])):
             (_, (at, block)), *rest = run
@@ -52,7 +62,11 @@ class Patch:
 
 
 def group_blocks(changed: Sequence[int], length: int) -> tuple[list[list[int]], list[list[int]]]:
-    """Divide the sorted ``changed`` blocks of a file of ``length`` blocks into whole chunks and patches."""
+    """Divide the sorted ``changed`` blocks of a file of ``length`` blocks into whole chunks and patches.
+
+    The first list has the blocks of each chunk of the file in which all blocks have changed. The second has the other
+    blocks, in groups that each fill at most one patch.
+    """
     whole: list[list[int]] = []
     scattered: list[int] = []
     for chunk, group in groupby(changed, lambda block: block // CHUNK_BLOCKS):
@@ -65,7 +79,11 @@ def group_blocks(changed: Sequence[int], length: int) -> tuple[list[list[int]], 
 
 
 def remaining(patches: Iterable[Patch], changed: Container[int], length: int) -> Iterator[Patch]:
-    """The patches without the ``changed`` blocks and those from ``length`` on. Empty ones are left out."""
+    """Yield what is still valid of a file's earlier patches, after the blocks ``changed`` have changed again.
+
+    Those blocks, and all from the file's new ``length`` on, are marked as unused. A patch without a used block is left
+    out.
+    """
     for patch in patches:
         blocks = [_UNUSED if block >= length or block in changed else block for block in patch.blocks()]
         if max(blocks) != _UNUSED:
@@ -73,7 +91,7 @@ def remaining(patches: Iterable[Patch], changed: Container[int], length: int) ->
 
 
 def too_many(patches: Sequence[Patch], file_bytes: int) -> bool:
-    """Whether the next snapshot has to store the file without patches.
+    """Decide whether a file has so many patches that the next snapshot has to store it without any.
 
     This bounds the bytes and requests of a restore and the size of a manifest, however many snapshots follow.
     """

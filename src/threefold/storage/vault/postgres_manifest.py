@@ -11,7 +11,10 @@ from threefold.storage.vault.manifest import File, Summary
 
 
 def postgres_manifest(summary: Summary, files: Iterable[File]) -> str:
-    """The manifest of a full base backup with these files. A file without a CRC-32C is listed without a checksum."""
+    """Return the text of PostgreSQL's ``backup_manifest`` for a full base backup with these files.
+
+    A file without a CRC-32C is listed without a checksum.
+    """
     entries = ",\n".join(json.dumps(_entry(file)) for file in files)
     wal = {"Timeline": summary.timeline, "Start-LSN": str(summary.start), "End-LSN": str(summary.stop)}
     text = (
@@ -22,6 +25,7 @@ def postgres_manifest(summary: Summary, files: Iterable[File]) -> str:
 
 
 def _entry(file: File) -> dict[str, object]:
+    """Return the JSON object that describes one file in PostgreSQL's backup manifest."""
     entry: dict[str, object] = (
         {"Path": file.path}
         if file.path.isascii()

@@ -35,17 +35,19 @@ async def presence_of(
     *,
     enough: int | None = None,
 ) -> dict[T, Presence]:
-    """Ask all stores about all ``things``. ``has``: asks one store about one thing, such as an object key.
+    """Find out which stores have each of ``things``, such as object keys. ``has`` asks one store about one thing.
 
-    ``enough``: return as soon as each thing is found on that many stores, without waiting for slower stores. After
-    `_MAX_CONSECUTIVE_FAILURES` failed requests in a row, a store gets no further requests.
+    With ``enough``, the function returns as soon as each thing is found on that many stores, without waiting for slower
+    stores. After `_MAX_CONSECUTIVE_FAILURES` failed requests in a row, a store gets no further requests.
     """
     answers: dict[T, dict[str, bool]] = {thing: {} for thing in things}
 
     async def ask_all(store: ObjectStore) -> None:
+        """Ask one store about all things, with up to `_MAX_CONCURRENT` requests at a time."""
         waiting, failures = iter(answers), 0
 
         async def ask() -> None:
+            """Ask the store about one waiting thing after the other, and record its definite answers."""
             nonlocal failures
             for thing in waiting:
                 if failures >= _MAX_CONSECUTIVE_FAILURES:
@@ -78,7 +80,7 @@ async def presence_of(
 
 
 async def has_one(store: ObjectStore, keys: Sequence[str]) -> bool | Unknown:
-    """Whether the store has an object with any of these keys. The most likely key should be first."""
+    """Find out whether the store has an object with any of these keys. The most likely key should be first."""
     found: bool | Unknown = False
     for key in keys:
         answer = await store.read(key, length=1)

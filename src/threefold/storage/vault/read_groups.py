@@ -15,9 +15,10 @@ OVER_BYTES: Final = 64 * 1024  # a gap up to this size is read and discarded, in
 def adjacent_chunks(
     chunks: Iterable[T], place: Callable[[T], ChunkLocation], *, plain_bytes: int = READ_BYTES
 ) -> Iterator[list[T]]:
-    """Yield groups of adjacent chunks in the same pack, in the given order. ``chunks`` must be sorted by ``place``.
+    """Yield groups of adjacent chunks in the same pack, each of which one request can read.
 
-    ``plain_bytes``: the limit of a group after decompression.
+    ``place`` returns the location of a chunk, and ``chunks`` must be sorted by it. ``plain_bytes`` limits the size of a
+    group after decompression.
     """
     group: list[T] = []
     plain = 0
@@ -33,6 +34,7 @@ def adjacent_chunks(
 
 
 def _fits(first: ChunkLocation, last: ChunkLocation, following: ChunkLocation) -> bool:
+    """Decide whether one request can read the chunk ``following`` together with those from ``first`` to ``last``."""
     return (
         following.pack == last.pack
         and following.offset - last.offset - last.stored <= OVER_BYTES

@@ -8,9 +8,10 @@ These snapshots are kept:
 - always the newest two
 - in addition to a snapshot with damaged pages that is the newest or begins the window, the last one without them
 
-The newest snapshot is the one with the highest stop LSN. Days and the window use ``stopped``, which is a time of the
-primary's clock, like the target of a recovery. The window ends at the newest snapshot or now, whichever is *earlier*.
-So no snapshot expires because a clock is ahead, or because no new snapshots are taken.
+The newest snapshot is the one with the highest stop LSN in the newest part of the log. Days and the window use
+``stopped``, which is a time of the primary's clock, like the target of a recovery. The window ends at the newest
+snapshot or now, whichever is *earlier*. So no snapshot expires because a clock is ahead, or because no new snapshots are
+taken.
 """
 
 from __future__ import annotations
@@ -27,7 +28,10 @@ _MIN_KEPT: Final = 2  # snapshots
 
 @dataclass(frozen=True, slots=True)
 class RetentionPolicy:
-    """The [retention] section of the settings."""
+    """The rules for how long snapshots are kept: the [retention] section of the settings.
+
+    ``pitr`` is the length of the window for point-in-time recovery.
+    """
 
     pitr: timedelta
     daily: int = 0
@@ -37,14 +41,15 @@ class RetentionPolicy:
 
 
 def window_begin(usable: Sequence[Summary], policy: RetentionPolicy, now: datetime) -> datetime:
-    """The start of the window for point-in-time recovery. ``usable`` must not be empty."""
+    """Return the time at which the window for point-in-time recovery starts. ``usable`` must not be empty."""
     return min(now, max(usable, key=_sort_key).stopped) - policy.pitr
 
 
 def kept(usable: Sequence[Summary], policy: RetentionPolicy, now: datetime) -> dict[str, str]:
-    """The snapshots to keep, each with the reason. ``usable``: all snapshots that can be restored.
+    """Decide which snapshots to keep, and return the reason for each by its id.
 
-    Other snapshots must not be included: otherwise one of them could be kept in place of a usable one.
+    ``usable`` are all snapshots that can be restored. Other snapshots must not be included: otherwise one of them could
+    be kept in place of a usable one.
     """
     if not usable:
         return {}
@@ -73,6 +78,7 @@ def kept(usable: Sequence[Summary], policy: RetentionPolicy, now: datetime) -> d
 
 
 def _last_of_each(newest_first: Sequence[Summary], period: Callable[[datetime], object], count: int) -> list[Summary]:
+    """Return the last snapshot of each of the newest ``count`` days, weeks or months, as ``period`` defines them."""
     found: dict[object, Summary] = {}
     for snapshot in sorted(newest_first, key=lambda each: (each.stopped, _sort_key(each)), reverse=True):
         found.setdefault(period(snapshot.stopped.astimezone(UTC)), snapshot)
@@ -80,17 +86,23 @@ def _last_of_each(newest_first: Sequence[Summary], period: Callable[[datetime], 
 
 
 def _sort_key(snapshot: Summary) -> tuple[int, int, datetime, str]:
-    """The sort key, from old to new. LSNs are comparable only within one part of the log, so the part comes first."""
+    """Return the key that sorts snapshots from old to new.
+
+    LSNs are comparable only within one part of the log, so the part comes first.
+    """
     return snapshot.part, int(snapshot.stop), snapshot.stopped, snapshot.id
 
 
 def _day(at: datetime) -> object:
+    """Return a value that is equal for all times of one calendar day."""
     return at.date()
 
 
 def _week(at: datetime) -> object:
+    """Return a value that is equal for all times of one ISO week."""
     return tuple(at.isocalendar())[:2]
 
 
 def _month(at: datetime) -> object:
+    """Return a value that is equal for all times of one calendar month."""
     return at.year, at.month

@@ -25,19 +25,22 @@ _RANDOM_DIGITS: Final = 8
 
 
 def original(snapshot: str) -> str:
-    """The id of the original, which is the common first part of the ids of all its revisions."""
+    """Return the permanent id of a snapshot, given its own id or the id of one of its revisions."""
     return snapshot.partition(_DOT)[0]
 
 
 def revised_id(snapshot: str, random_hex: str) -> str:
-    """The id of the next revision, which sorts after the earlier ones. ``random_hex``: at least 8 new random digits."""
+    """Return an id for the revision that follows ``snapshot``. It sorts after the ids of the earlier revisions.
+
+    ``random_hex`` must have at least 8 new random digits.
+    """
     taken, _, revision = snapshot.partition(_DOT)
     number = int(revision.partition("-")[0] or 0) + 1
     return f"{taken}{_DOT}{number:04d}-{random_hex[:_RANDOM_DIGITS]}"
 
 
 def by_original(snapshots: Iterable[str]) -> Mapping[str, list[str]]:
-    """Group ids by snapshot: original id → the ids in ``snapshots``, newest revision last."""
+    """Group the ids of manifests by the id of their original snapshot, with the newest revision last."""
     found: dict[str, list[str]] = {}
     for snapshot in sorted(snapshots):
         found.setdefault(original(snapshot), []).append(snapshot)

@@ -33,7 +33,10 @@ _TIME_FORMAT: Final = "%Y%m%dT%H%M%S.%fZ"
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """A setting with a non-default value. ``file``: where it is set; empty for the command line, or if not visible."""
+    """A PostgreSQL setting with a non-default value.
+
+    ``file`` is the file that sets it. It is empty for a setting from the command line, and if the file is not visible.
+    """
 
     name: str
     value: str
@@ -73,7 +76,7 @@ class LogicalSlot:
     failover: bool = False
 
     def statement(self) -> str:
-        """The SQL that creates the slot. It must run in the slot's database."""
+        """Return the SQL that creates this replication slot again. It must run in the slot's database."""
         options = ", false, true" if self.two_phase else ", false, false" if self.failover else ""
         failover = ", true" if self.failover else ""
         named = f"{literal(self.slot_name)}, {literal(self.plugin)}"
@@ -84,9 +87,12 @@ class LogicalSlot:
 class Collation:
     """A collation that a database uses, and how it behaved on the server (postgres/collations.py).
 
-    ``provider``: c (the C library), i (ICU) or b (built in). ``version``: of the library that the indexes were built
-    with, by the catalog. ``actual``: of the library that the server used. ``sorting`` and ``casing``: the digests of
-    its behaviour; "" if they were not measured. A record of an earlier release has only the first three fields.
+    - ``provider`` is c (the C library), i (ICU) or b (built in).
+    - ``version`` is the version of the library that the indexes were built with, according to the catalog.
+    - ``actual`` is the version of the library that the server used.
+    - ``sorting`` and ``casing`` are digests of the collation's behaviour, and empty if that was not measured.
+
+    A record of an earlier release has only the first three fields.
     """
 
     provider: str
@@ -102,7 +108,7 @@ class Collation:
 
     @property
     def definition(self) -> Collation:
-        """The collation without what was observed of it. On one machine, equal definitions behave alike."""
+        """Return the collation without its versions and digests. On one machine, equal definitions behave alike."""
         return replace(self, version="", actual="", sorting="", casing="")
 
 
@@ -124,8 +130,8 @@ class DatabaseNeeds:
 class Installation:
     """What the server's machine offered, and so what a database may have begun to use since it was recorded.
 
-    ``version``: PostgreSQL's, such as 17.4. ``libc`` and ``icu``: the collation versions of these libraries, or "".
-    Alpine's C library has none, and is recorded as "musl".
+    ``version`` is PostgreSQL's, such as 17.4. ``libc`` and ``icu`` are the collation versions of these libraries, or
+    empty. Alpine's C library has no such version, and is recorded as "musl".
     """
 
     version: str = ""
@@ -137,10 +143,10 @@ class Installation:
 
 @dataclass(frozen=True, slots=True)
 class ServerRecord:
-    """All recorded properties of a server.
+    """The properties of a PostgreSQL server that a recovery needs besides its base backup.
 
-    ``hba`` and ``ident`` are None if the role may not read them, or if the file has an error. Records without ``paths``
-    have them only for a file outside the data directory.
+    ``hba`` and ``ident`` are None if the role may not read them, or if the file has an error. A record without
+    ``paths`` has these rules only for a file outside the data directory.
     """
 
     data_directory: str = ""
@@ -166,19 +172,25 @@ class ServerRecord:
     replaces_files: bool = False  # the settings and rules are newer than the restored files
 
     def in_folder(self, path: str) -> str | None:
-        """The path relative to the data directory; None if it is outside."""
+        """Return ``path`` relative to the server's data directory, or None if it is outside or that is unknown."""
         inside = self.data_directory and PurePosixPath(path).is_relative_to(self.data_directory)
         return str(PurePosixPath(path).relative_to(self.data_directory)) if inside else None
 
     def location(self, name: str) -> str | None:
-        """Where the server read `CONF`, `HBA` or `IDENT`, relative to the data directory; None: outside it."""
+        """Return the path from which the server read the configuration file ``name``, relative to the data directory.
+
+        ``name`` is `CONF`, `HBA` or `IDENT`. Returns None if the file is outside the data directory.
+        """
         if name in self.paths:
             return self.in_folder(self.paths[name])
         outside = {HBA: self.hba is not None or self.hba_hidden, IDENT: self.ident is not None}
         return None if outside.get(name) and self.data_directory else name
 
     def with_rules_in_force(self, before: ServerRecord) -> ServerRecord:
-        """PostgreSQL keeps the earlier rules while a file has an error."""
+        """Return this record with the access rules of the record ``before`` for each rules file that has an error.
+
+        PostgreSQL keeps the earlier rules while a file has an error.
+        """
         return replace(
             self,
             hba=before.hba if HBA in self.invalid else self.hba,
@@ -186,28 +198,31 @@ class ServerRecord:
         )
 
     def covers(self, name: str) -> bool:
-        """Whether the setting had its default value if the record lacks it. ``name`` is in lower case."""
+        """Decide whether the record would list the setting ``name`` if it had been set, so that absence means default.
+
+        ``name`` is in lower case.
+        """
         if not self.data_directory:  # the role lacks pg_read_all_settings
             return False
         return "." not in name or self.known_dotted is None or name in self.known_dotted
 
     @property
     def collations(self) -> list[Collation]:
-        """The collations of all databases that depend on a library."""
+        """Return the distinct collations of all databases that depend on a library: all but the built-in ones."""
         found = (each for database in self.databases for each in database.collations)
         return list(dict.fromkeys(each for each in found if each.provider != "b"))
 
     def value(self, name: str) -> str | None:
-        """The value of a setting; None if it has its default value."""
+        """Return the recorded value of a setting, or None if the record lacks it, as it does for a default value."""
         return next((each.value for each in self.settings if each.name == name), None)
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class DocumentName:
-    """The name of a stored record. Names sort in the order of the log.
+    """The name of a server record that is stored as a document. Names sort in the order of the log.
 
-    ``line``: the part and the timeline (quorum/parts.py). ``lsn``: the primary's position when the record was read, so
-    at or after the reload. ``loaded``: the time of the reload.
+    ``line`` combines the part and the timeline (quorum/parts.py). ``lsn`` is the primary's position when the record was
+    read, so at or after the reload. ``loaded`` is the time of the reload.
     """
 
     line: int
@@ -219,7 +234,7 @@ class DocumentName:
 
     @classmethod
     def parse(cls, name: str) -> DocumentName | None:
-        """None for a name of another form."""
+        """Parse the name of a stored server record, or return None for a name of another form."""
         try:
             line, lsn, loaded = name.split("-")
             return cls(int(line, 16), Lsn(int(lsn, 16)), datetime.strptime(loaded, _TIME_FORMAT).replace(tzinfo=UTC))
@@ -228,7 +243,7 @@ class DocumentName:
 
 
 def grant_rules(role: str) -> str:
-    """The SQL that allows ``role`` to read the rules of pg_hba.conf and pg_ident.conf, and custom settings."""
+    """Return the SQL that allows ``role`` to read the rules of pg_hba.conf and pg_ident.conf, and custom settings."""
     quoted = identifier(role)
     return (
         f"GRANT SELECT ON pg_hba_file_rules, pg_ident_file_mappings, pg_file_settings TO {quoted}; "
@@ -238,11 +253,12 @@ def grant_rules(role: str) -> str:
 
 
 def to_document(record: ServerRecord) -> bytes:
+    """Return the body of the document in which the leader stores a server record."""
     return json.dumps(to_json(record), indent=1).encode()
 
 
 def from_document(name: str, body: bytes | None) -> ServerRecord:
-    """Decode a stored record. ``body``: None if it was not found. Raises Damaged."""
+    """Decode the stored server record ``name``. Raises Damaged if ``body`` is invalid, or None for "not found"."""
     try:
         return from_json(json.loads(body or b""))
     except (TypeError, ValueError, AttributeError):
@@ -256,7 +272,7 @@ def to_json(record: ServerRecord) -> dict[str, Any]:
 
 
 def from_json(stored: Mapping[str, Any]) -> ServerRecord:
-    """Decode a record. Raises TypeError or ValueError if it is invalid."""
+    """Build a server record from its stored JSON. Raises TypeError or ValueError if that is invalid."""
     record = _build(ServerRecord, stored)
     return replace(
         record,
@@ -282,9 +298,11 @@ def _with_tuples(built: Needs) -> Needs:
 
 
 def _build_each(kind: type[T], stored: Sequence[Any]) -> tuple[T, ...]:
+    """Build an instance of the dataclass ``kind`` from each of these JSON objects."""
     return tuple(_build(kind, each) for each in stored)
 
 
 def _build(kind: type[T], stored: Mapping[str, Any]) -> T:
+    """Build the dataclass ``kind`` from a JSON object, ignoring fields that this version does not know."""
     known = {each.name for each in fields(kind)}  # type: ignore[arg-type]
     return kind(**{name: value for name, value in stored.items() if name in known})

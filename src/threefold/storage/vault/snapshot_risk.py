@@ -15,9 +15,9 @@ from threefold.storage.vault.presence import Presence
 
 @dataclass(frozen=True, slots=True)
 class SnapshotRisk:
-    """A snapshot may lose objects that it needs.
+    """The finding that a snapshot may lose objects that it needs, with the reason in ``why``.
 
-    ``why``: the reason. ``known``: False if that is only possible, because too few stores answer.
+    ``known`` is False if the loss is only possible, because too few stores answer.
     """
 
     why: str
@@ -27,13 +27,19 @@ class SnapshotRisk:
 class NeededLog(Protocol):
     """The log objects that a snapshot needs (snapshot/needed_log.py)."""
 
-    def needs(self, key: str) -> bool: ...
+    def needs(self, key: str) -> bool:
+        """Decide whether a restore of the snapshot may need the log object with this key."""
 
-    async def presence(self, *, enough: int) -> Mapping[str, Presence]: ...
+    async def presence(self, *, enough: int) -> Mapping[str, Presence]:
+        """Find out which stores have each log segment that the snapshot needs, as `presence_of` does."""
 
 
 def too_few_copies(presence: Mapping[str, Presence], what: str, *, needed: int) -> SnapshotRisk | None:
-    """Check that objects are on two stores. The danger is certain if fewer than ``needed`` stores can have one."""
+    """Return the risk for a snapshot if some of its objects were not found on two stores, or else None.
+
+    The risk is certain if an object is absent on so many stores that fewer than ``needed`` can have it. ``what`` names
+    the objects in the message.
+    """
     few = {key: found for key, found in sorted(presence.items()) if len(found.on) < QUORUM}
     lost = [key for key, found in few.items() if len(found.absent) > STORES - needed]
     if lost:

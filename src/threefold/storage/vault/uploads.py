@@ -44,7 +44,12 @@ class _Upload:
 
 
 class Uploads:
-    """``async with Uploads(...) as uploads: await uploads.put(...); await uploads.finish()``."""
+    """Uploads a series of objects to all stores, with only a few objects in memory at a time.
+
+    async with Uploads(stores, clock) as uploads:
+        await uploads.put(key, body)
+        await uploads.finish()
+    """
 
     def __init__(
         self,
@@ -90,7 +95,10 @@ class Uploads:
         await self._wait_until(lambda: all(len(upload.done) >= QUORUM for upload in self._open), drop=False)
 
     async def finish(self, *, grace_seconds: float = _GRACE_SECONDS) -> None:
-        """Wait as `settle` does, and for ``grace_seconds`` more for the third copies. The others are then `missing`."""
+        """Wait until all objects are on two stores, and then up to ``grace_seconds`` for the third copies.
+
+        Copies that are still unfinished are cancelled and recorded in `missing`. Raises Unavailable as `settle` does.
+        """
         await self.settle()
         rest = [task for upload in self._open for name, task in upload.tasks.items() if name not in self._slow_stores]
         if rest:
@@ -99,6 +107,10 @@ class Uploads:
             self._close(upload)
 
     async def _wait_until(self, reached: Callable[[], bool], *, drop: bool = True) -> None:
+        """Follow the progress of the uploads until ``reached`` returns True. Raises Unavailable if an upload fails.
+
+        With ``drop``, unfinished third copies are cancelled meanwhile, to make room in memory.
+        """
         while True:
             self._changed.clear()
             for upload in list(self._open):
@@ -115,6 +127,7 @@ class Uploads:
                 pass
 
     def _check_progress(self, upload: _Upload) -> None:
+        """Note when an object is on two stores, and close its finished upload. Raise Unavailable if it has failed."""
         if len(upload.done) >= QUORUM and upload.stored_at is None:
             upload.stored_at = self._clock.monotonic()
         if len(self._stores) - len(upload.failed) < QUORUM:
@@ -127,9 +140,10 @@ class Uploads:
             self._close(upload)
 
     def _cancel_third_copy(self) -> float | None:
-        """Make room by cancelling an unfinished third copy.
+        """Make room by cancelling an unfinished third copy whose extra time is over.
 
-        Returns 0 if one was cancelled, or the seconds until one may be; None if there is none.
+        Returns 0 if a copy was cancelled, or else the seconds until one may be. Returns None if no object is on two
+        stores yet.
         """
         waits = []
         for upload in self._open:
@@ -155,6 +169,7 @@ class Uploads:
             self.missing.setdefault(name, []).append(upload.key)
 
     async def _upload_copy(self, upload: _Upload, name: str, store: ObjectStore, body: bytes) -> None:
+        """Upload an object to one store, and record the success or the failure in ``upload``."""
         try:
             await create_with_retry(store, upload.key, body, self._clock, timeout_s=self._timeout_s)
             upload.done.add(name)
