@@ -22,7 +22,10 @@ OTHER_NODE_HINT: Final = "promote another node; to promote this one without thos
 
 @dataclass(frozen=True, slots=True)
 class ReplicaState:
-    """``history``: of the last replayed record. ``received``: the end of the WAL that streaming has flushed."""
+    """How far a replica has received and replayed WAL, and the settings that can hold its replay back.
+
+    ``history`` is that of the last replayed record. ``received`` is the end of the WAL that streaming has flushed.
+    """
 
     system_identifier: int
     history: History
@@ -34,7 +37,11 @@ class ReplicaState:
 
 
 def shared_until(one: History, other: History) -> Lsn:
-    """The position at which two histories part."""
+    """Return the LSN up to which two timeline histories have the same WAL.
+
+    For example, a server that is still on timeline 1 and one that left it for timeline 2 at 0/5000 share the WAL up to
+    0/5000. For equal histories, the result is the highest possible LSN.
+    """
     timelines = zip_longest(_timelines(one), _timelines(other), fillvalue=(0, _NEVER))
     shared = Lsn(0)
     for (timeline, end), (other_timeline, other_end) in timelines:
@@ -47,11 +54,12 @@ def shared_until(one: History, other: History) -> Lsn:
 
 
 def _timelines(history: History) -> list[tuple[int, Lsn]]:
+    """Return each timeline of a history with the LSN at which it was left. The newest one is never left."""
     return [*((each.timeline, each.at) for each in history.switches), (history.timeline, _NEVER)]
 
 
 def check_system(replica: ReplicaState, log: LogView) -> None:
-    """Raises Refused for a replica of another cluster."""
+    """Raise Refused if the replica belongs to another cluster than the log, by its system identifier."""
     if replica.system_identifier != log.system_identifier:
         raise Refused(
             f"the replica belongs to another cluster: its system identifier is {replica.system_identifier}, that of "
@@ -62,7 +70,11 @@ def check_system(replica: ReplicaState, log: LogView) -> None:
 
 
 def first_missing(replica: ReplicaState, log: LogView) -> Lsn | None:
-    """The position from which the replica needs the log. None: it has replayed every record. Raises Refused."""
+    """Return the LSN from which the replica needs WAL of the log, or None if it has replayed every record.
+
+    Raises Refused if the log cannot complete the replica: it has another history, its WAL ends before the log begins,
+    or its settings hold the replay back.
+    """
     check_system(replica, log)
     shared = shared_until(replica.history, log.history)
     if min(replica.replayed, shared) >= log.records_end:
@@ -82,6 +94,7 @@ def first_missing(replica: ReplicaState, log: LogView) -> Lsn | None:
 
 
 def _check_replay_settings(replica: ReplicaState, *, same_timeline: bool) -> None:
+    """Raise Refused if a recovery target, a delay or a fixed timeline keeps the replica from replaying the log."""
     setting = replica.target or ("recovery_min_apply_delay" if replica.delay_ms else "")
     if not (setting or same_timeline or replica.follows_latest):
         setting = "recovery_target_timeline"

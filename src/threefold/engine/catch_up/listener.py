@@ -30,18 +30,23 @@ T = TypeVar("T")
 
 
 def application(source: LogSource, token: str, report: Report) -> ASGIApp:
+    """Build the web application that lets a client with ``token`` view, fence and read the log of ``source``."""
+
     async def deny(request: Request) -> Response | None:
+        """Return the error response for a request with a wrong token or an unacceptable size, or None to admit it."""
         if not access.matches(request.headers.get("authorization", ""), f"Bearer {token}"):
             return _error(BadInput("wrong token", hint="--token-file needs the secret of [catch_up] token"), 401)
         denial = access.check_size(request)
         return denial and _error(BadInput(denial.message, hint=denial.hint), denial.status)
 
     async def log(_: Request) -> Response:
+        """Answer with the extent of the log, or with null if there is no log."""
         # The client leaves when another server has answered. The read goes on: it fills the cache for the take-over.
         view = await _in_time(source.view())
         return JSONResponse({"log": view and view.to_json()})
 
     async def fence(request: Request) -> Response:
+        """Fence the log for the replica that the request describes, and answer with the log after the fence."""
         try:
             wanted = FenceRequest.from_json(await request.json())
         except (KeyError, TypeError, ValueError, ClientDisconnect):
@@ -51,6 +56,7 @@ def application(source: LogSource, token: str, report: Report) -> ASGIApp:
         return JSONResponse({"log": view.to_json()})
 
     async def wal(request: Request) -> Response:
+        """Answer with the bytes of the requested range of WAL."""
         try:
             line, start, end = (int(request.query_params[name]) for name in ("line", "start", "end"))
         except (KeyError, ValueError):
@@ -61,6 +67,7 @@ def application(source: LogSource, token: str, report: Report) -> ASGIApp:
         return Response(data, media_type="application/octet-stream")
 
     async def failed(request: Request, error: Exception) -> Response:
+        """Report a request that has raised a ThreefoldError, and answer with that error."""
         assert isinstance(error, ThreefoldError)  # noqa: S101 - it is registered for this class
         report("a catch-up request failed", level="warning", route=request.url.path, reason=error.message)
         return _error(error)
@@ -74,6 +81,7 @@ def application(source: LogSource, token: str, report: Report) -> ASGIApp:
 
 
 async def _in_time(work: Coroutine[Any, Any, T]) -> T:
+    """Await ``work``, and raise Unavailable if it takes longer than `_MAX_WORK_S`."""
     try:
         return await asyncio.wait_for(work, _MAX_WORK_S)
     except TimeoutError:
@@ -81,9 +89,13 @@ async def _in_time(work: Coroutine[Any, Any, T]) -> T:
 
 
 async def _while_connected(request: Request, work: Coroutine[Any, Any, T]) -> T:
-    """Cancel ``work`` when the client has gone: a late fence for one replica would keep another from its promotion."""
+    """Await ``work``, but cancel it and raise Unavailable when the client disconnects.
+
+    A late fence for one replica would keep another from its promotion.
+    """
 
     async def disconnected() -> None:
+        """Wait until the client has closed its connection."""
         while (await request.receive())["type"] != "http.disconnect":
             pass
 
@@ -98,9 +110,11 @@ async def _while_connected(request: Request, work: Coroutine[Any, Any, T]) -> T:
 
 
 def _invalid() -> BadInput:
+    """Return the error for a request whose parameters or body cannot be understood."""
     return BadInput("invalid request", hint="use `threefold catch-up`, in the version of the DRaaS server")
 
 
 def _error(error: ThreefoldError, status: int = 0) -> Response:
+    """Return the JSON response from which the client raises ``error`` again. Its kind sets the default status."""
     base = next(each for each in _STATUS if isinstance(error, each))
     return JSONResponse({"kind": base.kind, "error": error.message, "hint": error.hint}, status or _STATUS[base])

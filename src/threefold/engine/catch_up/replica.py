@@ -49,7 +49,10 @@ FROM (SELECT) AS one LEFT JOIN pg_stat_activity AS startup ON startup.backend_ty
 
 
 class LocalReplica:
-    """Created by `open_replica`. No method raises Unavailable, which in a catch-up refers to the stores."""
+    """The running PostgreSQL replica in ``data_dir``, which a catch-up inspects and wakes. `open_replica` creates it.
+
+    No method raises Unavailable, which in a catch-up refers to the stores.
+    """
 
     def __init__(self, data_dir: Path, logins: Sequence[str]) -> None:
         self.data_dir = data_dir
@@ -61,27 +64,33 @@ class LocalReplica:
 
     @property
     def segments(self) -> Segments:
+        """Return the object that reads and writes the replica's pg_wal. `state` must have been called before."""
         return Segments(self.data_dir / "pg_wal", self._row["segment_size"])
 
     @property
     def wait_event(self) -> str | None:
-        """That of the startup process, at the last `state`."""
+        """Return what the replica's startup process was waiting for at the last call of `state`, or None."""
         event: str | None = self._row["wait_event"]
         return event
 
     @property
     def waits_for_wal(self) -> bool:
+        """Return whether the replay was idle for lack of WAL at the last call of `state`."""
         return self.wait_event in _WAITS_FOR_WAL
 
     def recovery_marker(self) -> dict[str, Any]:
-        """What `threefold recover` has recorded in this folder, or in the one that it was copied from."""
+        """Return what `threefold recover` has recorded in the data folder, or the one it was copied from, or {}."""
         with suppress(OSError, ValueError):
             if isinstance(record := json.loads((self.data_dir / "threefold-recovery.json").read_text()), dict):
                 return record
         return {}
 
     async def state(self) -> ReplicaState:
-        """Raises Refused for a primary, BadInput for an unsuitable login."""
+        """Query how far the replica has received and replayed WAL, and on which history.
+
+        The other methods use what this call has read. Raises Refused for a primary, and BadInput for an unsuitable
+        login or a server that runs in another folder.
+        """
         replaying = await self._replay_timeline()  # first: the position below is then on it or on a later one
         (row,) = await self._rows(_STATE)
         self._row = row
@@ -107,7 +116,10 @@ class LocalReplica:
         )
 
     async def _replay_timeline(self) -> int:
-        """0 if the login may not replicate. The files alone can suggest an older timeline, and so cause a refusal."""
+        """Ask the replica which timeline it is replaying, or return 0 if the login may not use replication commands.
+
+        The files alone can suggest an older timeline, and so cause a refusal.
+        """
         self._connection = self._connection or await self._connect()
         if self._replicates:
             with suppress(ThreefoldError):
@@ -115,13 +127,16 @@ class LocalReplica:
         return 0
 
     def described(self, state: ReplicaState, name: str) -> Replica:
-        """The replica as the fence needs it. ``state``: the last one."""
+        """Describe the replica for a request to fence the log. ``state`` must be the last result of `state`."""
         timeline = state.history.timeline
         history = self.segments.history_file(timeline) or b""
         return Replica(name, self._row["started"], state.system_identifier, timeline, history, state.replayed)
 
     async def check_without_primary(self) -> None:
-        """Raises Refused if the replica streams. Without a promotion, a fence would stop that primary's commits."""
+        """Raise Refused if the replica still streams from a primary.
+
+        Without a promotion, a fence would stop that primary's commits.
+        """
         await self.state()
         if await self._rows("SELECT pid FROM pg_stat_wal_receiver WHERE status = 'streaming'"):
             raise Refused(
@@ -130,7 +145,7 @@ class LocalReplica:
             )
 
     def check_resumable(self) -> None:
-        """Raises Refused if the replay is paused, and this login cannot resume it."""
+        """Raise Refused if the replay is paused, and this login cannot resume it."""
         if self._row["paused"] and not self._row["may_resume"]:
             raise Refused(
                 "the replica lacks confirmed commits, and its replay is paused",
@@ -138,10 +153,11 @@ class LocalReplica:
             )
 
     async def wake(self) -> None:
-        """Make an idle or paused startup process read ``pg_wal``.
+        """Make an idle or paused startup process read the new WAL in ``pg_wal``.
 
-        It does not while a WAL receiver runs, also one that hangs, and then sleeps for wal_retrieve_retry_interval.
-        SIGHUP ends that sleep. PostgreSQL starts a new receiver by itself.
+        The startup process does not read that folder while a WAL receiver runs, even one that hangs, so the receiver is
+        ended. The process then sleeps for wal_retrieve_retry_interval, and SIGHUP ends that sleep. PostgreSQL starts a
+        new receiver by itself.
         """
         self.check_resumable()
         if self._row["paused"]:
@@ -151,13 +167,14 @@ class LocalReplica:
             self._signal("startup", signal.SIGHUP)
 
     def _process(self, name: str) -> psutil.Process | None:
-        """None unless it is a child of this folder's postmaster."""
+        """Return the replica's "startup" or "receiver" process, or None unless it is a child of this postmaster."""
         with suppress(psutil.NoSuchProcess):
             if self._row[name] and (process := psutil.Process(self._row[name])).ppid() == self._postmaster:
                 return process
         return None
 
     def _signal(self, name: str, *numbers: signal.Signals) -> None:
+        """Send signals to the replica's "startup" or "receiver" process, if it runs. Raises BadInput if denied."""
         try:
             if process := self._process(name):
                 for number in numbers:
@@ -168,7 +185,10 @@ class LocalReplica:
             raise BadInput("cannot signal the replica", hint="run the command as PostgreSQL's user") from None
 
     async def _rows(self, query: str) -> list[Row]:
-        """A conflict with the replay can end the session, so a failed query is repeated on a new one."""
+        """Run a query on the replica, and return its rows.
+
+        A conflict with the replay can end the session, so a failed query is repeated on a new one.
+        """
         if self._connection is not None:
             with suppress(ThreefoldError):
                 return await SqlLink(self._connection, _TIMEOUT_S).rows(query)
@@ -180,6 +200,7 @@ class LocalReplica:
             raise ThreefoldError(error.message, hint="see the replica's log") from None
 
     async def _connect(self) -> psycopg.AsyncConnection[Row]:
+        """Connect to the replica with the first login that works, as a replication connection if that is allowed."""
         reasons = []
         own = {"application_name": "threefold catch-up", "options": "-c search_path=pg_catalog"}
         for login, replication in product(self._logins, ("database", "false")):
@@ -202,7 +223,11 @@ class LocalReplica:
 
 @asynccontextmanager
 async def open_replica(data_dir: Path, logins: Sequence[str]) -> AsyncIterator[LocalReplica]:
-    """``logins``: connection strings to try in order. Host and port default to the server's own. Raises BadInput."""
+    """Provide the replica that runs in ``data_dir`` within the context, and close its connection afterwards.
+
+    ``logins`` are connection strings to try in order. Their host and port default to the server's own. Raises BadInput
+    if no server runs there.
+    """
     replica = LocalReplica(data_dir, logins)
     try:
         yield replica
@@ -211,7 +236,10 @@ async def open_replica(data_dir: Path, logins: Sequence[str]) -> AsyncIterator[L
 
 
 def _running_server(data_dir: Path) -> tuple[int, dict[str, str]]:
-    """The postmaster's process id, and its addresses for libpq: the Unix socket first."""
+    """Return the process id of the postmaster in ``data_dir``, and the host and port at which libpq reaches it.
+
+    The Unix socket is preferred. Raises BadInput if no server runs there, or the folder cannot be read.
+    """
     try:
         found = read_pid_file(data_dir)
         if not found.port:

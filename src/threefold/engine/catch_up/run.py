@@ -31,7 +31,7 @@ _PROMOTED: Final = "postgresql.auto.conf.promoted"  # as in recover/conf_files/o
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """``end``: of the log's last complete record."""
+    """The outcome of a catch-up. ``end`` is the end of the log's last complete record."""
 
     outcome: Literal["caught_up", "no_log", "unavailable"]
     end: Lsn | None = None
@@ -41,7 +41,10 @@ class Result:
 
 
 async def catch_up(replica: LocalReplica, source: LogSource, clock: Clock, *, name: str, timeout_s: float) -> Result:
-    """``name``: the replica's, for messages. ``timeout_s``: for each answer of ``source``.
+    """Give the replica all WAL of the log, and fence the log for it, so that its promotion loses no confirmed commit.
+
+    ``name`` is the replica's, for messages. ``timeout_s`` applies to each answer of ``source``. If the log does not
+    protect this cluster, the outcome is "no_log", with a warning.
 
     Raises Unavailable only for the log, and Refused for a replica that the log cannot complete.
     """
@@ -70,9 +73,10 @@ async def catch_up(replica: LocalReplica, source: LogSource, clock: Clock, *, na
 
 
 def _is_unprotected_recovery(replica: LocalReplica, state: ReplicaState, log: LogView) -> bool:
-    """Whether a recovery has left the log on purpose. The log's primary is then not this replica's.
+    """Decide whether the replica descends from a recovery that has left the log's history on purpose.
 
-    Raises Refused for such a recovery before its own promotion.
+    The log's primary is then not this replica's. Raises Refused if the folder is itself such a recovery, before its own
+    promotion.
     """
     marker, timeline = replica.recovery_marker(), state.history.timeline
     if (replica.data_dir / _PROMOTED).exists() and timeline <= marker.get("timeline", 0):
@@ -87,7 +91,10 @@ def _is_unprotected_recovery(replica: LocalReplica, state: ReplicaState, log: Lo
 
 
 async def _check(replica: LocalReplica, state: ReplicaState, source: LogSource, log: LogView) -> None:
-    """Raises Refused unless the log can complete the replica."""
+    """Raise Refused unless the log can complete the replica.
+
+    Besides the histories, the last bytes of WAL that both have are compared.
+    """
     lacks = first_missing(state, log) is not None
     if lacks:
         replica.check_resumable()
@@ -105,13 +112,17 @@ async def _check(replica: LocalReplica, state: ReplicaState, source: LogSource, 
 
 
 def _ancestry(log: LogView) -> dict[int, bytes]:
-    """The history files of the log's timeline and its ancestors, without those of abandoned timelines."""
+    """Return the history files of the log's timeline and its ancestors, without those of abandoned timelines."""
     timelines = {log.timeline, *(each.timeline for each in log.history.switches)}
     return {timeline: content for timeline, content in log.history_files.items() if timeline in timelines}
 
 
 async def _replay(replica: LocalReplica, source: LogSource, log: LogView, clock: Clock) -> tuple[ReplicaState, int]:
-    """Returns when the replica has replayed the log, with the number of bytes that were written."""
+    """Write the WAL that the replica lacks, and wait until it has replayed the log's last complete record.
+
+    Returns the replica's state then, and the number of bytes that were written. Raises ThreefoldError if the replay
+    makes no progress for `STALL_S`.
+    """
     state = await replica.state()
     written, writes, moved_at = 0, 0, clock.monotonic()
     while (start := first_missing(state, log)) is not None:
@@ -135,7 +146,10 @@ async def _replay(replica: LocalReplica, source: LogSource, log: LogView, clock:
 
 
 async def _write(replica: LocalReplica, source: LogSource, log: LogView, start: Lsn) -> int:
-    """Write the log from ``start`` on. The replay runs at the same time."""
+    """Copy the log from ``start`` on, and then its history files, into the replica's pg_wal.
+
+    The replay runs at the same time. Returns the number of bytes of WAL that were written.
+    """
     history, written = log.history, 0
     while start < log.end:
         end = Lsn(min(log.end, start - start % MAX_READ_BYTES + MAX_READ_BYTES))

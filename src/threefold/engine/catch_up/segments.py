@@ -28,22 +28,24 @@ _MAX_FORK_RECORD_BYTES: Final = 64 * 2**20
 
 
 class Segments:
-    """The segment and history files in ``folder``."""
+    """The WAL segment files and history files in ``folder``, a replica's pg_wal. ``size`` is its wal_segment_size."""
 
     def __init__(self, folder: Path, size: int) -> None:
         self._folder = folder
         self._size = size
 
     def history_file(self, timeline: int) -> bytes | None:
+        """Return the content of the replica's history file for a timeline, or None if it has none."""
         try:
             return (self._folder / history_name(timeline)).read_bytes()
         except FileNotFoundError:
             return None
 
     def replayed_history(self, replayed: Lsn, known: int) -> History:
-        """The history of the last replayed record. ``known``: a timeline that the replay has reached.
+        """Work out from the files in pg_wal on which timeline the last replayed record is, and return that history.
 
-        If the files allow two answers, this is the older timeline.
+        That record ends at ``replayed``, and ``known`` is a timeline that the replay has reached. If the files allow
+        two answers, the older timeline is returned.
         """
         numbers = (int(path.stem, 16) for path in self._folder.glob(f"{'[0-9A-F]' * 8}.history"))
         for timeline in sorted((each for each in numbers if each > known), reverse=True):
@@ -57,15 +59,20 @@ class Segments:
         return self._history(known)
 
     def _history(self, timeline: int) -> History:
+        """Return the parsed history of a timeline, from the replica's history file."""
         return parse_history(timeline, self.history_file(timeline))
 
     def _has_record(self, timeline: int, at: Lsn, end: Lsn) -> bool:
+        """Decide whether a timeline's files have a complete record that begins at ``at`` and ends by ``end``.
+
+        ``at`` is where a later timeline forks. With such a record, the replay may have continued on the older timeline.
+        """
         start = Lsn(at - at % PAGE_BYTES)
         data = self.read(self._history(timeline), start, Lsn(min(end, at + _MAX_FORK_RECORD_BYTES)))
         return any(records(data, start=start, at=at, segment_size=self._size))
 
     def read(self, history: History, start: Lsn, end: Lsn) -> bytes:
-        """The WAL from ``start`` up to ``end``, or up to the first missing file."""
+        """Return the replica's WAL of ``history`` from ``start`` up to ``end``, or up to the first missing file."""
         lineage = [history.timeline, *(each.timeline for each in reversed(history.switches))]
         found = b""
         while (at := start + len(found)) < end:
@@ -78,7 +85,7 @@ class Segments:
         return found
 
     def check_histories(self, files: Mapping[int, bytes]) -> None:
-        """Raises Refused if the replica has another history for one of these timelines."""
+        """Raise Refused if the replica has another history than the log's ``files`` for one of their timelines."""
         for timeline, content in files.items():
             there = self.history_file(timeline)
             if there is not None and _forks(timeline, there) != _forks(timeline, content):
@@ -88,7 +95,7 @@ class Segments:
                 )
 
     def write(self, history: History, start: Lsn, data: bytes) -> None:
-        """Write and sync WAL of ``history``. The replica has the bytes before ``start``."""
+        """Write WAL of ``history`` into the segment files, and sync it. The replica must have the bytes before it."""
         with self._errors():
             for at, piece in split(start, data, self._size):
                 number, offset = divmod(at, self._size)
@@ -100,7 +107,10 @@ class Segments:
                         _sync(file)
 
     def _create_segment(self, path: Path, history: History, at: Lsn, piece: memoryview) -> bool:
-        """False: PostgreSQL has created the file first."""
+        """Create a complete segment file: the replica's WAL before ``at``, then ``piece``, and then zeros.
+
+        Returns False if PostgreSQL has created the file first.
+        """
         if shutil.disk_usage(self._folder).free < _MIN_FREE_SEGMENTS * self._size:
             raise ThreefoldError(f"{self._folder} has no room for the missing WAL", hint="free space on its disk")
         before = self.read(history, Lsn(at - at % self._size), at)
@@ -113,7 +123,10 @@ class Segments:
             return self._link(file, path)
 
     def write_histories(self, files: Mapping[int, bytes]) -> None:
-        """Call it after `write`: from now on, PostgreSQL prefers the segments of these timelines."""
+        """Create those of these history files that the replica lacks.
+
+        Call this after `write`: from then on, PostgreSQL prefers the segments of these timelines.
+        """
         with self._errors():
             for timeline in sorted(files, reverse=True):  # newest first: PostgreSQL stops at a missing file
                 if self.history_file(timeline) is None:
@@ -123,6 +136,10 @@ class Segments:
 
     @contextmanager
     def _temporary(self) -> Iterator[BinaryIO]:
+        """Provide a new temporary file in pg_wal, with the folder's permissions and owner, and remove it afterwards.
+
+        Temporary files that earlier runs have left are removed first.
+        """
         for left in self._folder.glob(f"{_TEMPORARY}*"):
             left.unlink(missing_ok=True)
         path, folder = self._folder / f"{_TEMPORARY}{os.getpid()}", self._folder.stat()
@@ -136,6 +153,7 @@ class Segments:
             path.unlink(missing_ok=True)
 
     def _link(self, file: BinaryIO, path: Path) -> bool:
+        """Sync a temporary file and give it the name ``path``. Return False, and replace nothing, if that exists."""
         _sync(file)
         with suppress(FileExistsError):
             os.link(file.name, path)
@@ -144,10 +162,12 @@ class Segments:
         return False
 
     def _path(self, timeline: int, number: int) -> Path:
+        """Return the path of the segment file with this timeline and number."""
         return self._folder / segment_name(timeline, number, self._size)
 
     @contextmanager
     def _errors(self) -> Iterator[None]:
+        """Turn an OSError within the context into an error that names the folder and has a hint."""
         try:
             yield
         except OSError as error:
@@ -158,6 +178,7 @@ class Segments:
 
 
 def _read(path: Path, offset: int, count: int) -> bytes:
+    """Return up to ``count`` bytes of a file from ``offset`` on, or no bytes if the file does not exist."""
     try:
         with path.open("rb") as file:
             return os.pread(file.fileno(), count, offset)
@@ -166,9 +187,11 @@ def _read(path: Path, offset: int, count: int) -> bytes:
 
 
 def _sync(file: BinaryIO) -> None:
+    """Force everything that was written to an open file onto the disk."""
     file.flush()
     os.fsync(file.fileno())
 
 
 def _forks(timeline: int, content: bytes) -> list[tuple[int, Lsn]]:
+    """Return the timeline switches in a history file, so that files can be compared without their comments."""
     return [(each.timeline, each.at) for each in parse_history(timeline, content).switches]

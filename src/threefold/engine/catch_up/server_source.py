@@ -22,7 +22,7 @@ _ERRORS: Final = {each.kind: each for each in (BadInput, Damaged, Refused, Unava
 
 
 class ServerSource:
-    """A `LogSource`. ``urls`` contain no credentials."""
+    """A `LogSource` that asks the DRaaS servers at ``urls`` over HTTP. The urls contain no credentials."""
 
     def __init__(self, urls: Sequence[str], token: str, tls: ssl.SSLContext | None, timeout_s: float) -> None:
         self._urls = list(urls)  # the one that answered last is first
@@ -31,23 +31,33 @@ class ServerSource:
         self._timeout_s = timeout_s
 
     async def view(self) -> LogView | None:
+        """Ask all servers at once for the extent of the log, and return the first answer; None if there is no log."""
+
         def parse(body: bytes) -> LogView | None:
+            """Decode a server's description of the log, which is None if there is no log."""
             record = json.loads(body)["log"]
             return None if record is None else LogView.from_json(record)
 
         return await self._first("log", None, parse, next_after_s=0)
 
     async def fence(self, request: FenceRequest) -> LogView:
-        """Waits longer for each server, because a second fence makes the first one fail."""
+        """Ask a server to fence the log for a replica, and return the log after the fence.
+
+        Each server gets more time before the next one is asked, because a second fence makes the first one fail.
+        """
 
         def parse(body: bytes) -> LogView:
+            """Decode a server's description of the log after the fence."""
             return LogView.from_json(json.loads(body)["log"])
 
         pause_s = min(_NEXT_FENCE_S, self._timeout_s / 2)
         return await self._first("fence", json.dumps(request.to_json()).encode(), parse, next_after_s=pause_s)
 
     async def read(self, line: int, start: Lsn, end: Lsn) -> bytes:
+        """Download the WAL [start, end) of the log from the first server that returns it."""
+
         def parse(body: bytes) -> bytes:
+            """Return the downloaded WAL, and raise ValueError if it does not have the requested length."""
             if len(body) != end - start:
                 raise ValueError
             return body
@@ -57,7 +67,11 @@ class ServerSource:
     async def _first(
         self, path: str, body: bytes | None, parse: Callable[[bytes], T], next_after_s: float = _NEXT_SERVER_S
     ) -> T:
-        """The first answer. The next server is asked when one fails, or has not answered after ``next_after_s``."""
+        """Send a request to one server after the other, and return the first valid answer.
+
+        The next server is asked when one fails, or has not answered after ``next_after_s``. If all fail, the error has
+        the reason of each.
+        """
         waiting, running = list(self._urls), dict[asyncio.Task[T], str]()
         errors: dict[str, ThreefoldError] = {}
         try:
@@ -84,6 +98,7 @@ class ServerSource:
         raise (type(worst) if worst else Unavailable)(message, hint=hint or "is `threefold protect` running there?")
 
     async def _ask(self, url: str, path: str, body: bytes | None, parse: Callable[[bytes], T]) -> T:
+        """Send one request to one server, and return its parsed answer, or raise the error that it reports."""
         method = "GET" if body is None else "POST"
         request = http_client.Request(
             method, f"{url.rstrip('/')}{ROUTES}/{path}", self._headers, body, MAX_READ_BYTES + 1, tls=self._tls

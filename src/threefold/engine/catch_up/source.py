@@ -19,8 +19,8 @@ _MAX_TEXT_LENGTH: Final = 255
 class LogView:
     """The newest part of the log: WAL [start, end). Its last complete record ends at ``records_end``.
 
-    ``line``: the part and the timeline (quorum/parts.py). ``warnings``: why confirmed commits may be outside the log.
-    ``ready``: the replica that asked for the fence has every record, and the fence is binding.
+    ``line`` combines the part and the timeline (quorum/parts.py). ``warnings`` say why confirmed commits may be outside
+    the log. ``ready`` says that the replica that asked for the fence has every record, and that the fence is binding.
     """
 
     system_identifier: int
@@ -36,6 +36,7 @@ class LogView:
 
     @property
     def history(self) -> History:
+        """Return the history of the log's timeline: its ancestors, and the LSN at which each was left."""
         return parse_history(self.timeline, self.history_files.get(self.timeline))
 
     def to_json(self) -> dict[str, Any]:
@@ -48,7 +49,10 @@ class LogView:
 
     @classmethod
     def from_json(cls, record: Mapping[str, Any]) -> LogView:
-        """Fields of later versions are ignored. Raises AttributeError, KeyError, TypeError, ValueError."""
+        """Build the view from a DRaaS server's answer, ignoring fields of later versions.
+
+        Raises AttributeError, KeyError, TypeError or ValueError if the answer is invalid.
+        """
         fields: dict[str, Any] = {name: int(record[name]) for name in _NUMBERS}
         fields |= {name: Lsn(record[name]) for name in _POSITIONS}
         files = {int(number): bytes.fromhex(content) for number, content in record["history_files"].items()}
@@ -62,7 +66,7 @@ _POSITIONS: Final = ("start", "end", "records_end")
 
 @dataclass(frozen=True, slots=True)
 class FenceRequest:
-    """``line``: that of the log with which the replica was compared."""
+    """A request to fence the log for a replica. ``line`` is that of the log with which the replica was compared."""
 
     replica: Replica
     line: int
@@ -75,7 +79,7 @@ class FenceRequest:
 
     @classmethod
     def from_json(cls, record: Mapping[str, Any]) -> FenceRequest:
-        """Raises KeyError, TypeError, ValueError."""
+        """Build the request from a client's JSON. Raises KeyError, TypeError or ValueError if that is invalid."""
         replica = Replica(
             name=str(record["name"])[:_MAX_TEXT_LENGTH],
             started=str(record["started"])[:_MAX_TEXT_LENGTH],
@@ -88,22 +92,26 @@ class FenceRequest:
 
 
 def _unsigned(value: object, bits: int) -> int:
+    """Return ``value`` if it is an unsigned integer that fits into ``bits`` bits, and raise ValueError otherwise."""
     if not isinstance(value, int) or not 0 <= value < 2**bits:
         raise ValueError("invalid number")
     return value
 
 
 class LogSource(Protocol):
-    """Each method raises Unavailable if the answer is unknown."""
+    """The access to the log that a catch-up needs. Each method raises Unavailable if the answer is unknown."""
 
     async def view(self) -> LogView | None:
-        """None: the stores have confirmed that there is no log."""
+        """Return the extent of the log, or None if the stores have confirmed that there is no log."""
         ...
 
     async def fence(self, request: FenceRequest) -> LogView:
-        """Stop the old primary (protect/catch_up_fence.py). Repeat it after the replay, until the view is ready."""
+        """Fence the log for a replica, which stops the old primary's commits, and return the log after the fence.
+
+        The caller repeats this after the replay, until the view is ready. protect/catch_up_fence.py has the rules.
+        """
         ...
 
     async def read(self, line: int, start: Lsn, end: Lsn) -> bytes:
-        """At most `MAX_READ_BYTES` of the WAL of a view."""
+        """Return the WAL [start, end), at most `MAX_READ_BYTES`, of the log that a view with this ``line`` showed."""
         ...

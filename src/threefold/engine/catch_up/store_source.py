@@ -13,7 +13,10 @@ from threefold.storage.quorum.recovery_reader import Extent, read_extent, read_w
 
 
 class StoreSource:
-    """A `LogSource`. ``warnings``: the settings under which the log can lack confirmed commits."""
+    """A `LogSource` that reads and fences the log directly on the stores.
+
+    ``warnings`` describe the settings under which the log can lack confirmed commits.
+    """
 
     def __init__(self, deps: FenceDeps, warnings: Sequence[str] = ()) -> None:
         self._deps = deps
@@ -21,6 +24,7 @@ class StoreSource:
         self._last: Extent | None = None
 
     async def view(self) -> LogView | None:
+        """Read the extent of the log and the end of its last complete record, or return None if there is no log."""
         try:
             extent = await self._read_extent()
         except NotFound:
@@ -28,11 +32,16 @@ class StoreSource:
         return self._view(extent, await last_record_end(self._deps, extent))
 
     async def fence(self, request: FenceRequest) -> LogView:
+        """Fence the log for the replica of the request, and return the log with whether that replica is ready."""
         fenced = await fence_for(self._deps, request.replica, saw=request.line)
         self._last = fenced.extent
         return replace(self._view(fenced.extent, fenced.replay_to), ready=fenced.ready)
 
     async def read(self, line: int, start: Lsn, end: Lsn) -> bytes:
+        """Read the WAL [start, end) from the stores.
+
+        Raises Unavailable if the log has left ``line`` or ends earlier.
+        """
         extent = self._last
         if extent is None or extent.found.timeline != line or extent.end < end:
             extent = await self._read_extent()
@@ -43,11 +52,13 @@ class StoreSource:
         return b"".join([data async for _, _, data in pieces])
 
     async def _read_extent(self) -> Extent:
+        """Read the current extent of the log, and keep it for the following calls of `read`."""
         deps = self._deps
         self._last = await read_extent(deps.stores, deps.keyring, deps.clock, hurried=True, cache=deps.cache)
         return self._last
 
     def _view(self, extent: Extent, records_end: Lsn) -> LogView:
+        """Describe an extent of the log for the catch-up, with the warnings of the settings and of the read."""
         return LogView(
             system_identifier=extent.system_identifier,
             segment_size=extent.segment_size,

@@ -18,7 +18,11 @@ from threefold.storage.stores.store import ObjectStore, Unknown, list_keys
 async def export_documents(
     store: ObjectStore, keyring: Keyring, to: Path, progress: Progress
 ) -> tuple[int, dict[str, str]]:
-    """Returns how many of the store's documents the folder has, and why others were skipped. Raises Unavailable."""
+    """Write the store's documents, decrypted, into the folder ``to``, unless they are there already.
+
+    Returns how many of them the folder has, and by key why others were skipped. Raises Unavailable if the store does
+    not list them.
+    """
     listed = await list_keys(store, DOCUMENTS)
     if listed is None:
         raise Unavailable(f"{store.name} does not list its documents", hint="run the command again to continue")
@@ -42,5 +46,6 @@ async def export_documents(
 
 
 def _write(path: Path, body: bytes) -> None:
+    """Write an exported document atomically, and create its folder if necessary."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     replace_file(path, body)

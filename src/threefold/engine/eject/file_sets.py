@@ -33,9 +33,10 @@ _POSITIONS: Final = "threefold-eject-files.json"  # for each set, the newest lin
 
 @dataclass(slots=True)
 class ExportedSet:
-    """``problems``: one line for each of the first files that are missing, or the reason why all are.
+    """The result of exporting one set of files, which was stored from the path ``original``.
 
-    ``retired``: a sentence, if the set is no longer protected.
+    ``problems`` has one line for each of the first files that are missing, or the reason why all are. ``retired`` is a
+    sentence if the set is not protected any more.
     """
 
     name: str
@@ -57,7 +58,10 @@ async def export_sets(  # noqa: PLR0917 - as the other exports
     progress: Progress,
     configured: Collection[str] = (),
 ) -> list[ExportedSet]:
-    """Write the sets, or bring those of an earlier export up to date. Raises Unavailable, BadInput."""
+    """Export the sets of files ``names`` as they were at ``moment``, or bring an earlier export up to date.
+
+    ``configured`` names the sets in the settings. Returns the result for each set. Raises Unavailable or BadInput.
+    """
     sets = [ExportedSet(name) for name in sorted(names)]
     async with AsyncExitStack() as stack:
         catalogues = []
@@ -75,7 +79,10 @@ async def export_sets(  # noqa: PLR0917 - as the other exports
 
 
 def _advance(to: Path, catalogue: Catalogue, moment: Moment) -> bool:
-    """Record how far this store has the set. False: an earlier export came from a store that was further ahead."""
+    """Record in the export how far this store has a set's journal, and return whether the store is up to date.
+
+    Returns False, and records nothing, if an earlier export came from a store that was further ahead.
+    """
     path, name = to / _POSITIONS, catalogue.stores.name
     position = [moment.line, catalogue.summary.run, catalogue.summary.count]
     with disk_errors(to):
@@ -89,7 +96,13 @@ def _advance(to: Path, catalogue: Catalogue, moment: Moment) -> bool:
 async def _export(
     found: ExportedSet, stores: SetStores, catalogue: Catalogue, moment: Moment, to: Path, progress: Progress
 ) -> None:
+    """Export one set's current files and the last content of its deleted files, and note the result in ``found``.
+
+    If the store is behind an earlier export, only missing files are added.
+    """
+
     async def write(folder: str, chosen: Iterable[Chosen]) -> tuple[int, int]:
+        """Restore the chosen versions into the set's place under ``folder``, and return their number and bytes."""
         rest = iter(chosen)
         if (first := next(rest, None)) is None:
             return 0, 0
@@ -123,9 +136,9 @@ async def _export(
 
 
 def _current(catalogue: Catalogue, moment: Moment, exported: Path) -> Iterator[Chosen]:
-    """The files of the moment, and a deletion for each exported file that the store records as deleted.
+    """Yield the versions of a moment, and a deletion for each file in ``exported`` that the store records as deleted.
 
-    Other files stay: they may come from the user.
+    Other files in that folder stay: they may come from the user.
     """
     for each in catalogue.select(moment, deleted=True):
         if each.why is not Why.DELETED:

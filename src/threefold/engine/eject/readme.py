@@ -36,9 +36,11 @@ _COPY_TABLESPACES: Final = f"""\
 
 @dataclass(frozen=True, slots=True)
 class EjectedData:
-    """The content of the folder. ``programs``: the local programs of the newest base backup's major version.
+    """The facts about an export that its README needs.
 
-    ``found``: the records of wal_scan.py. ``limits``: the settings to raise for the replay.
+    - ``programs`` is the local folder with PostgreSQL's programs for the newest base backup's major version.
+    - ``found`` are the WAL records that a replay has to prepare for, as wal_scan.py finds them.
+    - ``limits`` are the settings to raise for the replay.
     """
 
     to: Path
@@ -58,17 +60,23 @@ class EjectedData:
 
 
 def sibling_folder(base: Path, kind: str) -> Path:
-    """The folder next to a base backup that has its `SETTINGS` or its `TABLESPACES`."""
+    """Return the folder next to a base backup that has its `SETTINGS` or its `TABLESPACES`, as ``kind`` says."""
     return base.with_name(f"{base.name}-{kind}")
 
 
 def restore_command(wal: Path) -> str:
-    """The restore_command setting, quoted for the shell. PostgreSQL needs percent signs in the path doubled."""
+    """Return the line of postgresql.conf that makes PostgreSQL fetch WAL from the exported folder ``wal``.
+
+    The path is quoted for the shell, and its percent signs are doubled, as PostgreSQL requires.
+    """
     return setting_line("restore_command", f'cp {shlex.quote(str(wal).replace("%", "%%"))}/%f "%p"')
 
 
 def commands(written: EjectedData) -> str:
-    """The commands that start a server in a new folder. They do not change an existing folder."""
+    """Return the shell commands that recover the export's newest base backup into a new folder, and start the server.
+
+    They do not change an existing folder.
+    """
     newest = _newest(written.snapshots)
     base, major = Path("base") / original(newest.id), newest.major
     program_folders = [f"/usr/lib/postgresql/{major}/bin", f"/usr/pgsql-{major}/bin"]
@@ -101,7 +109,10 @@ pg_ctl start -w -t 3600 -D "$PGDATA" -l "$PGDATA.log"
 
 
 def _tablespace_commands(written: EjectedData) -> str:
-    """Give each tablespace a new folder: those that any of the base backups links to, and those of the WAL."""
+    """Return the shell commands that give each tablespace a new folder.
+
+    They cover the tablespaces that any of the base backups links to, and those that the WAL creates.
+    """
     text = _COPY_TABLESPACES if any(each.tablespaces for each in written.snapshots) else ""
     newest = _newest(written.snapshots)
     created = created_tablespaces(between(written.found, newest.start, written.wal_end))
@@ -112,6 +123,7 @@ def _tablespace_commands(written: EjectedData) -> str:
 
 
 def _limits_note(limits: Mapping[str, str]) -> str:
+    """Return the README's paragraph on the settings that were raised for the replay, or "" if none were."""
     if not limits:
         return ""
     return f"""
@@ -121,7 +133,10 @@ To lower them again, remove these lines from the end of `postgresql.auto.conf`, 
 
 
 def _earlier_targets(found: Sequence[WholeRecord]) -> str:
-    """What a recovery to an earlier moment has to know about this WAL."""
+    """Return the README's paragraphs on what a recovery to an earlier moment has to know about this WAL.
+
+    They name the tablespaces that the WAL creates, and the statements that change files before their commit.
+    """
     text = ""
     if created := created_tablespaces(found):
         oids = ", ".join(str(each.oid) for each in created)
@@ -140,6 +155,7 @@ before one of them, use its position as `recovery_target_lsn`, with `recovery_ta
 
 
 def _files_section(sets: Sequence[ExportedSet]) -> str:
+    """Return the README's section on where to copy the application's files, or "" if none were exported."""
     if not sets:
         return ""
     current = [each for each in sets if not each.retired]
@@ -161,7 +177,7 @@ Earlier versions of overwritten files are not exported.
 
 
 def readme(written: EjectedData) -> str:
-    """The README in Markdown."""
+    """Return the text of the export's README.md, which explains how to recover with stock PostgreSQL."""
     newest = _newest(written.snapshots)
     rows = "\n".join(
         f"| `base/{original(each.id)}` | {each.stopped:%Y-%m-%d %H:%M:%S} UTC | {each.major} | {each.stop} "
@@ -223,8 +239,10 @@ Every byte here was verified. But the log may continue after {written.wal_end}: 
 
 
 def _newest(snapshots: Sequence[Summary]) -> Summary:
+    """Return the snapshot with the highest stop LSN, from which the README's commands recover."""
     return max(snapshots, key=lambda each: each.stop)
 
 
 def _quoted(path: Path) -> str:
+    """Return a path quoted for a POSIX shell."""
     return shlex.quote(str(path))

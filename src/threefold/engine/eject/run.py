@@ -72,7 +72,7 @@ STATE: Final = "threefold-eject.json"
 
 @dataclass(slots=True)
 class _State:
-    """What earlier runs have written."""
+    """The progress of an export, which is saved in its folder so that the next run continues from there."""
 
     system_identifier: int = 0
     part: int = 0  # of the log
@@ -85,7 +85,7 @@ class _State:
 
 @dataclass(frozen=True, slots=True)
 class EjectResult:
-    """The content of the folder after the run."""
+    """What the export's folder contains after a run, and what had to be skipped."""
 
     store: str
     to: Path
@@ -114,9 +114,11 @@ async def eject(
 ) -> EjectResult:
     """Export the store to the folder ``to``, or continue an earlier export there.
 
-    ``programs``: returns the folder of PostgreSQL's programs for a major version, where this machine has them.
-    ``configured``: the sets of files in the settings. Raises Refused for a folder with other content, NotFound,
-    Damaged, Unavailable.
+    ``programs`` returns the folder of PostgreSQL's programs for a major version, where this machine has them.
+    ``configured`` names the sets of files in the settings.
+
+    Raises Refused for a folder with other content, NotFound if the store has no log or no snapshot, and Damaged or
+    Unavailable if it cannot be read.
     """
     sources = _Sources(store, keyring, clock, progress, open_log, programs, configured)
     catalogue = await Vault({store.name: store}, keyring, clock, note=progress.note).catalogue()
@@ -141,6 +143,8 @@ async def eject(
 
 @dataclass(frozen=True, slots=True)
 class _Sources:
+    """The arguments of `eject` that the export of every part of the log needs."""
+
     store: ObjectStore
     keyring: Keyring
     clock: Clock
@@ -151,7 +155,7 @@ class _Sources:
 
 
 def _usable(catalogue: Catalogue, extent: LogExtent, part: int) -> tuple[list[Summary], dict[str, str]]:
-    """The snapshots of a part that its log continues, and the reason for each other one."""
+    """Return the snapshots of a part that the store's log can recover, and by id why others are skipped."""
     skipped = dict.fromkeys(catalogue.damaged, "its manifest is not readable")
     usable: list[Summary] = []
     for summary in (each for each in catalogue.summaries if each.part == part):
@@ -164,7 +168,10 @@ def _usable(catalogue: Catalogue, extent: LogExtent, part: int) -> tuple[list[Su
 
 
 async def _export_part(sources: _Sources, to: Path, part: int, *, with_files: bool = False) -> EjectResult:
-    """Export one part of the log, with its snapshots."""
+    """Export one part of the log into ``to``: its snapshots, its WAL, the settings, the script and the README.
+
+    With ``with_files``, the application's files are exported, too.
+    """
     store, keyring, clock, progress = sources.store, sources.keyring, sources.clock, sources.progress
     started = clock.monotonic()
     stores = {store.name: store}
@@ -244,6 +251,7 @@ async def _export_part(sources: _Sources, to: Path, part: int, *, with_files: bo
 
 
 async def _export_files(sources: _Sources, log: OpenLog, snapshots: Sequence[Summary], to: Path) -> list[ExportedSet]:
+    """Export all sets of files on the store as they were at the end of the log, and return the result of each."""
     store, extent = sources.store, log.extent
     if not (names := await stored_sets({store.name: store})):
         return []
@@ -258,6 +266,7 @@ async def _export_files(sources: _Sources, log: OpenLog, snapshots: Sequence[Sum
 
 
 async def _export_snapshot(vault: Vault, summary: Summary, into: Path, progress: Progress) -> int:
+    """Restore a snapshot into ``into`` as a plain base backup, with its settings, and return the bytes fetched."""
     destination = Destination.of(into, summary.tablespaces, {})
     into.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     resumed = destination.claim({"what": "being written by threefold eject", "snapshot": summary.id})
@@ -273,7 +282,10 @@ async def _export_snapshot(vault: Vault, summary: Summary, into: Path, progress:
 
 
 def _backup_manifest(manifest: Manifest, destination: Destination) -> str:
-    """PostgreSQL's manifest. The checksums of combined files are computed from the restored files."""
+    """Return the text of PostgreSQL's ``backup_manifest`` for an exported snapshot.
+
+    An incremental snapshot has no checksums for its combined files, so those are computed from the restored files.
+    """
     if manifest.version == 1:
         return manifest.backup_manifest
     files = (
@@ -284,6 +296,7 @@ def _backup_manifest(manifest: Manifest, destination: Destination) -> str:
 
 
 def _crc32c(path: Path) -> int:
+    """Compute the CRC-32C of a file on the disk."""
     crc32c = 0
     with path.open("rb") as file:
         while data := file.read(CHUNK_BYTES):
@@ -294,9 +307,10 @@ def _crc32c(path: Path) -> int:
 async def _export_wal(
     log: OpenLog, to: Path, state: _State, start: Lsn, segment_size: int, progress: Progress
 ) -> list[WholeRecord]:
-    """Write the log as WAL files, from the position where an earlier run stopped. Returns the records of wal_scan.py.
+    """Write the log as WAL files, from ``start`` or from the position where an earlier run stopped.
 
-    The last segment is always rewritten. The scan begins earlier, because a record may reach into it.
+    Returns the records that a replay has to prepare for, as wal_scan.py finds them. The last segment is always
+    rewritten. The scan begins earlier, because a record may reach into that segment.
     """
     folder = to / "wal"
     folder.mkdir(mode=0o700, exist_ok=True)
@@ -325,18 +339,23 @@ async def _export_wal(
 
 
 def _loaded(saved: Sequence[Any]) -> WholeRecord:
+    """Rebuild a WAL record that an earlier run has found, from the list that `_State.found` saves for it."""
     start, end, previous, *numbers, raw = saved
     return WholeRecord(Record(Lsn(start), Lsn(end), Lsn(previous), *numbers), bytes.fromhex(raw))
 
 
 def _raised_limits(base: Path, replayed: Sequence[WholeRecord]) -> dict[str, str]:
-    """The limits that the replay needs, where the exported settings have lower ones."""
+    """Return the settings, such as max_connections, that the replay needs higher than the export has them."""
     highest, _ = limits(limits_of((base / "global" / "pg_control").read_bytes()), replayed, 0)
     return local_settings.limits(effective(sibling_folder(base, SETTINGS)), highest)
 
 
 def _open_folder(to: Path) -> tuple[Path, _State, bool]:
-    """The absolute path, the state of an earlier run or a new one, and whether there was an earlier run."""
+    """Create the export's folder, or load the progress of an earlier run from it.
+
+    Returns the absolute path, the progress, and whether there was an earlier run. Raises Refused for a folder with
+    other content.
+    """
     to = to.absolute()
     try:
         return to, _State(**json.loads((to / STATE).read_text())), True
@@ -351,6 +370,7 @@ def _open_folder(to: Path) -> tuple[Path, _State, bool]:
 
 
 def _save(to: Path, state: _State) -> None:
+    """Write the progress of the export durably into its folder."""
     record: dict[str, Any] = asdict(state)
     write_durably(to / STATE, f"{json.dumps(record, indent=1)}\n")
 
@@ -368,5 +388,6 @@ def _write_settings(base: Path, server: ServerRecord | None, progress: Progress)
 
 
 def _port(base: Path) -> int:
+    """Return the port on which a server recovered from this exported base backup listens."""
     port = effective(sibling_folder(base, SETTINGS)).get("port", "")
     return int(port) if port.isdecimal() else 5432

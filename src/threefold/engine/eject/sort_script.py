@@ -75,7 +75,10 @@ sed -n 's/^.*  threefold: //p' "$data.log"
 
 
 def sort_script(recorded: Iterable[Collation]) -> str:
-    """``recorded``: the collations as the old server's records have them."""
+    """Return the text of the export's script, which replays the WAL and rebuilds the indexes that need it.
+
+    ``recorded`` are the collations as the old server's records have them. The script compares its machine with them.
+    """
     statements = [
         *SESSION,
         *text_indexes.PREPARE,
@@ -90,12 +93,14 @@ def sort_script(recorded: Iterable[Collation]) -> str:
 
 
 def _insert(each: Collation) -> str:
+    """Return the SQL that gives the script a collation's definition, and its digests on the old server."""
     definition = each.provider, each.locale, each.ctype, each.rules, str(each.deterministic).lower(), each.encoding
     arrays = (", ".join(map(plain_literal, values)) for values in (definition, (each.sorting, each.casing)))
     return "INSERT INTO recorded VALUES (ARRAY[{}], ARRAY[{}])".format(*arrays)
 
 
 def _compare() -> str:
+    """Return the SQL that lists in ``changed`` the collations in use whose version or behaviour differs here."""
     with_classes, without = (plain_literal(digests_query("%1$s", deterministic=each)) for each in (True, False))
     return f"""DO $$ DECLARE item record; here record; BEGIN
 FOR item IN {IN_USE} LOOP
@@ -108,6 +113,10 @@ END LOOP; END $$"""
 
 
 def _rebuild() -> str:
+    """Return the SQL that rebuilds the indexes that may depend on a changed collation.
+
+    It fails if an index cannot be rebuilt or a partition has misplaced rows, and warns of missing extensions.
+    """
     return f"""DO $$ DECLARE item record; faults text; done int := 0; BEGIN
 FOR item IN SELECT extname FROM pg_extension EXCEPT SELECT name FROM pg_available_extensions LOOP
   RAISE WARNING 'threefold: this machine lacks the extension % of database %', item.extname, current_database();

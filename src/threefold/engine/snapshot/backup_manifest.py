@@ -26,7 +26,11 @@ class ReceivedFile:
 
 
 def check_received(text: str, received: Mapping[str, ReceivedFile], *, timeline: int) -> None:
-    """Raises Damaged unless exactly the files in the manifest were received, each one unchanged."""
+    """Verify the received files against ``text``, the backup manifest that PostgreSQL has sent.
+
+    Raises Damaged unless exactly the files in the manifest were received, each one unchanged, and the backup needs WAL
+    of ``timeline`` alone.
+    """
     at = text.rfind('"Manifest-Checksum"')
     try:
         manifest = json.loads(text)
@@ -51,12 +55,14 @@ def check_received(text: str, received: Mapping[str, ReceivedFile], *, timeline:
 
 
 def _path(entry: Mapping[str, str]) -> str:
+    """Return the path of a file in PostgreSQL's backup manifest, which gives it as text or in hexadecimal."""
     if "Path" in entry:
         return entry["Path"]
     return bytes.fromhex(entry["Encoded-Path"]).decode(errors="surrogateescape")
 
 
 def _crc32c(path: str, entry: Mapping[str, str]) -> int:
+    """Return the CRC-32C that PostgreSQL's backup manifest states for a file. Raises Damaged if it states none."""
     if entry.get("Checksum-Algorithm") != "CRC32C":
         raise Damaged(f"{path!r} has no CRC-32C in the base backup's manifest", hint=_HINT)
     return int.from_bytes(bytes.fromhex(entry["Checksum"]), "little")

@@ -42,7 +42,7 @@ _EMPTY_BLOCK: Final = bytes(BLOCK_BYTES)
 
 @dataclass(frozen=True, slots=True)
 class ParentFiles:
-    """The files of an earlier snapshot of which only the changes are read, by path."""
+    """The files of the *parent*, an earlier snapshot, for which the server sends only the changed blocks, by path."""
 
     files: Mapping[str, File]
     names: Sequence[bytes]  # its chunk table
@@ -52,7 +52,11 @@ class ParentFiles:
 
 @dataclass(slots=True)
 class _Change:
-    """``kept``: the file with what remains of the parent's. Pieces are identified by their first block."""
+    """The plan for one file of which the server sends only the changed blocks.
+
+    ``kept`` is the file with the parent's chunks and patches that remain. ``chunks`` and ``patches`` are the new
+    pieces, each identified by the number of its first block.
+    """
 
     kept: File
     chunks: list[int] = field(default_factory=list)
@@ -60,7 +64,10 @@ class _Change:
 
 
 class ChangedBlocks:
-    """``truncated``: the shortest length of each relation that was truncated since the parent's start."""
+    """Turns the incremental files of a base backup into pieces, and afterwards combines these with the parent's files.
+
+    ``truncated`` has the shortest length of each relation that was truncated since the parent's start.
+    """
 
     def __init__(self, parent: ParentFiles, truncated: Mapping[Relation, int]) -> None:
         self._parent = parent
@@ -73,11 +80,16 @@ class ChangedBlocks:
         self._cutter: _PieceCutter | None = None
 
     def filter(self, prefix: str, items: Iterable[Item]) -> Iterator[Item]:
-        """The items for the intake, for the next items of an archive under ``prefix``. Raises Damaged."""
+        """Take the next items of a tar archive, and yield the items that the intake (packing.py) is to store.
+
+        Whole files pass through, and incremental files are replaced by their pieces. ``prefix`` is the archive's folder
+        within the data folder. Raises Damaged.
+        """
         for item in items:
             yield from self._feed(prefix, item)
 
     def _feed(self, prefix: str, item: Item) -> Iterator[Item]:
+        """Process one item of an archive: pass it on, or collect it if it is of the label or an incremental file."""
         if isinstance(item, TarMember):
             path = prefix + item.path
             held = item.kind is MemberKind.FILE and (path == _LABEL or changed_path(path) in self._parent.files)
@@ -94,15 +106,21 @@ class ChangedBlocks:
                 yield from self._blocks(self._parent.files[changed], self._member)
 
     def received(self, stored: Mapping[str, ReceivedFile]) -> dict[str, ReceivedFile]:
-        """The files as the server sent them. ``stored``: those that the intake received."""
+        """Return the size and checksum of each file as the server sent it, to compare with PostgreSQL's manifest.
+
+        ``stored`` has those of the files that the intake received, which include the pieces.
+        """
         return {path: file for path, file in stored.items() if _PIECE not in path} | self._received
 
     def combined_paths(self) -> set[str]:
-        """The files of which the server has sent only the changes."""
+        """Return the paths of the files of which the server has sent only the changes."""
         return {change.kept.path for change in self._changes}
 
     def complete(self, stored: Manifest) -> Manifest:
-        """The manifest of the whole database. ``stored``: a manifest of the intake's files."""
+        """Return the manifest of the whole database, in which each changed file is combined with the parent's chunks.
+
+        ``stored`` is a manifest of only the files and pieces that the intake received.
+        """
         table = _ChunkTable(stored, self._parent)
         pieces = {
             file.path.replace("/INCREMENTAL.", "/"): file.chunks[0] for file in stored.files if _PIECE in file.path
@@ -116,6 +134,10 @@ class ChangedBlocks:
         return replace(whole, backup_manifest=postgres_manifest(summary, files) if whole.version == 1 else "")
 
     def _end(self, path: str, member: TarMember) -> Iterator[Item]:
+        """Finish the label or an incremental file, and record its checksum as the server sent it.
+
+        The label is yielded as that of a full backup. Raises Damaged for an incremental file without a complete header.
+        """
         self._received[path] = ReceivedFile(member.size, self._crc32c)
         if path == _LABEL:
             yield from _as_file(member, member.path, full_label(bytes(self._buffer)))
@@ -123,6 +145,10 @@ class ChangedBlocks:
             raise invalid(path)
 
     def _blocks(self, before: File, member: TarMember) -> Iterator[Item]:
+        """Yield, as small files, the pieces that the buffered data of an incremental file completes.
+
+        ``before`` is the parent's version of the file. The pieces are planned as soon as the header has arrived.
+        """
         if self._cutter is None:
             header = parse_header(before.path, self._buffer, member.size, BLOCK_BYTES)
             if header is None:
@@ -133,6 +159,11 @@ class ChangedBlocks:
             yield from _as_file(member, f"{member.path}{_PIECE}{first}", data)
 
     def _plan(self, before: File, header: IncrementalHeader) -> _PieceCutter:
+        """Decide from an incremental file's header what remains of the parent's file ``before``, and what is new.
+
+        The plan is recorded for `complete`. Returns the cutter that sorts the file's blocks into the new chunks and
+        patches. Raises Damaged if the header does not fit a relation's file.
+        """
         segment_blocks = self._parent.segment_blocks
         # After a truncation in a later segment, early releases of PostgreSQL 17 and 18 state more than a segment.
         length = max(min(header.min_length, segment_blocks), max(header.blocks, default=-1) + 1)
@@ -168,7 +199,11 @@ class _PieceCutter:
         self._incomplete: dict[int, list[bytes | bytearray]] = {}
 
     def take(self, buffer: bytearray) -> Iterator[tuple[int, bytes]]:
-        """Remove the whole blocks from ``buffer``. Yields the first block and the data of each completed piece."""
+        """Move the whole blocks from ``buffer`` into their pieces, and yield each piece that is complete.
+
+        A piece is yielded as the number of its first block, and its data. Blocks that the server does not send are
+        zeros.
+        """
         while self._waiting and (len(buffer) >= BLOCK_BYTES or self._waiting[-1] not in self._sent):
             block = self._waiting.pop()
             piece = self._piece_of[block]
@@ -192,6 +227,7 @@ class _ChunkTable:
         self._parent = parent
 
     def inherit(self, parent_number: int) -> int:
+        """Add a chunk of the parent to the table, unless it is there already, and return its index in the table."""
         name = self._parent.names[parent_number]
         if name not in self._numbers:
             self._numbers[name] = len(self.names)
@@ -201,6 +237,10 @@ class _ChunkTable:
 
 
 def _changed_file(change: _Change, pieces: Mapping[str, int], table: _ChunkTable) -> File:
+    """Build the manifest's entry for a changed file, from its new pieces and the parent's chunks that remain.
+
+    ``pieces`` has the index in the chunk table of each piece, by the piece's name.
+    """
     kept = change.kept
     chunks = {first // CHUNK_BLOCKS: pieces[f"{kept.path}{_PIECE}{first}"] for first in change.chunks}
     chunks |= {at: table.inherit(number) for at, number in enumerate(kept.chunks) if at not in chunks}
@@ -212,4 +252,5 @@ def _changed_file(change: _Change, pieces: Mapping[str, int], table: _ChunkTable
 
 
 def _as_file(member: TarMember, path: str, data: bytes) -> tuple[Item, ...]:
+    """Return the items by which the intake receives ``data`` as a file ``path``, with the attributes of ``member``."""
     return replace(member, path=path, size=len(data)), memoryview(data), MemberEnd.END

@@ -44,7 +44,11 @@ _KINDS: Final = {"r": "table", "i": "index", "t": "TOAST table", "m": "materiali
 
 @dataclass(frozen=True, slots=True)
 class ServerDamage:
-    """``server``: "primary" or "standby". ``history``: its system identifier and timeline. ``since``: ISO 8601."""
+    """The damaged pages that snapshots have found on one server.
+
+    ``server`` is "primary" or "standby", and ``history`` is its system identifier and timeline. ``since`` is the time
+    of the first finding, in ISO 8601.
+    """
 
     server: str
     history: str
@@ -53,10 +57,12 @@ class ServerDamage:
 
     @property
     def text(self) -> str:
+        """Return the sentence that tells the operator which server has damaged pages, and where."""
         return f"the {self.server} has damaged pages: {page_damage.describe(self.files)}"
 
     @property
     def hint(self) -> str:
+        """Return the advice on how to repair the damage, which differs for the primary and the standby."""
         if self.server == "standby":
             return "`threefold standby --rebuild` replaces it; until then: `threefold snapshot --from primary`"
         return (
@@ -67,13 +73,17 @@ class ServerDamage:
 
 @dataclass(frozen=True, slots=True)
 class KnownDamage:
-    """The beacon. The copy with the highest ``number`` counts."""
+    """The content of the beacon: the damage of each server. The copy with the highest ``number`` counts."""
 
     number: int = 0
     servers: tuple[ServerDamage, ...] = ()
 
     def after(self, found: ServerDamage, unread: Container[str] | None) -> tuple[ServerDamage, ...]:
-        """The entries after a snapshot. ``unread``: the files that it has not read whole; None: it has read all."""
+        """Return the beacon's entries after a snapshot has ``found`` this damage, or none, on one server.
+
+        ``unread`` has the files that the snapshot has not read whole, whose earlier damage therefore stays. It is None
+        if the snapshot has read all files.
+        """
         current = {each.server: each for each in self.servers if each.history == found.history}
         if before := current.pop(found.server, None):
             kept = [each for each in before.files if unread is not None and (not each.path or each.path in unread)]
@@ -83,7 +93,10 @@ class KnownDamage:
 
 
 async def read_damage(stores: Mapping[str, ObjectStore], keyring: Keyring) -> KnownDamage | None:
-    """None: too few stores answer. A copy under a retired master key counts as absent."""
+    """Read from the stores which damaged pages are known, or return None if too few stores answer.
+
+    A copy under a retired master key counts as absent.
+    """
     copies = await read_beacon(stores, KEY, lambda body: _FORMAT.open(body, KEY, keyring, _known), _TIMEOUT_S)
     if len(copies.by_store) + copies.absent + len(copies.unknown_keys) < QUORUM:
         return None
@@ -97,7 +110,10 @@ async def record_damage(
     found: ServerDamage,
     unread: Container[str] | None,
 ) -> bool:
-    """Update the beacon with what a snapshot has found. Returns whether it is up to date on two stores."""
+    """Update the beacon with what a snapshot has found, and return whether it is up to date on two stores.
+
+    ``unread`` is as in `KnownDamage.after`.
+    """
     known = await read_damage(stores, keyring)
     if known is None:
         return False
@@ -110,6 +126,7 @@ async def record_damage(
 
 
 def _known(record: Mapping[str, Any]) -> KnownDamage:
+    """Build the content of the beacon from its stored JSON."""
     servers = (
         ServerDamage(each["server"], each["history"], each["since"], page_damage.from_json(each["files"]))
         for each in record["servers"]
@@ -118,7 +135,11 @@ def _known(record: Mapping[str, Any]) -> KnownDamage:
 
 
 async def with_relations(failed: Sequence[FailedFile], dsn: str) -> tuple[DamagedFile, ...]:
-    """The first files with their tables, as far as the server at ``dsn`` answers, and one entry for all others."""
+    """Describe the files whose page checksums have failed, with the table or index to which each belongs.
+
+    The names are looked up as far as the server at ``dsn`` answers. Only the first `_MAX_FILES` files are described,
+    and one further entry stands for all others.
+    """
     first, others = failed[:_MAX_FILES], failed[_MAX_FILES:]
     names = await _relation_names([each.file for each in first], dsn) if dsn else {}
     files = tuple(DamagedFile(each.file.path, each.pages, each.blocks, names.get(each.file.path, "")) for each in first)
@@ -126,7 +147,10 @@ async def with_relations(failed: Sequence[FailedFile], dsn: str) -> tuple[Damage
 
 
 async def _relation_names(files: Sequence[RelationFile], dsn: str) -> dict[str, str]:
-    """By path. Only the database is named if the role may not connect to it, or if its catalog is damaged."""
+    """Ask the server which table or index each of these files holds, and return a description by path.
+
+    Only the database is named if the role may not connect to it, or if its catalog is damaged.
+    """
     names: dict[str, str] = {}
     databases: dict[int, str | None] = {0: None}
     with suppress(ThreefoldError):
@@ -147,5 +171,5 @@ async def _relation_names(files: Sequence[RelationFile], dsn: str) -> dict[str, 
 
 
 def _text(value: str | bytes) -> str:
-    """psycopg returns bytes from a database with the encoding SQL_ASCII."""
+    """Return a value of a query as text: psycopg returns bytes from a database with the encoding SQL_ASCII."""
     return value if isinstance(value, str) else value.decode(errors="replace")

@@ -23,10 +23,10 @@ from threefold.storage.vault.presence import Presence, has_one, presence_of
 
 
 class SnapshotLog:
-    """Implements the vault's NeededLog for the extent of the log as it was read."""
+    """The segments of the log that one snapshot needs, according to an extent that was read. It is a `NeededLog`."""
 
     def __init__(self, stores: Mapping[str, ObjectStore], extent: Extent, start: Lsn, stop: Lsn) -> None:
-        """``start`` and ``stop`` are those of the base backup."""
+        """Determine the segments for a base backup that ran from the LSN ``start`` to ``stop``."""
         self._stores = stores
         self._begin = segment_start(segment_no(start, extent.segment_size), extent.segment_size)
         self._segment_bytes = extent.format.segment_bytes
@@ -34,24 +34,31 @@ class SnapshotLog:
         self._segments = [each for each in expected_segments(extent, self._begin) if self._start_of(each[0]) < stop]
 
     def needs(self, key: str) -> bool:
-        """Whether the object holds log that the snapshot needs: of its part, and not before its first byte."""
+        """Decide whether ``key`` is a segment that the snapshot needs: of its part, and not before its first byte."""
         at = object_keys.segment_of(key)
         same_part = at is not None and part_of(at[0]) == self._part
         return same_part and self._start_of(key) + self._segment_bytes > self._begin
 
     async def presence(self, *, enough: int) -> Mapping[str, Presence]:
-        """Where the segments are that existed when the extent was read. Later ones are too young to be pruned."""
+        """Find out which stores have each segment that the snapshot needs to become consistent, by the segment's key.
+
+        Only segments that existed when the extent was read are checked. Later ones are too young to be pruned.
+        """
         found = await presence_of(self._stores, self._segments, has_one, enough=enough)
         return {each[0]: presence for each, presence in found.items()}
 
     def _start_of(self, key: str) -> int:
+        """Return the LSN at which the range of the segment with this object key begins."""
         return object_keys.segment_start(key, self._segment_bytes) or 0
 
 
 async def snapshot_log(
     stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, start: Lsn, stop: Lsn
 ) -> SnapshotLog:
-    """Raises like `read_extent`, and Refused if the backup needs WAL from before this part of the log."""
+    """Read the extent of the log, and return the log that a base backup from ``start`` to ``stop`` needs.
+
+    Raises like `read_extent`, and Refused if the backup needs WAL from before this part of the log.
+    """
     extent = await read_extent(stores, keyring, clock)
     if start < extent.start:
         raise Refused(

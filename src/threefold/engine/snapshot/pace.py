@@ -25,7 +25,11 @@ _MIN_OVERLAP_RATE: Final = 25e6  # below it, a pack takes seconds: overlapping p
 
 
 class Pace:
-    """``rate``: bytes per second to each store. ``read_rate``: from the server. None: no limit."""
+    """Limits how fast one snapshot reads from the server and uploads to the stores.
+
+    ``rate`` is in bytes per second to each store, and ``read_rate`` in bytes per second from the server. None means no
+    limit.
+    """
 
     def __init__(self, clock: Clock, rate: float | None = None, read_rate: float | None = None) -> None:
         self._clock = clock
@@ -36,12 +40,15 @@ class Pace:
 
     @property
     def yielded_s(self) -> float:
-        """How long uploads were limited because the uplink was full."""
+        """Return for how many seconds uploads were limited because the uplink was full."""
         return self._uplink.yielded_s if self._uplink else 0.0
 
     @asynccontextmanager
     async def commits_first(self, *, enabled: bool = True, flows: TcpFlows | None = None) -> AsyncIterator[Self]:
-        """Pace the connections of this process within the context. Unless ``enabled``, only by the user's rate."""
+        """Limit this process's uploads within the context, so that commits do not queue behind them on the uplink.
+
+        If ``enabled`` is False, only the user's rate applies.
+        """
         flows = flows or TcpFlows(loopback=self._rate < inf)
         self._uplink = Uplink(flows.measure(), self._rate, STORES, yields=enabled)
         task = asyncio.create_task(self._regulate(self._uplink, flows))
@@ -51,10 +58,11 @@ class Pace:
             await cancel_and_wait(task)
 
     async def read(self, size: int) -> None:
+        """Account for ``size`` bytes that were read from the server, and wait as long as the read rate requires."""
         await self._read.admit("server", size)
 
     async def put(self, uploads: Uploads, key: str, body: bytes) -> None:
-        """Start the upload of a pack. The first one goes alone, because it measures the link."""
+        """Start the upload of a pack when the rate allows it. The first one goes alone, to measure the link."""
         if self._uplink and (self._packs == 1 or self._uplink.rate < _MIN_OVERLAP_RATE):
             await uploads.settle()
         self._packs += 1
@@ -62,15 +70,20 @@ class Pace:
         await uploads.put(key, body)
 
     async def finish(self, uploads: Uploads) -> None:
+        """Wait until the upload rate allows for all packs that were sent, and then finish the uploads."""
         await self._sent.admit("stores", 0)
         await uploads.finish()
 
     def allow(self, size: int) -> None:
-        """Let an object of this size arrive before its timeout. A large database's manifest is larger than a pack."""
+        """Keep the rate high enough for an object of this size to arrive before its timeout.
+
+        A large database's manifest is larger than a pack.
+        """
         if self._uplink:
             self._uplink.largest_object = max(self._uplink.largest_object, size)
 
     async def _regulate(self, uplink: Uplink, flows: TcpFlows) -> None:
+        """Measure the connections and adjust their rates until cancelled, and then remove the limits."""
         rates: dict[int, float] = {}
         now = self._clock.monotonic()
         try:

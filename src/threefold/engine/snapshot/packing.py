@@ -29,6 +29,8 @@ _INLINE_BYTES: Final = 32 * 1024  # most files are this small: handing one to a 
 
 @dataclass(slots=True)
 class FileDraft:
+    """A file of the base backup while it is received: its checksum and its list of chunks still grow."""
+
     path: str
     mode: int
     size: int
@@ -37,11 +39,16 @@ class FileDraft:
     chunks: list[int] = field(default_factory=list)
 
     def frozen(self) -> File:
+        """Return the completely received file as the manifest's immutable `File`."""
         return File(self.path, self.mode, self.size, self.mtime, self.crc32c, tuple(self.chunks))
 
 
 class Intake:
-    """Turns files into chunks, and chunks into packs."""
+    """Turns the files of a base backup into chunks, and the new chunks into packs, which it uploads.
+
+    It collects the files, the directories and the chunk table for the manifest. ``known`` has the chunks that the vault
+    holds already.
+    """
 
     def __init__(self, vault: Vault, known: Mapping[bytes, ChunkLocation], uploads: Uploads, pace: Pace) -> None:
         self.files: list[FileDraft] = []
@@ -68,7 +75,7 @@ class Intake:
         self._threads.shutdown(cancel_futures=True)
 
     async def take(self, prefix: str, item: TarMember | memoryview | MemberEnd) -> None:
-        """Process the next item of an archive whose members belong under ``prefix``."""
+        """Store the next item of a tar archive: a header, data, or a file's end. Its paths belong under ``prefix``."""
         if isinstance(item, TarMember):
             if item.kind is MemberKind.FILE:
                 self.files.append(FileDraft(prefix + item.path, item.mode, item.size, item.mtime))
@@ -94,6 +101,7 @@ class Intake:
         await self._send_pack()
 
     def _start(self, chunk: bytes) -> asyncio.Future[tuple[bytes, bytes | None]]:
+        """Begin to name and compress a chunk, in a thread unless it is small, and return the future result."""
         loop = asyncio.get_running_loop()
         if len(chunk) > _INLINE_BYTES:
             return loop.run_in_executor(self._threads, self._compressed, chunk)
@@ -102,13 +110,19 @@ class Intake:
         return done
 
     def _compressed(self, chunk: bytes) -> tuple[bytes, bytes | None]:
-        """Name and compress a chunk. Thread-safe. None instead of bytes: the vault holds the chunk already."""
+        """Return a chunk's name and its compressed bytes, or None instead of those if the vault holds it already.
+
+        This method is thread-safe.
+        """
         names = self._namer.names(chunk)  # under older keys as well, so that a new key does not send everything again
         known = next((name for name in names if name in self._known), None)
         return (known, None) if known is not None else (names[0], packs.compress(chunk))
 
     async def _settle_oldest(self) -> None:
-        """Add the oldest chunk to a pack. The order of the file is kept, so that neighbouring chunks share a pack."""
+        """Wait for the oldest chunk in work, add it to its file, and put it into the current pack if it is new.
+
+        The order of the file is kept, so that neighbouring chunks share a pack.
+        """
         file, size, work = self._at_work.popleft()
         name, compressed = await work
         number = self._numbers.get(name)
@@ -124,9 +138,11 @@ class Intake:
             await self._send_pack()
 
     def _new_pack(self) -> PackBuilder:
+        """Return an empty pack with a new id."""
         return PackBuilder(packs.new_pack_id(self._clock.now(), self._clock.new_id()), self._keyring)
 
     async def _send_pack(self) -> None:
+        """Start the upload of the current pack, unless it is empty, and begin a new one."""
         if self._pack.empty:
             return
         pack, self._pack = self._pack, self._new_pack()

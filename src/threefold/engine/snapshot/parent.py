@@ -37,7 +37,10 @@ _MIN_VERSION: Final = 170000
 
 @dataclass(frozen=True, slots=True)
 class Incremental:
-    """Allows a snapshot to read only changes. ``dsn``: of the server that is read. ``part``: the newest of the log."""
+    """The permission for a snapshot to read only the changes, with what is needed to choose its parent.
+
+    ``dsn`` names the server that is read, and ``part`` is the number of the newest part of the log.
+    """
 
     dsn: str
     part: int
@@ -53,25 +56,32 @@ class NoParent:
 
 @dataclass(frozen=True, slots=True)
 class Parent:
+    """The earlier snapshot since which the server is to send only the changed blocks."""
+
     summary: Summary
     files: ParentFiles
     truncations: Truncations
 
     def manifest_to_upload(self) -> bytes:
+        """Return the backup manifest that tells the server for which files it may send only the changed blocks."""
         return postgres_manifest(self.summary, self.files.files.values()).encode()
 
     async def changes_until(self, start: Lsn) -> ChangedBlocks:
-        """The filter for a backup that has started at ``start``. By then the server has summarized the WAL before."""
+        """Return the filter that combines an incremental backup, which has started at ``start``, with this parent.
+
+        The relations that were truncated in between are read here: once the backup has started, the server has
+        summarized the WAL before it.
+        """
         await self.truncations.read()
         return ChangedBlocks(self.files, self.truncations.until(start))
 
     def refusal(self, error: ThreefoldError) -> NoParent:
-        """The reason to read the whole database, after the server has refused the incremental backup."""
+        """Return the decision to read the whole database, after the server has refused the incremental backup."""
         reason = error.message.removeprefix(f"{BACKUP} failed: ")
         return NoParent(f"the server cannot send the changes since snapshot {self.summary.id}: {reason}")
 
     def check_continued_by(self, child: Summary) -> None:
-        """Raises Unavailable if the timeline or the part of the log has changed since the parent was chosen."""
+        """Raise Unavailable if the new snapshot ``child`` is on another timeline or part of the log than this one."""
         if (child.part, child.timeline) != (self.summary.part, self.summary.timeline):
             raise Unavailable(
                 "a new timeline or part of the log began while the snapshot was taken", hint="take the snapshot again"
@@ -85,7 +95,10 @@ async def choose_parent(  # noqa: PLR0911 - one return for each reason to read e
     known: Mapping[bytes, ChunkLocation],
     incremental: Incremental,
 ) -> Parent | NoParent:
-    """The parent, or the reason to read the whole database. ``show`` reads a setting of the server."""
+    """Choose the snapshot since which only the changes are read, or return why the whole database has to be read.
+
+    ``show`` reads a setting of the server, and ``known`` has the chunks that can be reused (`Vault.known_chunks`).
+    """
     if reason := await _unsupported(show):
         return NoParent(reason)
     manifest = await _newest(vault, identity, incremental.part)
@@ -113,11 +126,15 @@ async def choose_parent(  # noqa: PLR0911 - one return for each reason to read e
 
 
 def reusable_files(manifest: Manifest, known: Mapping[bytes, ChunkLocation]) -> dict[str, File]:
-    """The files of which only the changes are needed, by path. ``known``: see `Vault.known_chunks`."""
+    """Return, by path, the files of a snapshot for which the server needs to send only the changed blocks.
+
+    ``known`` has the chunks that can be reused (`Vault.known_chunks`).
+    """
     return {file.path: file for file in manifest.files if _reusable(file, manifest, known)}
 
 
 async def _unsupported(show: Callable[[str], Awaitable[str]]) -> str:
+    """Return why the server's version or settings allow no incremental backup, or "" if they allow one."""
     if int(await show("server_version_num")) < _MIN_VERSION:
         return "PostgreSQL before 17 cannot send only the changes"
     if await show("summarize_wal") != "on":
@@ -128,6 +145,7 @@ async def _unsupported(show: Callable[[str], Awaitable[str]]) -> str:
 
 
 async def _newest(vault: Vault, identity: Identity, part: int) -> Manifest | NoParent:
+    """Read the manifest of the newest snapshot of this system, part and timeline, or return why there is none."""
     line = (identity.system_id, part, identity.timeline)
     try:
         summaries = (await vault.catalogue()).summaries
@@ -142,6 +160,7 @@ async def _newest(vault: Vault, identity: Identity, part: int) -> Manifest | NoP
 
 
 def _reusable(file: File, manifest: Manifest, known: Mapping[bytes, ChunkLocation]) -> bool:
+    """Decide whether a file can be the base for changed blocks: a main fork with few patches, and all chunks known."""
     numbers = (*file.chunks, *(patch.chunk for patch in file.patches))
     return (
         main_fork(file.path) is not None

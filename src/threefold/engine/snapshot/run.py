@@ -96,12 +96,13 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
     allow_damaged_pages: bool = False,
     pace: Pace | None = None,
 ) -> SnapshotInfo:
-    """Take a snapshot.
+    """Take a base backup from the server at ``link``, store it in the vault, and return what was stored.
 
-    ``settled(lsn)`` waits until the WAL below ``lsn`` is on a quorum, and returns the part of the log that holds it.
-    ``needed_log(start, stop)`` checks the log that the base backup between them needs (needed_log.py). ``server``
-    asks the primary for what a base backup does not contain (server_record.py). Without ``incremental`` the whole
-    database is read. ``dsn``: of the server that is read, which names its tablespaces and damaged tables.
+    - ``settled(lsn)`` waits until the WAL below ``lsn`` is on a quorum, and returns the part of the log that holds it.
+    - ``needed_log(start, stop)`` returns the log that the base backup between them needs (needed_log.py).
+    - ``server`` asks the primary for what a base backup does not contain (server_record.py).
+    - Without ``incremental``, the whole database is read.
+    - ``dsn`` names the server that is read, which is asked for its tablespaces and the names of damaged tables.
 
     Raises Unavailable if fewer than two stores accept the snapshot, or if something that it needs is being deleted or
     cannot be checked. Raises Damaged if the received data differs from what the server sent. Raises Refused if the
@@ -189,7 +190,11 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
 
 
 class _Backup:
-    """A base backup that has started."""
+    """A base backup that the server has started to send, and what has been received of it.
+
+    ``parent`` is the snapshot since which the server sends only the changes, and ``changes`` the filter for them. For a
+    full backup, ``parent`` is a `NoParent` with the reason, and ``changes`` is None.
+    """
 
     def __init__(
         self,
@@ -208,6 +213,10 @@ class _Backup:
         self._manifest = bytearray()
 
     async def receive(self, intake: Intake, pace: Pace, progress: Progress) -> BackupEnded:
+        """Pass the whole base backup to ``intake``, report the progress, and return the event that ends the backup.
+
+        Raises Unavailable if the server ends the backup early, and Damaged if its timeline has changed meanwhile.
+        """
         if self._changes:
             progress.step("snapshot", "copying the changes into the vault")
         else:
@@ -224,24 +233,27 @@ class _Backup:
         return ended
 
     def check(self, intake: Intake) -> None:
-        """Raises Damaged unless the files arrived as the server sent them."""
+        """Raise Damaged unless the received files match PostgreSQL's backup manifest."""
         stored = {file.path: ReceivedFile(file.size, file.crc32c) for file in intake.files}
         received = self._changes.received(stored) if self._changes else stored
         check_received(self._text(), received, timeline=self.started.timeline)
 
     def unread(self) -> set[str] | None:
-        """The files of which only the changes were read. None for a full backup."""
+        """Return the paths of the files of which only the changes were read, or None for a full backup."""
         return self._changes.combined_paths() if self._changes else None
 
     def manifest(self, summary: Summary, intake: Intake) -> Manifest:
+        """Build the snapshot's manifest from what ``intake`` has received, and the parent's chunks that remain."""
         files = tuple(file.frozen() for file in intake.files)
         stored = Manifest(summary, files, tuple(intake.directories), intake.names, intake.places, self._text())
         return self._changes.complete(stored) if self._changes else stored
 
     def _text(self) -> str:
+        """Return the text of the backup manifest that PostgreSQL has sent."""
         return self._manifest.decode(errors="surrogateescape")
 
     async def _read(self, intake: Intake, pace: Pace, progress: Progress) -> BackupEnded | None:
+        """Feed the server's tar archives to ``intake`` and keep its manifest. Return the end event, if one arrives."""
         ended: BackupEnded | None = None
         reader, prefix, reported = TarReader(), "", 0
         async for event in self._events:
@@ -288,12 +300,14 @@ async def _start(link: ServerLink, label: str, parent: Parent | NoParent, progre
 
 
 def _ended_early() -> Unavailable:
+    """Return the error for a base backup that the server has stopped sending before its end."""
     return Unavailable("the server ended the base backup early", hint="see its log, and try again")
 
 
 async def _check_unaffected(
     vault: Vault, manifest: Manifest, needed_log: Callable[[Lsn, Lsn], Awaitable[NeededLog]]
 ) -> None:
+    """Check, after the manifest was written, that no prune has deleted its packs or its log. Raises Unavailable."""
     summary = manifest.summary
     try:
         log = await needed_log(summary.start, summary.stop)
@@ -306,7 +320,7 @@ async def _check_unaffected(
 
 
 async def _recorded(server: Callable[[], Awaitable[ServerRecord]], progress: Progress) -> ServerRecord | None:
-    """Record the server's configuration. None if the primary does not answer: the snapshot is taken without it."""
+    """Read the server's configuration for the manifest. If that fails, note it and return None: it is optional."""
     try:
         return await server()
     except ThreefoldError as error:
@@ -329,6 +343,6 @@ async def _check_reused_packs(vault: Vault, reused: Sequence[ChunkLocation]) -> 
 
 
 def _prefix(archive: ArchiveStarted) -> str:
-    """The folder of an archive's members within the data folder. A tablespace archive is named by its OID."""
+    """Return the folder of an archive's members within the data folder. A tablespace's archive is named by its OID."""
     oid = archive.name.removesuffix(".tar")
     return f"pg_tblspc/{oid}/" if oid.isdigit() else ""

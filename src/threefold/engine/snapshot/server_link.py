@@ -18,24 +18,34 @@ _STANDBY_HINT: Final = "`threefold status` shows the standby; to do without it: 
 class ServerLink(Protocol):
     """What a snapshot needs from the connection to a server (replication/connection.py)."""
 
-    async def identify(self) -> Identity: ...
+    async def identify(self) -> Identity:
+        """Ask the server for its system identifier and its current timeline."""
 
-    async def show(self, parameter: str) -> str: ...
+    async def show(self, parameter: str) -> str:
+        """Return the value of one of the server's settings."""
 
-    async def now(self) -> datetime: ...
+    async def now(self) -> datetime:
+        """Return the current time by the clock that stamps commits: the primary's."""
 
     def base_backup(
         self, *, label: str, fast: bool = True, previous: bytes | None = None
-    ) -> AsyncIterator[BackupEvent]: ...
+    ) -> AsyncIterator[BackupEvent]:
+        """Start a base backup, and yield its events. With the backup manifest ``previous``, it is incremental."""
 
 
 class StandbyUnavailable(Unavailable, kind="Unavailable"):
-    """An ordinary event: the agent restarts a standby for new settings and for tablespaces."""
+    """The standby that a snapshot reads does not answer.
+
+    This is an ordinary event: the agent restarts a standby for new settings and for tablespaces.
+    """
 
 
 @contextmanager
 def standby_errors() -> Iterator[None]:
-    """Around requests to a standby. The errors of a connection call every server the primary."""
+    """Reword the errors of requests to a standby within the context, so that they name the standby.
+
+    The errors of a connection call every server the primary. Unavailable becomes StandbyUnavailable.
+    """
     try:
         yield
     except Unavailable as error:
@@ -49,6 +59,7 @@ def standby_errors() -> Iterator[None]:
 
 
 def _of_standby(text: str) -> str:
+    """Reword a message or a hint about "the primary" so that it speaks of the standby."""
     return text.replace("the primary", "the standby", 1)
 
 
@@ -63,19 +74,23 @@ class ViaStandby:
     primary: ServerLink
 
     async def identify(self) -> Identity:
+        """Ask the standby for its system identifier and its current timeline."""
         with standby_errors():
             return await self.standby.identify()
 
     async def show(self, parameter: str) -> str:
+        """Return the value of one of the standby's settings."""
         with standby_errors():
             return await self.standby.show(parameter)
 
     async def now(self) -> datetime:
+        """Return the current time by the primary's clock, which stamps the commits."""
         return await self.primary.now()
 
     async def base_backup(
         self, *, label: str, fast: bool = True, previous: bytes | None = None
     ) -> AsyncIterator[BackupEvent]:
+        """Take the base backup from the standby, and yield its events."""
         with standby_errors():
             async for event in self.standby.base_backup(label=label, fast=fast, previous=previous):
                 yield event

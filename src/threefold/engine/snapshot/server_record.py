@@ -75,7 +75,7 @@ _MTIME_SLACK_S: Final = 2  # a tar header has whole seconds
 
 @dataclass(frozen=True, slots=True)
 class Observed:
-    """A record without slots and databases, and where the primary was when it was read."""
+    """A primary's configuration, without slots and databases, and its position in the WAL when that was read."""
 
     record: ServerRecord
     system_identifier: int
@@ -84,7 +84,10 @@ class Observed:
 
 
 async def record_server(dsn: str) -> ServerRecord:
-    """The record for a snapshot. Raises ThreefoldError if the primary does not answer at all."""
+    """Read the primary's configuration, logical slots and databases' needs, to be stored with a snapshot.
+
+    Raises ThreefoldError if the primary does not answer at all.
+    """
     dsn = await primary_dsn(dsn)
     record = await with_needs(await _configuration(dsn), dsn)
     async with read_only_session(dsn, application_name=_APPLICATION) as sql:
@@ -96,16 +99,19 @@ async def record_server(dsn: str) -> ServerRecord:
 
 
 async def with_needs(record: ServerRecord, dsn: str) -> ServerRecord:
-    """Add what the databases need of a machine, and what this server's machine offers. Raises ThreefoldError."""
+    """Return ``record`` with what the databases need of a machine, and what this one offers. Raises ThreefoldError."""
     databases, installation = await read_needs(dsn, _APPLICATION)
     return replace(record, databases=databases, installation=installation)
 
 
 def completed(record: ServerRecord, paths: Collection[str], wal_mtime: int | None, progress: Progress) -> ServerRecord:
-    """The record after the base backup. Reports the configuration that neither of them has.
+    """Complete a server record after the base backup, by finding out whether pg_wal is a symbolic link.
 
-    ``paths``: the backup's files. ``wal_mtime``: of its pg_wal; None if it was not read from the primary. PostgreSQL
-    sends a linked pg_wal as a folder, but with the link's time, which new WAL files do not change.
+    The user also gets a note about access rules and TLS files that neither the record nor the backup has.
+
+    ``paths`` are the backup's files. ``wal_mtime`` is the time of its pg_wal, or None if the backup was not read from
+    the primary. PostgreSQL sends a linked pg_wal as a folder, but with the link's time, which new WAL files do not
+    change.
     """
     if record.hba is None and record.location(HBA) not in paths:
         why = "the file has an error" if HBA in record.invalid else f"the role {record.role} may not read its rules"
@@ -121,9 +127,12 @@ def completed(record: ServerRecord, paths: Collection[str], wal_mtime: int | Non
 
 
 async def _wal_changed(sql: SqlLink) -> float:
-    """A time at or after which the files of pg_wal have changed when a base backup reads it; 0: unknown.
+    """Return a Unix time that the modification time of pg_wal will have reached when a base backup reads it.
 
-    An unused segment got its name after its last modification. If there is none, the backup's start creates one.
+    `completed` recognises a linked pg_wal by an earlier time. Returns 0 if the time is unknown.
+
+    An unused segment got its name, which modifies the folder, after its own last modification. If there is no unused
+    segment, the backup's start creates one.
     """
     files = await _permitted_rows(sql, _WAL_FILES)
     if not files:
@@ -134,7 +143,10 @@ async def _wal_changed(sql: SqlLink) -> float:
 
 
 async def observe_configuration(dsn: str) -> Observed:
-    """The settings and access rules of a primary. Raises ThreefoldError, also for a server in recovery."""
+    """Read the settings and access rules of a primary, with its current position in the WAL.
+
+    Raises ThreefoldError, also for a server in recovery.
+    """
     record = await _configuration(dsn)
     async with read_only_session(dsn, application_name=_APPLICATION) as sql:
         (row,) = await sql.rows(_POSITION)
@@ -142,7 +154,11 @@ async def observe_configuration(dsn: str) -> Observed:
 
 
 async def _configuration(dsn: str) -> ServerRecord:
-    """Read in a new session, which has the postmaster's time of the reload. Read again after a reload in between."""
+    """Read the server's settings and access rules as of one reload, and start again if it reloads in between.
+
+    Each attempt uses a new session, because that has the postmaster's time of the reload. Raises Unavailable if the
+    server keeps reloading.
+    """
     for _ in range(_ATTEMPTS):
         async with read_only_session(dsn, application_name=_APPLICATION) as sql:
             (before,) = await sql.rows(_LOADED)
@@ -153,6 +169,10 @@ async def _configuration(dsn: str) -> ServerRecord:
 
 
 async def _read(dsn: str, sql: SqlLink, server: dict[str, Any]) -> ServerRecord:
+    """Query the settings, access rules and configuration paths in one session, and return them as a record.
+
+    ``server`` is the row of `_LOADED`: the time of the reload, the role and the version.
+    """
     paths = {row["name"]: row["value"] or "" for row in await sql.rows(_PATHS)}
     names = await sql.rows(_NAMES)
     settings = await _settings(dsn, sql)
@@ -179,7 +199,7 @@ async def _read(dsn: str, sql: SqlLink, server: dict[str, Any]) -> ServerRecord:
 
 
 async def _settings(dsn: str, sql: SqlLink) -> tuple[Setting, ...]:
-    """The server's own values.
+    """Return the settings that the server itself has changed from their defaults, without those of our session.
 
     Where ALTER ROLE or our session hides a value, SHOW on a replication connection reads it: PostgreSQL applies neither
     there.
@@ -198,7 +218,7 @@ async def _settings(dsn: str, sql: SqlLink) -> tuple[Setting, ...]:
 
 
 async def _permitted_rows(sql: SqlLink, query: str) -> list[dict[str, Any]] | None:
-    """None if the role may not read them."""
+    """Run a query and return its rows, or None if the role lacks the privilege for it."""
     try:
         return await sql.rows(query)
     except BadInput:  # insufficient_privilege

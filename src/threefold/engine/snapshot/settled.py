@@ -27,9 +27,10 @@ async def until_settled(
     *,
     before: LeaderStatus | None = None,
 ) -> int:
-    """Wait until the leader's beacon reports ``lsn`` as settled. Returns the part of the log (quorum/parts.py).
+    """Wait until the leader's beacon reports ``lsn`` as settled, and return the part of the log that holds it.
 
-    ``before``: the beacon when the base backup began. Only a later beacon counts, and it must name the same part.
+    ``before`` is the beacon when the base backup began. Only a later beacon counts, and it must name the same part
+    (quorum/parts.py).
 
     Raises Unavailable if the beacon stops changing or a new part has begun. Raises Refused if the beacon belongs to
     another cluster or timeline: the same LSN there is different WAL.

@@ -19,7 +19,10 @@ SELECT convert_to(spcname, getdatabaseencoding()) AS name FROM pg_tablespace
 
 
 async def refuse_omitted_tablespaces(dsn: str, major: int, progress: Progress) -> None:
-    """Raises Refused. A server that accepts no SQL session still gets its snapshot, with a note."""
+    """Raise Refused if the server has an in-place tablespace that its version leaves out of a base backup.
+
+    A server that accepts no SQL session still gets its snapshot, with a note.
+    """
     if major >= _INCLUDED_SINCE or not dsn:
         return
     try:

@@ -20,6 +20,8 @@ _ZEROS: Final = bytes(_BLOCK)
 
 
 class MemberKind(Enum):
+    """The kinds of members in PostgreSQL's tar archives. The values are the type flags of the tar header."""
+
     FILE = "0"
     SYMLINK = "2"
     DIRECTORY = "5"
@@ -38,7 +40,7 @@ class TarMember:
 
 
 class MemberEnd(Enum):
-    """The current file is complete."""
+    """The item that `TarReader` yields after the last byte of a file."""
 
     END = "end"
 
@@ -53,7 +55,10 @@ class TarReader:
         self._in_file = False
 
     def feed(self, data: bytes | memoryview) -> Iterator[TarMember | memoryview | MemberEnd]:
-        """Raises Damaged if the bytes are not a tar archive as PostgreSQL writes it."""
+        """Parse the next bytes of the archive, and yield each member's header, and a file's data and `MemberEnd`.
+
+        Raises Damaged if the bytes are not a tar archive as PostgreSQL writes it.
+        """
         view = memoryview(data)
         while view:
             if self._in_file and self._left:
@@ -83,6 +88,7 @@ class TarReader:
             raise Damaged("a tar archive of the base backup ends in the middle of a file")
 
     def _begin(self, member: TarMember) -> Iterator[TarMember | MemberEnd]:
+        """Yield a member's header, and prepare to read its data. An empty file ends at once."""
         yield member
         if member.kind is not MemberKind.FILE:
             return
@@ -94,6 +100,7 @@ class TarReader:
 
 
 def _parse(header: bytes) -> TarMember:
+    """Parse a tar header. Raises Damaged for a wrong checksum, an unknown kind, or a path that leaves the folder."""
     unsigned = sum(header) - sum(header[148:156]) + 8 * ord(" ")
     if _number(header[148:156]) != unsigned:
         raise Damaged("a tar header of the base backup has a wrong checksum")
@@ -116,6 +123,7 @@ def _parse(header: bytes) -> TarMember:
 
 
 def _number(field: bytes) -> int:
+    """Parse a numeric field of a tar header, which is octal, or binary if its high bit is set. Raises Damaged."""
     if field[0] & 0x80:
         return int.from_bytes(bytes([field[0] & 0x7F]) + field[1:], "big")
     try:
@@ -125,4 +133,5 @@ def _number(field: bytes) -> int:
 
 
 def _text(field: bytes) -> str:
+    """Return the text in a field of a tar header, which ends at the first NUL."""
     return field.split(b"\0", 1)[0].decode(errors="surrogateescape")

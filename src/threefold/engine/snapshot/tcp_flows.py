@@ -24,9 +24,12 @@ _UNLIMITED: Final = 2**32 - 1
 
 
 class TcpFlows:
-    """Connections are named by their inodes: another thread may close a descriptor and reuse its number.
+    """Measures the TCP connections of this process, and limits their sending rates.
 
-    ``loopback``: include connections within this machine. They use no uplink, so their round-trip time counts as 0.
+    Connections are named by their inodes, because another thread may close a descriptor and reuse its number.
+
+    With ``loopback``, connections within this machine are included. They use no uplink, so their round-trip time counts
+    as 0.
     """
 
     def __init__(self, *, loopback: bool) -> None:
@@ -34,6 +37,7 @@ class TcpFlows:
         self._peers: dict[int, tuple[str, bool] | None] = {}  # the address, and whether it is remote; None: ignored
 
     def measure(self) -> dict[int, Flow]:
+        """Return the delivered and unsent bytes and the round-trip times of each open connection, by inode."""
         sockets, flows = _sockets(), {}
         self._peers = {inode: peer for inode, peer in self._peers.items() if inode in sockets}
         for inode, descriptor in sockets.items():
@@ -45,7 +49,7 @@ class TcpFlows:
         return flows
 
     def limit(self, rates: Mapping[int, float]) -> None:
-        """Set the bytes per second of these connections; ``inf`` removes a limit."""
+        """Limit the sending rate of these connections, given by inode, in bytes per second. ``inf`` removes a limit."""
         for inode, descriptor in _sockets().items() if rates else ():
             if inode in rates:
                 with suppress(OSError), _borrowed(descriptor) as connection:
@@ -53,6 +57,7 @@ class TcpFlows:
                     connection.setsockopt(socket.SOL_SOCKET, _SO_MAX_PACING_RATE, rate)
 
     def _peer(self, descriptor: int) -> tuple[str, bool] | None:
+        """Return the address of a socket's peer and whether it is remote, or None for a socket that is ignored."""
         with _borrowed(descriptor) as connection:
             if connection.family not in {socket.AF_INET, socket.AF_INET6}:
                 return None
@@ -63,6 +68,7 @@ class TcpFlows:
 
 
 def _flow(descriptor: int, peer: str, *, remote: bool) -> Flow:
+    """Measure one connection, by reading the kernel's TCP_INFO for its socket."""
     with _borrowed(descriptor) as connection:
         info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
     segment_bytes, unacked, sacked, rtt, acked, unsent, min_rtt = _TCP_INFO.unpack(info)
@@ -72,7 +78,7 @@ def _flow(descriptor: int, peer: str, *, remote: bool) -> Flow:
 
 
 def _sockets() -> dict[int, int]:
-    """A descriptor of each open socket, by inode."""
+    """Return a file descriptor for each socket that this process has open, by the socket's inode."""
     found = {}
     with suppress(OSError):
         for descriptor in map(int, os.listdir("/proc/self/fd")):  # noqa: PTH208 - only the names are needed
@@ -87,7 +93,7 @@ def _sockets() -> dict[int, int]:
 
 @contextmanager
 def _borrowed(descriptor: int) -> Iterator[socket.socket]:
-    """The socket of a descriptor, which is neither duplicated nor closed."""
+    """Provide a socket object for a descriptor within the context, without duplicating or closing the descriptor."""
     connection = socket.socket(fileno=descriptor)
     try:
         yield connection

@@ -45,9 +45,10 @@ class Flow:
 
 
 class Uplink:
-    """Rates are bytes per second. ``store_rate``: the user's limit for each of the ``stores``.
+    """Derives the rate of a snapshot's uploads from measurements of its connections. Rates are bytes per second.
 
-    Without ``yields``, only that limit applies.
+    ``store_rate`` is the user's limit for each store, and ``stores`` is their number. With ``yields``, the rate also
+    falls while a queue builds up on the uplink.
     """
 
     def __init__(self, flows: Mapping[int, Flow], store_rate: float, stores: int, *, yields: bool) -> None:
@@ -66,11 +67,11 @@ class Uplink:
 
     @property
     def rate(self) -> float:
-        """The limit for all connections together."""
+        """Return the current limit for all connections together, in bytes per second; ``inf`` if there is none."""
         return min(self._rate, self._store_rate * self._stores)
 
     def update(self, flows: Mapping[int, Flow], seconds: float) -> dict[int, float]:
-        """Take a measurement, ``seconds`` after the previous one. Returns the rate of each connection for uploads."""
+        """Process a measurement, ``seconds`` after the previous one, and return the rate for each upload connection."""
         self._now += seconds
         sent = {
             key: flow.delivered - (self._flows[key].delivered if key in self._flows else 0)
@@ -90,7 +91,10 @@ class Uplink:
         return dict.fromkeys(self._uploading, max(self.rate / max(sending, self._stores), lowest))
 
     def _queue_s(self, active: list[Flow]) -> float:
-        """The delay that most peers have. A store without an upload at this moment counts as not delayed."""
+        """Estimate the queue on the uplink, in seconds: the delay above their minimum that most peers have.
+
+        A store without an upload at this moment counts as not delayed.
+        """
         self._peers = {peer: at for peer, at in self._peers.items() if self._now - at < _PEER_EXPIRES_S}
         self._peers |= {flow.peer: self._now for flow in active}
         delays = []
@@ -102,6 +106,7 @@ class Uplink:
         return sorted(delays, reverse=True)[len(delays) // 2]
 
     def _adapt(self, queue_s: float, throughput: float, seconds: float) -> None:
+        """Lower the rate below the measured capacity if the queue lasts, and raise it again while there is none."""
         weight = min(seconds / _AVERAGE_S, 1.0)
         self._average += (throughput - self._average) * weight
         self._best = max(self._best, self._average)

@@ -107,6 +107,7 @@ class JournalWriter:
         return len(body)
 
     async def close(self) -> None:
+        """Cancel the writes of entries that are not on two stores yet."""
         await cancel_and_wait(*self._open.values())
 
     async def _write(self, slot: int, key: str, body: bytes) -> None:

@@ -10,8 +10,8 @@ These snapshots are kept:
 
 The newest snapshot is the one with the highest stop LSN in the newest part of the log. Days and the window use
 ``stopped``, which is a time of the primary's clock, like the target of a recovery. The window ends at the newest
-snapshot or now, whichever is *earlier*. So no snapshot expires because a clock is ahead, or because no new snapshots are
-taken.
+snapshot or now, whichever is *earlier*. So no snapshot expires because a clock is ahead, or because no new snapshots
+are taken.
 """
 
 from __future__ import annotations
