@@ -93,7 +93,7 @@ def _is_unprotected_recovery(replica: LocalReplica, state: ReplicaState, log: Lo
 async def _check(replica: LocalReplica, state: ReplicaState, source: LogSource, log: LogView) -> None:
     """Raise Refused unless the log can complete the replica.
 
-    Besides the histories, the last bytes of WAL that both have are compared.
+    The histories are compared, and also the last bytes of WAL that both have.
     """
     lacks = first_missing(state, log) is not None
     if lacks:

@@ -31,7 +31,7 @@ class ServerSource:
         self._timeout_s = timeout_s
 
     async def view(self) -> LogView | None:
-        """Ask all servers at once for the extent of the log, and return the first answer; None if there is no log."""
+        """Ask all servers for the extent of the log, and return the first answer, which is None without a log."""
 
         def parse(body: bytes) -> LogView | None:
             """Decode a server's description of the log, which is None if there is no log."""

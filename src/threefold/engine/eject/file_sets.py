@@ -36,7 +36,7 @@ class ExportedSet:
     """The result of exporting one set of files, which was stored from the path ``original``.
 
     ``problems`` has one line for each of the first files that are missing, or the reason why all are. ``retired`` is a
-    sentence if the set is not protected any more.
+    note for the user if the protection of the set has ended.
     """
 
     name: str

@@ -56,7 +56,7 @@ class NoParent:
 
 @dataclass(frozen=True, slots=True)
 class Parent:
-    """The earlier snapshot since which the server is to send only the changed blocks."""
+    """The earlier snapshot since which the server sends only the changed blocks."""
 
     summary: Summary
     files: ParentFiles

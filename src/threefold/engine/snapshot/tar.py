@@ -88,7 +88,7 @@ class TarReader:
             raise Damaged("a tar archive of the base backup ends in the middle of a file")
 
     def _begin(self, member: TarMember) -> Iterator[TarMember | MemberEnd]:
-        """Yield a member's header, and prepare to read its data. An empty file ends at once."""
+        """Yield a member's header, and prepare to read its data. An empty file ends immediately."""
         yield member
         if member.kind is not MemberKind.FILE:
             return

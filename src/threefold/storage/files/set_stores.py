@@ -63,7 +63,7 @@ async def _always_members() -> None:
 class SetStores:
     """Reads and creates the objects of the set of files ``name``, and counts the stores' answers.
 
-    ``still_members`` raises if a store was replaced, so that these are not the stores that count any more.
+    ``still_members`` raises if a store was replaced, so that other stores count instead of these.
     """
 
     def __init__(

@@ -177,7 +177,7 @@ class Driver:
         return store in self._hanging or hangs(self._stores[store])
 
     def _abandon(self, task: asyncio.Task[Answer], request: Request) -> None:
-        """Let a request whose answer is not needed any more finish in the background.
+        """Let a request whose answer is no longer needed finish in the background.
 
         Each read of a hanging store holds a connection, so beyond `_MAX_ABANDONED_READS` the oldest are cancelled.
         """

@@ -24,7 +24,7 @@ from threefold.storage.quorum.slot_view import Scope, SlotView, put
 
 @dataclass(frozen=True, slots=True)
 class EpochOpening:
-    """The contents of the slot 0 with which an epoch is to start.
+    """The contents of the slot 0 with which an epoch starts.
 
     ``history`` lists the earlier epochs, and ``wal`` is the WAL [start, start + len(wal)) of ``timeline``.
     ``membership`` applies from this epoch on. ``earlier`` are the parts of the log before this one, and ``heirs`` the

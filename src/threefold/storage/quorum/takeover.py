@@ -80,7 +80,7 @@ def _seal_down_to_head(epoch: int, scope: Scope) -> Procedure[SlotView | None]:
 
 
 def seal_or_adopt(scope: Scope, view: SlotView, window: int = WINDOW) -> Procedure[None]:
-    """Decide one slot of an old epoch for good: adopt the entry that any store has there, or seal it on two stores.
+    """Decide one slot of an old epoch permanently: adopt the entry that any store has there, or seal it on two stores.
 
     The result is left in ``view``. An adopted entry is copied to two stores, if possible. ``window`` is the old
     epoch's.

@@ -63,7 +63,7 @@ class ThirdCopy:
             self.store, self._until = min(self.capable - on), now + limits.choice_s
 
     def end(self) -> None:
-        """End the batching, so that all three stores get each entry at once again."""
+        """End the batching, so that all three stores get each entry without delay again."""
         self.store, self._streak = "", 0
 
     def late_at(self, cut_at: float) -> float:
@@ -71,6 +71,6 @@ class ThirdCopy:
         return cut_at + 2 * self._latency + self._limits.late_s
 
     def due_at(self, entries: int, size: int, first_cut_at: float) -> float:
-        """Return when a batch with this many entries and bytes is due: at once if it is full, else after a hold."""
+        """Return when a batch with this many entries and bytes is due: now if it is full, or else after a hold."""
         limits = self._limits
         return first_cut_at if entries >= limits.entries or size >= limits.size else first_cut_at + limits.hold_s

@@ -42,7 +42,7 @@ class Patch:
 
     @property
     def count(self) -> int:
-        """Return the number of blocks in the patch's chunk, including those that are not used any more."""
+        """Return the number of blocks in the patch's chunk, including the unused ones."""
         return len(self.packed) // _NUMBER_BYTES
 
     def blocks(self) -> tuple[int, ...]:
