@@ -13,7 +13,6 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, closing, suppress
 from dataclasses import dataclass
-from itertools import islice
 from typing import Final, TypeVar
 
 from threefold.engine.files.absence import Absence
@@ -22,22 +21,19 @@ from threefold.engine.files.batch import Batch, Reading
 from threefold.engine.files.changes import WAIT_FILES, Change, Noticed, Stamp
 from threefold.engine.files.condition import Condition
 from threefold.engine.files.folder import Folder
-from threefold.engine.files.gaps import Observed
 from threefold.engine.files.holes import FileNamer
 from threefold.engine.files.intake import Intake
 from threefold.engine.files.observer import Observer, Primary, ProtectedSet
 from threefold.engine.files.recorder import Lane, Progress, Recorder, begin_recording
+from threefold.engine.files.reporter import Reporter
 from threefold.engine.files.stored import StoredFiles
-from threefold.engine.files.unstored import MAX_NAMED, unstored_paths
 from threefold.engine.health.files_beacon import FilesProblem, FilesProblemKind, SetStatus
-from threefold.kernel import words
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.features import Feature
 from threefold.kernel.report import log_event
 from threefold.kernel.tasks import cancel_and_wait
-from threefold.kernel.time_text import iso
-from threefold.storage.files.objects import NEVER_SCANNED, Unstored
-from threefold.storage.files.version import microseconds, shown, time_of
+from threefold.storage.files.objects import NEVER_SCANNED
+from threefold.storage.files.version import microseconds
 from threefold.storage.vault.uploads import Uploads
 
 _TICK_S: Final = 0.1
@@ -45,7 +41,6 @@ _BACKLOG_BYTES: Final = 512 * 2**20  # in one entry
 _FEW_FILES: Final = 16  # up to these local files, handing the work to a thread takes longer than doing it
 _FEW_BYTES: Final = 2**20
 _REREADS: Final = 2
-_STALLED_S: Final = 10.0
 _STOP_S: Final = 2.0  # for the last entry of a run
 _DEFERRED_PAUSE: Final = (4, 60.0)  # times as long as storing the open and busy files took, and at most
 _REVIEW_S: Final = 300.0  # of a feature that is held back, and of the containers
@@ -77,6 +72,7 @@ class Keeper:
         self._on_confirmed = on_confirmed
         self._observer = Observer(protected, primary, condition)
         self._backlog = Backlog()
+        self._reporter = Reporter(protected, primary, condition, self._observer, self._backlog)
         self._recorder: Recorder | None = None
         self._absence: Absence | None = None
         self._is_storing_deferred = False
@@ -161,30 +157,13 @@ class Keeper:
                     await self._recorder.record_stop(self._progress)
 
     def status(self) -> SetStatus:
-        condition, backlog, gaps = self._condition, self._backlog, self._recorder.gaps if self._recorder else None
-        earliest = backlog.earliest
-        paths = [each.path for each in self._from_backlog[:3]]
-        since = time_of(earliest.at_us - self._primary.ahead_us).replace(microsecond=0) if earliest else None
-        return SetStatus(
-            name=self._set.name,
-            path=self._set.location,
-            waits=self._set.waits,
+        return self._reporter.status(
+            self._recorder,
+            self._absence,
+            self._from_backlog,
             starting=not self.confirmed,
-            scan_seconds=self._observer.scan_seconds,
+            first_copy=self._first_copy,
             store_seconds=self._store_seconds,
-            files=condition.files,
-            bytes=condition.size,
-            pending_files=backlog.files,
-            pending_bytes=backlog.size,
-            pending_since=iso(since) if since else "",
-            pending_paths=tuple(shown(path) or self._set.location for path in paths),
-            first_copy=self._first_copy and (bool(backlog.files) or not self.confirmed),
-            problems=(*self._stalled(), *condition.problems(), *(gaps.problems if gaps else ())),
-            accepted=gaps.accepted if gaps else (),
-            notes=(*(gaps.notes if gaps else ()), *filter(None, [self._observer.usage.advice])),
-            watches=self._observer.usage.folders,
-            has_fanotify=self._observer.usage.has_fanotify,
-            restore=self._absence.awaited.left if self._absence else None,
         )
 
     def _absence_of(self, folder: Folder, recorder: Recorder) -> Absence:
@@ -223,12 +202,6 @@ class Keeper:
                 self._store_seconds = round(max(took, 0.8 * self._store_seconds), 3)
         if self.confirmed > before:
             self._on_confirmed()
-
-    def _stalled(self) -> Iterable[FilesProblem]:
-        since = self._recorder.unsettled_since if self._recorder else None
-        if since is not None and self._clock.monotonic() - since > _STALLED_S:
-            message = f"fewer than two stores have accepted changes for over {words.duration(_STALLED_S)}"
-            yield FilesProblem(FilesProblemKind.FAILING, message, "check the stores from the agent's host")
 
     # --- the tasks ---
 
@@ -419,12 +392,12 @@ class Keeper:
 
     def _progress(self, lane: Lane | None = None) -> Progress:
         """The state once an entry of this lane is stored. It also brings the gaps up to date."""
-        recorder, unstored = self._recorder, self._unstored(lane is Lane.BACKLOG)
+        recorder, is_sent = self._recorder, lane is Lane.BACKLOG or self._is_backlog_sent
+        unstored = self._reporter.unstored(() if is_sent else self._from_backlog)
         if recorder is None or not self._scanned:
             return Progress(*(recorder.completeness[1:] if recorder else (0, NEVER_SCANNED)), 0, unstored)
-        now_us = self._primary.now_us()
-        recorder.gaps.update(self._observed(), min([now_us, *(each.at_us for each in self._round)]), now_us)
-        is_sent = lane is Lane.BACKLOG or self._is_backlog_sent
+        now_us, observed = self._primary.now_us(), self._reporter.observed(self._absence)
+        recorder.gaps.update(observed, min([now_us, *(each.at_us for each in self._round)]), now_us)
         pending = self._backlog.files - (len(self._from_backlog) if is_sent else 0)
         stamps = [self._observer.complete_to, *self._observer.noticed.stamps()]
         stamps += self._round if lane is not Lane.ROUND else ()
@@ -435,27 +408,3 @@ class Keeper:
         else:
             positions += [change.stamp.after for change, _ in unreadable.values()]
         return Progress(min(positions), pending + len(unreadable), min(each.earliest_us for each in stamps), unstored)
-
-    def _observed(self) -> Observed:
-        source, busy = self._set.source, self._condition.busy
-        return Observed(
-            *(self._absence.state if self._absence else ((), ())),
-            mass_change=self._condition.mass_change,
-            links=source.links.found.copy() if isinstance(source, Folder) else {},
-            still_open=self._observer.still_open(),
-            deferred=frozenset(busy.deferred),
-            small_busy=frozenset(busy.small),
-            is_scanned=not self._set.waits,
-            more_watches=self._observer.usage.remedy if self._observer.is_partly_scanned else "",
-        )
-
-    def _unstored(self, from_backlog: bool) -> tuple[Unstored, ...]:
-        source, taken = self._set.source, () if from_backlog or self._is_backlog_sent else self._from_backlog
-        waiting = self._backlog.first_paths(MAX_NAMED) if self._backlog.files else []
-        return unstored_paths(
-            self._set.location,
-            unreadable={path: reason for path, (_, reason) in islice(self._condition.unreadable.items(), MAX_NAMED)},
-            waiting={*waiting, *(each.path for each in taken[:MAX_NAMED] if each.size >= 0)},
-            still_open=self._observer.still_open(),
-            left_out=dict(source.left_out) if isinstance(source, Folder) else {},
-        )
