@@ -82,7 +82,7 @@ class Batch:
             except OSError as error:
                 self.unreadable.append((change, error))
 
-    def outdated(self) -> list[Change]:
+    def drop_overtaken(self) -> list[Change]:
         """Remove the reads that were overtaken. Returns the changes that have to be read again."""
         stale = [each.change for each in self.reads.values() if self._is_overtaken(each)]
         for change in stale:

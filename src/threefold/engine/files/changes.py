@@ -78,7 +78,7 @@ class Noticed:
         self.trees[path] = min(stamp, self.trees.get(path, stamp))
         self._limit()
 
-    def is_open(self, path: bytes) -> None:
+    def note_write(self, path: bytes) -> None:
         """A file that was written to after its creation counts when it is closed."""
         if path in self.created:
             self.created.remove(path)

@@ -287,7 +287,7 @@ class Observer:
 
     def _note(self, into: Noticed, path: bytes, happened: Happened, stamp: Stamp) -> None:
         if happened is Happened.WRITTEN:
-            into.is_open(path)
+            into.note_write(path)
             self.defer(path, stamp)
             now = self._clock.monotonic()
             self._open[path] = (self._open.get(path) or _Writes(stamp.at_us, now, now))._replace(last=now)

@@ -137,7 +137,7 @@ class Recorder:
         await uploads.settle()
         await self.writer.wait_for_room()
         # Nothing is awaited from here on, so the entry is checked against exactly the entries before it.
-        again = batch.outdated()
+        again = batch.drop_overtaken()
         self._note_unreadable(batch)
         for other in self._batches if lane is Lane.ROUND else ():
             if other is not batch:  # it may have read a file that is gone by now
