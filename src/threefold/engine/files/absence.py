@@ -39,10 +39,11 @@ _SAMPLE: Final = 1000  # of the stored files, to find out whether most are missi
 
 
 class Absence:
-    """The holds of one set during one run. The methods block, and may run in several threads.
+    """Decides for one set, during one run, which missing files count as deleted, and which are held in the stores.
 
-    ``state``: the volumes for the journal, and the holds among them. ``on_accepted`` gets the number of files whose
-    deletion the administrator has accepted.
+    The methods block, and may run in several threads. ``state`` has the volumes for the journal, and the holds among
+    them. ``recorded`` has the volumes that the journal had at the start. ``is_accepted`` says whether the administrator
+    has accepted a hold's deletions, and ``on_accepted`` then gets the number of those files.
     """
 
     def __init__(
@@ -76,7 +77,10 @@ class Absence:
         self.awaited.close()
 
     def review(self, walk: Walk) -> None:
-        """Decide which places are held. It precedes each scan of the whole set."""
+        """Decide anew which places of the set are held, because their volume is absent or is another one.
+
+        It precedes each scan of the whole set. ``walk`` lists the files below a place.
+        """
         with self._reviewing:
             identity = self._folder.identity()
             with self._polling:
@@ -96,9 +100,11 @@ class Absence:
             self._reviewed = identity
 
     def keeps(self, path: bytes, *, is_gone: bool) -> bool:
-        """Whether the stored version of a path must stay the current one.
+        """Decide whether the stored version of a path must stay the current one, whatever the folder has there.
 
-        A held place keeps its own version too: an empty mount point has another owner and mode than the volume.
+        ``is_gone`` says that the path was found absent. Its version then stays if a restore has yet to bring it, or if
+        it was stored before a held place above it got its present identity. A held place keeps its own version too: an
+        empty mount point has another owner and mode than the volume.
         """
         if is_gone and self.awaited.keeps(path):
             return True
@@ -111,7 +117,11 @@ class Absence:
         return path in held or any(version.changed_us <= at for top, at in held.items() if is_within(path, {top}))
 
     def may_delete(self, path: bytes) -> bool:
-        """Whether a path that was just found absent counts as deleted. A volume can go away during a scan."""
+        """Decide whether a path that was just found absent may be stored as deleted.
+
+        A volume can go away during a scan. So after a change of the mounts or of the root, no path may until the next
+        `review`.
+        """
         with self._polling:
             if self._mounts.changed() or self._reviewed is None or self._reviewed != self._folder.identity():
                 self._is_outdated = True
@@ -120,14 +130,22 @@ class Absence:
         return not self.keeps(path, is_gone=True)
 
     def needs_review(self) -> bool:
-        """Whether a restore has ended, a deletion was refused without a review, or missing files are coming back."""
+        """Decide whether the set needs a scan, so that `review` judges its places again.
+
+        That is so if a restore has begun or ended, if `may_delete` has refused for lack of a review, or if missing
+        files are coming back.
+        """
         if self.awaited.needs_review():
             return True
         returned = (each.first for each in self.state[1] if each.first is not None)
         return self._is_outdated or any(self._is_there(path) for path in returned)
 
     def _judge(self, path: bytes, old: Volume | None, walk: Walk, *, expected: bool) -> tuple[Volume, Missing | None]:
-        """Compare a place with its record. ``expected``: a new identity alone is no sign of a fault."""
+        """Decide whether one place is held, by comparing its present identity and files with its ``old`` record.
+
+        Returns its new record for the journal, and its missing files if it is held. ``expected`` says that a new
+        identity alone is no sign of a fault, as after a recovery. The module's docstring has the rules.
+        """
         now_us, (mount, folder) = self._now_us(), self._identify(path)
         was_held = old is not None and bool(old.held_us)
         is_same = old is not None and old.folder == folder
@@ -153,14 +171,17 @@ class Absence:
         return volume._replace(held_us=held_us), missing
 
     def _is_no_longer_followed(self, path: bytes, old: Volume) -> bool:
-        """Whether the recorded folder is still behind a link that the settings do not follow. That is its own gap."""
+        """Decide whether a recorded place is still behind its link, which the settings have stopped following.
+
+        Such a place is not held, because a link out of the set is a gap of its own.
+        """
         if path in self._folder.places or is_weak(old.folder) or not old.folder:
             return False
         full = self._folder.full(path)
         return (real := os.path.realpath(full)) != full and identify(real) == old.folder
 
     def _identify(self, path: bytes) -> tuple[str, str]:
-        """The identities of the mount with this path, and of the path itself."""
+        """Return the identities of the mount that has this path and of the path itself; both are "" if it is absent."""
         full = self._folder.full(path)
         mount = mount_with(Path(os.fsdecode(full)), own_mounts())
         if not (folder := identify(full)):
@@ -168,11 +189,15 @@ class Absence:
         return identify(bytes(mount.place)) if mount else "", folder
 
     def _missing_share(self, path: bytes) -> float:
+        """Estimate which share of the stored files below a place is missing, from 0 to 1, by the first `_SAMPLE`."""
         sample = [each for each in islice(self._stored.files(path), _SAMPLE) if not self._folder.excluded(each)]
         return sum(self._stat(each) is None and not self.awaited.keeps(each) for each in sample) / max(len(sample), 1)
 
     def _missing(self, place: bytes, seen_us: int, walk: Walk) -> Iterator[bytes]:
-        """The files that were stored before the place had its present identity, and that are not there."""
+        """Yield the missing files of a place that were stored before it got its present identity at ``seen_us``.
+
+        Files that a restore has yet to bring are left out.
+        """
         own = self._stored.current(place)
         if own is not None and own.kind is Kind.FILE:
             yield from [place] if own.size and not self._is_there(place) else []
@@ -184,9 +209,10 @@ class Absence:
                 yield path
 
     def _is_there(self, path: bytes) -> bool:
-        """Whether a missing file is back. An unmounted file leaves an empty one, which does not count."""
+        """Decide whether a missing file is back. An unmounted file leaves an empty one, which does not count."""
         found, version = self._stat(path), self._stored.current(path)
         return found is not None and (isinstance(found, OSError) or bool(found.size) or not (version and version.size))
 
     def _stat(self, path: bytes) -> Stat | OSError | None:
+        """Return the status of one path in the folder, the error that hides it, or None if it does not exist."""
         return next((found for _, found in self._folder.walk(path, deep=False)), None)

@@ -1,4 +1,9 @@
-"""`threefold files run`: a second synchronous standby, which confirms WAL once the files before it are stored."""
+"""`threefold files run`: a second synchronous standby, which confirms WAL once the files before it are stored.
+
+The agent keeps one connection to the primary (primary_link.py), and one `Keeper` for each set (keeper.py). It confirms
+the lowest position that the keepers of the watched sets allow. A watched set without a keeper, as after an error,
+allows none, so commits wait. A set that is only scanned never delays a commit.
+"""
 
 from __future__ import annotations
 
@@ -38,14 +43,17 @@ _SUCCESSOR_S: Final = 30.0  # an agent that starts beside another one usually re
 _LONG_ATTEMPT_S: Final = 4.0
 _RESTART_S: Final = (0.5, 10.0)
 _BEACON_POLL_S: Final = 0.25
-_BEACON_PERIOD_S: Final = 2.0  # for changed figures; a changed state is written immediately
+_BEACON_PERIOD_S: Final = 2.0  # between two beacons with changed figures; a changed state is written immediately
 
 # The primary's connection string; None while this agent must not work, because its site is not the active one.
 Where = Callable[[], Awaitable[str | None]]
 
 
 class Agent:
-    """The agent of the sets with one standby name."""
+    """Protects the sets that share one standby name, and confirms WAL to the primary for all of them together.
+
+    ``where`` is asked before each connection for the primary's address, and ``report`` receives the events for the log.
+    """
 
     def __init__(
         self,
@@ -64,16 +72,21 @@ class Agent:
         self._conditions = {each.name: Condition(each.location) for each in sets}
         self._keepers: dict[str, Keeper] = {}
         self._keeping: list[asyncio.Task[None]] = []
-        self._primary: Primary | None = None  # that of the keepers
+        self._primary: Primary | None = None  # the primary for which the present keepers run
         self._link: PrimaryLink | None = None
         self._followed: tuple[int | None, int] = (None, 0)  # the system and timeline of the last known primary
         self._connected = asyncio.Event()
         self._reason = "starting"
-        self._dsn = ""  # that of the link
+        self._dsn = ""  # the connection string of the present link
         self._lookups = {s.name: RowLookup(s, s.rows, partial(self._ready_for_lookup, s.name)) for s in sets if s.rows}
 
     async def run(self) -> None:
-        """Runs until it is cancelled. Raises StoreReplacedError, UnknownMasterKey, BadInput: it needs new settings."""
+        """Protect the sets until the task is cancelled, and connect to the primary again after each failure.
+
+        If the agent is connected when it ends, it records its stop in the beacon and in each journal. Raises
+        StoreReplacedError or UnknownMasterKey, after which the agent needs new settings. Any other ThreefoldError is
+        logged, and followed by another attempt.
+        """
         beacons = asyncio.create_task(self._publish())
         lookups = [asyncio.create_task(each.run()) for each in self._lookups.values()]
         pause, started = _RECONNECT_S[0], self._clock.monotonic()
@@ -106,6 +119,11 @@ class Agent:
                 await self._stop_keepers()
 
     def status(self) -> AgentStatus:
+        """Return the agent's present state as the content of its beacon, still without a time.
+
+        ``stored_to`` is set only when the connection has ended and every keeper is idle. A planned switch waits for
+        that.
+        """
         keepers = self._keepers.values()
         stored = self._primary and not self._link and len(keepers) == len(self._sets) and all(k.idle for k in keepers)
         return AgentStatus(
@@ -120,6 +138,7 @@ class Agent:
         )
 
     def _set_status(self, each: ProtectedSet) -> SetStatus:
+        """Return the status of one set, from its keeper if it has one, with the findings of its row lookup."""
         if keeper := self._keepers.get(each.name):
             status = keeper.status()
         else:
@@ -128,16 +147,25 @@ class Agent:
         return self._lookups[each.name].added_to(status) if each.name in self._lookups else status
 
     def _ready_for_lookup(self, name: str) -> Ready | None:
+        """Return what the row lookup of the set ``name`` needs: the primary's address and the stored files.
+
+        Returns None until the agent is connected, and has stored the set's first scan and its backlog.
+        """
         keeper = self._keepers.get(name) if self._link else None
         return Ready(self._dsn, keeper.stored, keeper.status().scan_seconds) if keeper and keeper.stored else None
 
     def _wait_for(self, reason: str, hint: str = "", *, serious: bool = False) -> None:
+        """Note why the agent is not connected, for the beacon, and log the reason if it is a new one."""
         if reason != self._reason:
             self._report("waiting", level="error" if serious else "warning", reason=reason, hint=hint)
         self._reason = reason
 
     async def _serve(self) -> None:
-        """One connection to the primary."""
+        """Connect to the primary once, and confirm its WAL until the connection or a keeper ends.
+
+        At a site that is not the active one, it does not connect, and stops the keepers as soon as all are idle. Raises
+        the error that has ended the connection or the keeper.
+        """
         await self._check_keepers()
         dsn = await self._where()
         if dsn is None:
@@ -168,7 +196,11 @@ class Agent:
         self._wait_for("the primary has ended the connection")
 
     async def _follow(self, link: PrimaryLink) -> None:
-        """Keep the keepers, which saves their scan, if the primary continues their history and no other agent ran."""
+        """Prepare the keepers for a new connection: resume the present ones if that is safe, or else start new ones.
+
+        Resuming saves a scan of each set. It is safe if the primary continues the same history (the same part and
+        timeline, and no lower position), and no other agent has begun a run of any set since.
+        """
         old, new = self._primary, link.primary
         same = old is not None and (old.part, old.timeline) == (new.part, new.timeline) and old.position <= new.position
         for each in self._sets if same else ():
@@ -184,17 +216,22 @@ class Agent:
         self._keeping = [asyncio.create_task(self._keep(each, new)) for each in self._sets]
 
     async def _check_keepers(self) -> None:
-        """Raises the error with which a keeper has ended."""
+        """Raise the error with which the task of a set has ended, if one has, after stopping all keepers."""
         if ended := [task for task in self._keeping if task.done()]:
             await self._stop_keepers()
             ended[0].result()
 
     async def _stop_keepers(self) -> None:
+        """Cancel the task of each set and wait for its end, so that the next connection starts new keepers."""
         keeping, self._keeping, self._primary = self._keeping, [], None
         await cancel_and_wait(*keeping)
 
     async def _keep(self, each: ProtectedSet, primary: Primary) -> None:
-        """Runs one keeper after the other. Raises the errors that need a new connection or new settings."""
+        """Keep one set protected: run a keeper for it, and start a new one after a pause whenever it fails.
+
+        A keeper starts only while the agent is connected. Raises Fenced, which needs a new connection, and
+        StoreReplacedError or UnknownMasterKey, which need new settings.
+        """
         condition, pause = self._conditions[each.name], _RESTART_S[0]
         while True:
             await self._connected.wait()
@@ -212,6 +249,10 @@ class Agent:
             await self._clock.sleep(pause)
 
     def _scanned_if_remote(self, each: ProtectedSet) -> ProtectedSet:
+        """Return the set, changed from watched to scanned if it is on a network or FUSE file system.
+
+        Other hosts change such files without an event in this kernel, so commits cannot wait for them.
+        """
         if each.waits and isinstance(each.source, Folder) and (kind := each.source.remote_file_system()):
             self._report(f"commits cannot wait for files on {kind}: they are scanned", level="warning", set=each.name)
             each = replace(each, waits=False)
@@ -219,11 +260,16 @@ class Agent:
         return each
 
     def _received(self) -> None:
+        """Tell each keeper that WAL has arrived, and confirm what needs no further work."""
         for keeper in self._keepers.values():
             keeper.received()
         self._confirm()
 
     def _confirm(self) -> None:
+        """Confirm to the primary the highest WAL position that the keepers of all watched sets allow.
+
+        For example, if WAL has arrived up to 900 and two keepers allow 900 and 700, the agent confirms 700.
+        """
         if self._link is None:
             return
         position = self._link.primary.position
@@ -234,7 +280,11 @@ class Agent:
         self._link.confirm(position)
 
     async def _publish(self) -> None:
-        """The beacon belongs to the agent that has the keepers: another site's agent has the same name."""
+        """Keep the agent's beacon in the stores up to date, and log the changes of its status, until cancelled.
+
+        Only an agent that has keepers writes the beacon, because another site's agent has the same name. While a
+        changed state cannot be written, the agent tells the primary that it is cut off from the stores.
+        """
         shown = written = None
         written_at, is_recalled = float("-inf"), False
         while True:
@@ -254,7 +304,10 @@ class Agent:
             await self._clock.sleep(_BEACON_POLL_S)
 
     async def _recall(self) -> bool:
-        """Give the lookups their findings in the previous beacon. Returns whether the stores have answered."""
+        """Give the row lookups their findings from the previous beacon, so that a restart does not end a problem.
+
+        Returns whether the stores have answered.
+        """
         if not self._lookups:
             return True
         previous, is_certain = await find_agent(self._stores.stores, self._stores.keyring, self._standby)
@@ -265,10 +318,12 @@ class Agent:
         return is_certain
 
     async def _write(self, status: AgentStatus) -> bool:
+        """Write a status to the stores as the agent's beacon, with the present time. Returns whether it is stored."""
         dated = replace(status, at=self._clock.now().isoformat(timespec="microseconds"))
         return await write_agent(self._stores.stores, dated, self._stores.keyring, self._clock)
 
     def _log_changes(self, before: AgentStatus | None, now: AgentStatus) -> None:
+        """Log what is new between two statuses: a set's new kind of problem, and the start or end of its backlog."""
         for old, new in zip(before.sets if before else now.sets, now.sets, strict=True):
             for problem in new.problems:
                 if problem.kind not in {each.kind for each in old.problems}:
@@ -282,6 +337,10 @@ class Agent:
 
 
 def _without_figures(status: AgentStatus) -> object:
+    """Reduce a status to the parts whose change has to reach the beacon immediately.
+
+    Numbers such as the count of files are left out, because their changes can wait for `_BEACON_PERIOD_S`.
+    """
     sets = [
         (s.starting, bool(s.pending_files), [each.kind for each in s.problems], len(s.accepted)) for s in status.sets
     ]

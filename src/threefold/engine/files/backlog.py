@@ -18,7 +18,11 @@ CREATE TABLE changes (gone, path BLOB, after, at, watched, since, size, ctime, P
 
 
 class Backlog(Scratch):
-    """``files``, ``size`` and ``earliest`` include the changes that were taken and are not `done`. Thread-safe."""
+    """A queue of the changes that are stored in the background. Thread-safe.
+
+    ``files`` and ``size`` count them, and ``earliest`` is their earliest stamp since the backlog was last empty. All
+    three include the changes that were taken and are not `done`.
+    """
 
     def __init__(self) -> None:
         super().__init__(_SCHEMA)
@@ -27,7 +31,7 @@ class Backlog(Scratch):
         self._counting = threading.RLock()
 
     def add(self, changes: Iterable[Change]) -> None:
-        """A path that is there already keeps its stamp."""
+        """Add changes to the backlog. A path that is there already keeps its stamp."""
         rest = iter(changes)
         while some := list(islice(rest, _ADDED_AT_ONCE)):
             with self._counting:
@@ -48,17 +52,23 @@ class Backlog(Scratch):
         self.earliest = min(earliest, self.earliest or earliest)
 
     def first_paths(self, count: int) -> list[bytes]:
-        """Of the files that are not taken yet."""
+        """Return the paths of up to ``count`` files in the backlog that are not taken yet, without deletions."""
         return [path for (path,) in self.query("SELECT path FROM changes WHERE gone = 0 LIMIT ?", count)]
 
     def take(self, files: int, size: int) -> list[Change]:
-        """The next changes, up to these limits, and at least one."""
+        """Remove and return the next changes to store: up to ``files`` of them and ``size`` bytes, but at least one.
+
+        They still count as pending until `done` is called with them.
+        """
         with self._counting:
             rows = self.query("SELECT * FROM changes LIMIT ?", files)
             return self._remove(_up_to(rows, size) or rows[:1])
 
     def take_newest(self, files: int, size: int) -> list[Change]:
-        """The files that were changed last: those that waiting commits most likely refer to. They count as done."""
+        """Remove and return the files that were changed last, up to ``files`` of them and ``size`` bytes.
+
+        Waiting commits most likely refer to these, so a round stores them. They count as done immediately.
+        """
         with self._counting:
             statement = "SELECT * FROM changes WHERE NOT gone AND size <= ? ORDER BY ctime DESC LIMIT ?"
             taken = self._remove(_up_to(self.query(statement, size, files), size))
@@ -66,17 +76,20 @@ class Backlog(Scratch):
             return taken
 
     def done(self, changes: Sequence[Change]) -> None:
+        """Stop counting changes that were taken as pending, because they are stored or a round has them."""
         with self._counting:
             self.files -= len(changes)
             self.size -= sum(max(each.size, 0) for each in changes)
             self.earliest = self.earliest if self.files else None
 
     def _remove(self, rows: Sequence[Any]) -> list[Change]:
+        """Delete these rows from the backlog's table, and return them as changes."""
         self.write("DELETE FROM changes WHERE gone = ? AND path = ?", [row[:2] for row in rows])
         return [Change(row[1], Stamp(row[2], row[3], bool(row[4]), row[5]), *row[6:]) for row in rows]
 
 
 def _up_to(rows: Sequence[Any], size: int) -> Sequence[Any]:
+    """Return the first rows of the backlog's table whose files have at most ``size`` bytes together."""
     for end, row in enumerate(rows):
         size -= max(row[6], 0)
         if size < 0:

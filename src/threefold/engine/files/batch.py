@@ -21,9 +21,10 @@ _PREFETCHED: Final = 256  # while this many files are read, the disk fetches the
 
 
 class Read(NamedTuple):
-    """A new version without its stamp. ``reused``: its chunks that the entry does not bring.
+    """The result of reading one changed path: its new ``version``, still without the WAL positions and the time.
 
-    ``folders``: the times of the folders above it, if they are needed to date it.
+    ``previous`` is the stored version that it replaces. ``reused`` has its chunks that the stores have already, and
+    that the entry does not bring. ``folders`` has the times of the folders above it, if they are needed to date it.
     """
 
     change: Change
@@ -35,6 +36,11 @@ class Read(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Reading:
+    """What all batches of a run need to read files: the source, the stored versions, and the namer of chunks.
+
+    ``may_delete`` decides whether a path that is absent may be stored as deleted.
+    """
+
     source: Source
     stored: StoredFiles
     namer: ChunkNamer
@@ -43,9 +49,12 @@ class Reading:
 
 @dataclass(slots=True)
 class Batch:
-    """``replaced``, ``released``: the paths and chunks that other entries have changed since this one was begun.
+    """Collects the new versions and chunks for one entry of the journal.
 
-    ``compared``: the trees that a round has compared with the stored files since then, without knowing these reads.
+    ``reads`` has the new versions, and ``examined`` every path that was read without an error, changed or not. The
+    recorder notes what happens elsewhere while the batch is open. ``replaced`` and ``released`` have the paths and the
+    chunks that other entries have changed. ``compared`` has the trees that a round has compared with the stored files,
+    without knowing these reads.
     """
 
     reading: Reading
@@ -60,12 +69,16 @@ class Batch:
     compared: set[bytes] = field(default_factory=set)
     deleted_since: list[Change] = field(default_factory=list)  # read, and gone when they were read again
     cancelled: bool = False
-    has_attributes: bool = False  # of a file
+    has_attributes: bool = False  # a file with extended attributes was found
     _packed: set[bytes] = field(default_factory=set)
     _folder_times: dict[bytes, tuple[int, int]] = field(default_factory=dict)
 
     def read(self, changes: Sequence[Change]) -> Iterator[bool]:
-        """Blocks. Yields whenever a pack is full, and when `StoredFiles.takes_attributes` has to be decided."""
+        """Read the changed paths into the batch, in steps between which the caller does the asynchronous work. Blocks.
+
+        It yields whenever a pack is full and has to be uploaded, and when `StoredFiles.takes_attributes` has to be
+        decided. A path that cannot be read is added to ``unreadable``.
+        """
         for at, change in enumerate(changes):
             if self.cancelled:
                 return
@@ -83,28 +96,38 @@ class Batch:
                 self.unreadable.append((change, error))
 
     def drop_overtaken(self) -> list[Change]:
-        """Remove the reads that were overtaken. Returns the changes that have to be read again."""
+        """Remove the reads that another entry or a scan has overtaken, and return their changes to be read again."""
         stale = [each.change for each in self.reads.values() if self._is_overtaken(each)]
         for change in stale:
             del self.reads[change.path]
         return stale
 
     def within(self, trees: Container[bytes]) -> list[Change]:
-        """What was read in these trees."""
+        """Return the changes whose new versions this batch already has at or below one of these trees."""
         return [each.change for path, each in self.reads.items() if is_within(path, trees)]
 
     def _prefetch(self, changes: Iterable[Change]) -> None:
+        """Tell the source that these files will be read soon, so that the disk can fetch them meanwhile."""
         for change in changes:
             if change.size > 0:
                 self.reading.source.prefetch(change.path)
 
     def _is_overtaken(self, read: Read) -> bool:
+        """Decide whether a read may be outdated by what has happened since the batch was opened.
+
+        It is if another entry has dealt with its path or has released a chunk that it reuses. It also is if it replaces
+        a stored version in a tree that a round has compared since.
+        """
         path = read.change.path
         if path in self.replaced or not self.released.isdisjoint(read.reused):
             return True
         return bool(self.compared) and read.previous is not None and is_within(path, self.compared)
 
     def _gone(self, change: Change, previous: Version | None) -> None:
+        """Handle a path that does not exist: add its deletion to the batch, if it is stored and may count as deleted.
+
+        If this batch has already read the file, that content stays, and the deletion is left to the next round.
+        """
         self.vanished = True
         if (first := self.reads.get(change.path)) and first.version.kind:
             self.deleted_since.append(change)
@@ -112,6 +135,10 @@ class Batch:
             self.reads.setdefault(change.path, Read(change, Version(change.path), previous))
 
     def _found(self, change: Change, previous: Version | None, opened: Opened) -> Iterator[bool]:
+        """Read an existing path into the batch, and keep its version if that differs from the stored one.
+
+        It yields as `read` does.
+        """
         stat, reused = opened.stat, set[bytes]()
         trusted = previous if previous and self.reading.stored.is_trusted(previous) else None
         data = bytearray()
@@ -139,12 +166,21 @@ class Batch:
             self.reads[change.path] = Read(change, version, previous, frozenset(reused), self._times_above(change))
 
     def _times_above(self, change: Change) -> FolderTimes:
+        """Return the ctime and the mtime of each folder above a path, from which dating.py estimates a change's time.
+
+        The result is empty unless the change is in a folder, was not watched, and has an earliest possible time.
+        """
         source, known = self.reading.source, self._folder_times
         if change.stamp.watched or not change.stamp.since_us or not isinstance(source, Folder):
             return ()
         return [known.get(each) or known.setdefault(each, source.times(each)) for each in ancestors(change.path)]
 
     def _version(self, path: bytes, opened: Opened, stat: Stat, data: bytes, previous: Version | None) -> Version:
+        """Build the version of an opened path from its status, its owner's names and its attributes.
+
+        ``data`` has the names of a file's chunks, or the target of a link. While the stores may not get extended
+        attributes, a file's are left out, and the version is flagged for that.
+        """
         flags, mode, packed = stat.mode & Flag.ALL, stat.mode & ~Flag.ALL, opened.attributes
         if previous and not flags & Flag.OWNERS_BY_NAME:  # a volume stays one while its container is stopped
             flags |= previous.flags & Flag.OWNERS_BY_NUMBER
@@ -155,6 +191,11 @@ class Batch:
         return version._replace(mode=mode, flags=flags, attributes=packed)
 
     def _name(self, chunk: bytes, own: set[bytes], reused: set[bytes]) -> bytes:
+        """Return the name of a chunk, and add the chunk to the batch's packs unless they or the stores have it.
+
+        ``own`` has the chunks of the file's stored version. The name of a chunk that the stores have is added to
+        ``reused``.
+        """
         names = self.reading.namer.names(chunk)
         if names[0] in self._packed:
             return names[0]
@@ -168,6 +209,7 @@ class Batch:
 
 
 def _chunks(content: Iterable[bytes]) -> Iterator[bytes]:
+    """Cut a file's content, which arrives in parts of any size, into the chunks that are stored."""
     chunker = Chunker()
     for data in content:
         yield from chunker.feed(data)

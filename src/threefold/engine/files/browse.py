@@ -17,7 +17,7 @@ from threefold.storage.files.version import Kind, Version, below, shown, sort_ke
 
 @dataclass(slots=True)
 class SetSummary:
-    """``incomplete``: why files may be missing."""
+    """The figures of one set at a moment, for a list of sets. ``incomplete`` says why files may be missing."""
 
     name: str
     path: str
@@ -43,6 +43,7 @@ class Entry:
 
 
 def full_name(name: str, path: bytes) -> str:
+    """Return a path as users write it: the set's name, followed by the path in the set, such as ``uploads/a/b``."""
     return f"{name}/{shown(path)}" if path else name
 
 
@@ -52,26 +53,35 @@ def milliseconds(at: datetime) -> str:
 
 
 def known_at(catalogue: Catalogue, version: Version) -> datetime:
-    """When the agent learned of a version. The time of the change itself is unknown if no agent was watching."""
+    """Return the time at which the agent learned of a version.
+
+    That is the time of the change, or the end of the period in which it happened while no agent was watching.
+    """
     period = catalogue.unseen_period(version)
     return time_of(period.until_us) if period else version.changed
 
 
 def changed_after(catalogue: Catalogue, version: Version) -> datetime | None:
-    """The start of the interval of a version that changed while the agent was down. It ends with `known_at`."""
+    """Return the earliest time at which a version can have changed while the agent was down.
+
+    That interval ends with `known_at`. Returns None for any other version, and if the start is unknown.
+    """
     period = catalogue.unseen_period(version)
     return time_of(period.since_us) if period and period.since_us else None
 
 
 def selecting_time(catalogue: Catalogue, version: Version) -> str:
-    """The time with which a restore gives this version. Empty if there is none, as in an abandoned history."""
+    """Return the value of ``--at`` with which a restore gives this version, or "" as in an abandoned history."""
     at = milliseconds(known_at(catalogue, version))
     chosen = next(catalogue.select(catalogue.moment_at(read_moment(at)), version.path), None)
     return at if chosen and chosen.version == version else ""
 
 
 def version_with_id(catalogue: Catalogue, path: bytes, version_id: str) -> Chosen:
-    """The version of a file or a link that `Version.id` selects, in any history. Raises NotFound, BadInput."""
+    """Find the version of a file or a link that has this `Version.id`, in any history.
+
+    Raises NotFound if there is none, and BadInput if the id selects a folder or a deletion.
+    """
     where = full_name(catalogue.stores.name, path)
     found = next((each for each in catalogue.versions(path) if each.id == version_id.lower()), None)
     hint = f"`threefold files list {shlex.quote(where)}` shows the versions of a file"
@@ -85,7 +95,10 @@ def version_with_id(catalogue: Catalogue, path: bytes, version_id: str) -> Chose
 def _walk(
     catalogue: Catalogue, path: bytes, at: datetime | None, start: bytes = b""
 ) -> Iterator[tuple[Version, datetime | None]]:
-    """The last content of each path, dated as in `known_at`, with the time of its deletion if it is deleted."""
+    """Yield the last content up to ``at`` of each path at and below ``path``, with the time of its deletion or None.
+
+    Times are as in `known_at`. ``start`` is the sort key at which the walk begins.
+    """
     for version, why in catalogue.select(catalogue.moment_at(at), path, deleted=True, start=start):
         if why is Why.DELETED:
             history = catalogue.versions(version.path)
@@ -98,7 +111,10 @@ def _walk(
 
 
 def summary(catalogue: Catalogue, at: datetime | None, max_paths: int = NO_LIMIT) -> tuple[SetSummary, bool]:
-    """The figures, and whether they cover the whole set."""
+    """Count a set's files, bytes and deleted files at a time, or in its newest state if ``at`` is None.
+
+    Returns the figures, and whether they cover the whole set: the count stops after ``max_paths``.
+    """
     found = SetSummary(
         catalogue.stores.name, catalogue.source, incomplete=catalogue.incomplete(catalogue.moment_at(at))
     )
@@ -117,7 +133,10 @@ def summary(catalogue: Catalogue, at: datetime | None, max_paths: int = NO_LIMIT
 def entries(
     catalogue: Catalogue, path: bytes, at: datetime | None, *, start: bytes = b"", max_paths: int = NO_LIMIT
 ) -> Iterator[Entry]:
-    """The entries of a folder from the path ``start`` on. At most ``max_paths`` are read of each subfolder."""
+    """Yield the lines of a folder's list at a time, from the path ``start`` on, including the deleted entries.
+
+    At most ``max_paths`` are read of each subfolder to sum up its files.
+    """
     prefix, entry, read = path + b"/" if path else b"", None, 0
     walk = _walk(catalogue, path, at, sort_key(start))
     while found := next(walk, None):
@@ -139,7 +158,7 @@ def entries(
 
 
 def deleted_entries(catalogue: Catalogue, path: bytes, at: datetime | None, *, start: bytes = b"") -> Iterator[Entry]:
-    """The deleted files below a folder, at any depth, from the path ``start`` on."""
+    """Yield the deleted files below a folder, at any depth, from the path ``start`` on."""
     for version, deleted in _walk(catalogue, path, at, sort_key(start)):
         if deleted and version.kind is not Kind.FOLDER and version.path != path:
             entry = Entry(version.path, shown(version.path[len(path) :].lstrip(b"/")), version.kind, True, deleted)
@@ -148,6 +167,10 @@ def deleted_entries(catalogue: Catalogue, path: bytes, at: datetime | None, *, s
 
 
 def _add(entry: Entry, version: Version, deleted: datetime | None) -> None:
+    """Add a version at or below a list's entry to the entry's figures and newest time.
+
+    An existing folder counts only its existing files, and a deleted folder its deleted ones.
+    """
     entry.changed = max(entry.changed, deleted or version.changed)
     if version.kind is Kind.FILE and entry.deleted == bool(deleted):
         entry.files += 1
@@ -155,7 +178,10 @@ def _add(entry: Entry, version: Version, deleted: datetime | None) -> None:
 
 
 def stored_path(catalogue: Catalogue, path: bytes) -> bytes:
-    """A path that is written with the escapes of `shown`, as it is stored. A name with these characters comes first."""
+    """Translate a path that a user has written with the escapes of `shown` into the bytes that are stored.
+
+    A stored name that really contains these characters comes first. A path without a match is returned unchanged.
+    """
     if b"\\" not in path or catalogue.versions(path):
         return path
     plain, depth = path.partition(b"\\")[0].rpartition(b"/")[0], path.count(b"/") + 1
@@ -164,7 +190,10 @@ def stored_path(catalogue: Catalogue, path: bytes) -> bytes:
 
 
 def first(catalogue: Catalogue, path: bytes, at: datetime | None) -> Chosen:
-    """The path itself, or the first entry below it, deleted or not. Raises NotFound."""
+    """Return the version of a path at a time, or else that of the first entry below it, deleted or not.
+
+    Raises NotFound, with a hint, if the set has neither.
+    """
     if found := next(catalogue.select(catalogue.moment_at(at), path, deleted=True), None):
         return found
     name, later = catalogue.stores.name, catalogue.versions(path)
@@ -178,5 +207,5 @@ def first(catalogue: Catalogue, path: bytes, at: datetime | None) -> Chosen:
 
 
 def is_folder(found: Chosen, path: bytes) -> bool:
-    """``found``: the result of `first` for the path."""
+    """Decide whether a path is a folder, from ``found``, the result of `first` for that path."""
     return found.version.path != path or found.version.kind is Kind.FOLDER

@@ -40,7 +40,10 @@ _INVALID_KEY: Final = re.compile(r'Path "(.*?)"(?: contained|: Encountered)', re
 
 
 class Bucket:
-    """Raises BadInput for invalid settings. It connects only when it is read."""
+    """Reads a set from a bucket. It connects only when it is read.
+
+    The constructor raises BadInput for invalid settings.
+    """
 
     def __init__(self, config: StoreConfig, exclude: Sequence[str] = ()) -> None:
         place = location_of(config)
@@ -55,7 +58,10 @@ class Bucket:
         self._threads = ThreadPoolExecutor(_READ_AHEAD, "bucket")
 
     def walk(self, path: bytes, *, deep: bool = True) -> Iterator[tuple[bytes, Stat | OSError]]:
-        """Only a walk of the whole set lists the bucket. Others use that listing."""
+        """Yield the path with its status, and with ``deep`` everything below it, as `Source.walk` describes.
+
+        Only a walk of the whole set lists the bucket. Other walks use that listing.
+        """
         if deep and not path:
             self._scan()
         for each, found in self._listing.walk() if deep else [(path, self._listing.stat(path))]:
@@ -66,7 +72,10 @@ class Bucket:
 
     @contextmanager
     def open(self, path: bytes) -> Iterator[Opened | None]:
-        """A path that the listing lacks is requested too, because the listing may be incomplete."""
+        """Open an object or a folder for reading, as `Source.open` describes.
+
+        A path that the listing lacks is requested too, because the listing may be incomplete.
+        """
         listed = self._listing.stat(path) or _UNLISTED
         if self._excluded(path):
             yield None
@@ -76,11 +85,12 @@ class Bucket:
             yield self._open(path, listed)
 
     def prefetch(self, path: bytes) -> None:
-        """`open` reads ahead itself, in the order of the listing."""
+        """Ignore the hint, because `open` reads ahead itself, in the order of the listing."""
 
     # --- listing ---
 
     def _scan(self) -> None:
+        """List the whole prefix, and replace the previous listing only if that succeeds. Raises Unavailable."""
         listing = Listing()
         try:
             self._list(b"", listing)
@@ -93,6 +103,11 @@ class Bucket:
         self._listing = listing
 
     def _list(self, folder: bytes, listing: Listing) -> None:
+        """Add all objects below a folder to ``listing``.
+
+        If a key there is no valid path, each subfolder is listed separately, and the one with that key is marked as
+        unlistable.
+        """
         prefix = self._key(folder).removesuffix("/")
         try:
             for objects in obstore.list(self._client, prefix, chunk_size=1000):
@@ -107,20 +122,29 @@ class Bucket:
                     listing.add_unlistable(inner, _invalid_key(error))
 
     def _files(self, objects: Iterable[ObjectMeta]) -> list[tuple[bytes, Stat]]:
+        """Return the path and the status of each listed object that belongs to the set."""
         return [(path, _stat(each)) for each in objects if self._is_protected(path := self._path(each["path"]))]
 
     def _is_protected(self, path: bytes) -> bool:
+        """Return whether a listed path belongs to the set: it is neither the prefix itself nor excluded."""
         return bool(path) and not self._excluded(path)
 
     def _path(self, key: str) -> bytes:
+        """Convert an object's key to its path in the set."""
         return key[len(self._root) :].encode()
 
     def _key(self, path: bytes) -> str:
+        """Convert a path in the set to its object's key."""
         return self._root + path.decode()
 
     # --- reading ---
 
     def _open(self, path: bytes, listed: Stat) -> Opened | None:
+        """Begin to read an object, or return None if the provider says that it is absent.
+
+        ``listed`` is its status in the listing. Raises OSError if the object is unreadable, or is listed and absent a
+        second time, and Unavailable if the bucket does not answer.
+        """
         early = self._ahead.get((path, listed))
         self._read_ahead(path)
         try:
@@ -136,13 +160,17 @@ class Bucket:
         return None
 
     def _read_ahead(self, path: bytes) -> None:
-        """A first copy reads the files in order, and would otherwise wait a round trip for each one."""
+        """Start fetching the small objects that follow ``path``, if the files are being read in the listing's order.
+
+        A first copy reads them in that order, and would otherwise wait a round trip for each one.
+        """
         following, running = self._listing.files_after(path, _READ_AHEAD), self._ahead
         wanted = [each for each in following if each[1].size <= _READ_AHEAD_BYTES] if path == self._expected else []
         self._ahead = {each: running.get(each) or self._threads.submit(self._get, *each) for each in wanted}
         self._expected = following[0][0] if following else b""
 
     def _get(self, path: bytes, listed: Stat) -> Opened:
+        """Request the first part of an object, and return its status with a content that fetches the rest on demand."""
         options: Any = {"range": (0, _PART_BYTES)} if listed.size else None
         answer = obstore.get(self._client, self._key(path), options=options)
         meta, stat = answer.meta, _stat(answer.meta)
@@ -152,7 +180,10 @@ class Bucket:
         return Opened(stat, self._content(path, meta, bytes(answer.bytes()) if answer.range[1] <= _PART_BYTES else b""))
 
     def _content(self, path: bytes, meta: ObjectMeta, first: bytes) -> Iterator[bytes]:
-        """Fails if the object is replaced between two parts."""
+        """Yield an object's content: the part ``first``, and then the rest with one request for each part.
+
+        Raises OSError if the object is replaced between two parts.
+        """
         yield first
         for start in range(len(first), meta["size"], _PART_BYTES):
             options: Any = {"range": (start, start + _PART_BYTES), "if_match": meta["e_tag"]}
@@ -163,23 +194,29 @@ class Bucket:
             yield part
 
     def _read_error(self, failure: Failure) -> Exception:
-        """A failure of one object must not stop the others."""
+        """Choose the error for a failed read: Unavailable if the bucket is unreachable or throttles, or else OSError.
+
+        An OSError makes only this object unreadable, because a failure of one object must not stop the others.
+        """
         if failure.unreachable or failure.throttled:
             return self._unavailable("read", failure)
         changed = failure.absent or failure.status in {412, 416}
         return OSError(errno.EIO, "it changed while it was read" if changed else f"the bucket {failure.reason}")
 
     def _unavailable(self, verb: str, failure: Failure) -> Unavailable:
+        """Build the error for a bucket that cannot be listed or read. ``verb`` is "list" or "read"."""
         hint = "check the bucket's address and credentials in [[files]]; the stored files are kept"
         return Unavailable(f"cannot {verb} {self._url}: the bucket {failure.reason}", hint=hint)
 
 
 def _stat(meta: ObjectMeta) -> Stat:
+    """Convert an object's metadata to a `Stat`, with a hash of its ETag in the place of the inode."""
     # Azure quotes the tag in a header, but not in a listing.
     tag = hashlib.sha256((meta["e_tag"] or "").strip('"').encode()).digest()[:7]
     return file_stat(meta["size"], microseconds(meta["last_modified"]) * 1000, int.from_bytes(tag))
 
 
 def _invalid_key(error: InvalidPathError) -> str:
+    """Say for the user which key obstore has refused as an invalid path, if its error names the key."""
     key = _INVALID_KEY.search(str(error))
     return f"the key {shown(key[1].encode())} is no valid path" if key else "a key is no valid path"

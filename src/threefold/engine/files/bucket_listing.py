@@ -26,36 +26,43 @@ SET size = excluded.size, modified = excluded.modified, tag = excluded.tag WHERE
 
 
 def file_stat(size: int, modified_ns: int, tag: int) -> Stat:
+    """Return the status that an object gets as a file. ``tag`` is a hash of its ETag, and serves as the inode."""
     return Stat(Kind.FILE, _FILE_MODE, size=size, mtime_ns=modified_ns, ctime_ns=modified_ns, inode=tag)
 
 
 class Listing(Scratch):
-    """Thread-safe. It is closed when its last reader is done."""
+    """The objects that one scan of a bucket has found. Thread-safe. It is closed when its last reader is done."""
 
     def __init__(self) -> None:
         super().__init__(_SCHEMA)
         weakref.finalize(self, self._database.close)
 
     def add(self, files: Iterable[tuple[bytes, Stat]]) -> None:
+        """Add listed objects. Of two with the same path, the larger one stays, because a folder's marker is empty."""
         self.write(_ADD, [(sort_key(path), stat.size, stat.mtime_ns, stat.inode) for path, stat in files])
 
     def add_unlistable(self, folder: bytes, problem: str) -> None:
+        """Replace everything at and below a folder by the ``problem`` that has prevented its listing."""
         self.write("DELETE FROM objects WHERE key >= ? AND key < ?", [below(folder)])
         self.write("INSERT INTO objects VALUES (?, 0, 0, 0, ?)", [(sort_key(folder), problem)])
 
     def stat(self, path: bytes) -> Stat | None:
-        """None if the path was not listed."""
+        """Return the status of a listed file, `FOLDER` for a path with objects below it, or None if not listed."""
         rows = self.query("SELECT * FROM objects WHERE key >= ? AND key < ? LIMIT 2", *below(path))
         if not path or (rows and (rows[-1][0] != sort_key(path) or rows[0][4])):
             return FOLDER
         return file_stat(*rows[0][1:4]) if rows else None
 
     def files_after(self, path: bytes, count: int) -> list[tuple[bytes, Stat]]:
+        """Return up to ``count`` files with content that follow a path in tree order, for reading ahead."""
         rows = self.query("SELECT * FROM objects WHERE key > ? AND size > 0 LIMIT ?", sort_key(path), count)
         return [(row[0].replace(b"\0", b"/"), file_stat(*row[1:4])) for row in rows]
 
     def walk(self) -> Iterator[tuple[bytes, Stat | OSError]]:
-        """As `Source.walk` of the root."""
+        """Yield the whole listing as `Source.walk` does for the root, with the folders that the keys imply.
+
+        An object with content that has the name of a folder is reported as an error.
+        """
         yield b"", FOLDER
         inside: list[bytes] = []  # the folders above the previous path
         for (path, found), (following, _) in pairwise(chain(self._objects(), [(b"", FOLDER)])):
@@ -72,6 +79,7 @@ class Listing(Scratch):
                 inside.append(path)
 
     def _objects(self) -> Iterator[tuple[bytes, Stat | OSError]]:
+        """Yield each listed object with its status, and each unlistable folder with its error, in tree order."""
         key = b""
         while rows := self.query("SELECT * FROM objects WHERE key > ? LIMIT ?", key, _PAGE):
             for key, *stat, problem in rows:

@@ -21,12 +21,17 @@ _MAX_COUNTED: Final = 10_000
 
 
 class _Count(NamedTuple):
+    """How often a file has changed without a long pause, and when it changed last."""
+
     changes: int
     last_us: int
 
 
 class BusyFiles:
-    """``deferred``: the files that commits do not wait for. ``small``: the other busy ones."""
+    """Counts the changes of a set's files, to find the busy ones.
+
+    ``deferred`` has the large busy files, which commits do not wait for. ``small`` has the other busy ones.
+    """
 
     def __init__(self) -> None:
         self.deferred: set[bytes] = set()
@@ -37,7 +42,11 @@ class BusyFiles:
         return path in self.deferred or path in self.small
 
     def stored(self, version: Version, previous: Version | None, now_us: int) -> None:
-        """Count a new version. A set that is one file is never busy: commits always wait for it."""
+        """Count a newly stored version as a change of its file, to find out whether the file is busy.
+
+        A file that is gone, or was deferred and has become small, stops being busy. A set that is one file is never
+        busy: commits always wait for it.
+        """
         path = version.path
         if not path or previous is None:
             return
@@ -55,6 +64,10 @@ class BusyFiles:
                 self._forget(path)
 
     def _count(self, path: bytes, size: int, now_us: int) -> None:
+        """Count one more change of a file, and mark the file as busy once it reaches a limit.
+
+        For example, a file of 1 MB is deferred at its 32nd change, and one of 10 kB is named as small at its 50th.
+        """
         if path not in self._counts and len(self._counts) >= _MAX_COUNTED:
             return
         changes = self._counts[path].changes + 1 if path in self._counts else 1
@@ -66,6 +79,7 @@ class BusyFiles:
             self.small.add(path)
 
     def _forget(self, path: bytes) -> None:
+        """Stop treating a file as busy, and drop the count of its changes."""
         self._counts.pop(path, None)
         self.deferred.discard(path)
         self.small.discard(path)

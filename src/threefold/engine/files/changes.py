@@ -12,13 +12,15 @@ WAIT_FILE_BYTES: Final = 64_000_000
 WAIT_BYTES: Final = 128_000_000
 WAIT_FILES: Final = 5000
 UNREADABLE_MAX: Final = 10_000  # paths that are remembered; the hourly scan finds the others
-_NOTICED_MAX: Final = 50_000  # beyond it, a scan needs less memory
+_NOTICED_MAX: Final = 50_000  # noticed paths; for more, one scan of the whole set needs less memory
 
 
 class Stamp(NamedTuple):
-    """Says when a change happened. ``after`` and ``watched`` are as in `Version`, the times by the primary's clock.
+    """Says when a change happened, as a WAL position and by the primary's clock.
 
-    ``at_us``: when it was noticed. ``since_us``, unless it was watched: the earliest possible time; 0 for any.
+    The change happened after the agent had received the WAL up to ``after``, and was noticed at ``at_us``. ``watched``
+    says that the kernel reported it directly, as in `Version`. Otherwise ``since_us`` is its earliest possible time, or
+    0 if any time is possible.
     """
 
     after: int
@@ -28,10 +30,14 @@ class Stamp(NamedTuple):
 
     @property
     def earliest_us(self) -> int:
+        """Return the earliest time at which the change can have happened."""
         return self.at_us if self.watched else self.since_us
 
     def unwatched(self) -> Stamp:
-        """The stamp for a watched change that is read later, when the file may have changed again."""
+        """Return the stamp for a watched change that is read later, when the file may have changed again.
+
+        The time of the event is then only the earliest possible time of the content that is read.
+        """
         return Stamp(self.after, self.at_us, False, self.earliest_us)
 
 
@@ -45,6 +51,7 @@ class Change(NamedTuple):
 
     @classmethod
     def of(cls, path: bytes, stamp: Stamp, found: Stat | None) -> Change:
+        """Create the change for a path from its status, which is None if the path seems to be deleted."""
         return cls(path, stamp, found.size, found.ctime_ns) if found else cls(path, stamp, -1)
 
 
@@ -61,12 +68,15 @@ class Noticed:
 
     @property
     def has_closed(self) -> bool:
+        """Return whether a path has an event beyond its mere creation, such as a close, and so is worth reading now."""
         return len(self.paths) > len(self.created)
 
     def stamps(self) -> Iterable[Stamp]:
+        """Return the stamps of all noticed paths and trees."""
         return (*self.paths.values(), *self.trees.values())
 
     def add(self, path: bytes, stamp: Stamp, *, created: bool = False) -> None:
+        """Note a path to read again, and keep its earliest stamp. ``created`` says that the event is its creation."""
         if created and path not in self.paths:
             self.created.add(path)
         else:
@@ -75,17 +85,18 @@ class Noticed:
         self._limit()
 
     def add_tree(self, path: bytes, stamp: Stamp) -> None:
+        """Note that everything at and below a path has to be compared, and keep the earliest stamp for it."""
         self.trees[path] = min(stamp, self.trees.get(path, stamp))
         self._limit()
 
     def note_write(self, path: bytes) -> None:
-        """A file that was written to after its creation counts when it is closed."""
+        """Forget a path that was only created and is now written to, because such a file counts when it is closed."""
         if path in self.created:
             self.created.remove(path)
             del self.paths[path]
 
     def outermost_trees(self) -> dict[bytes, Stamp]:
-        """The trees that are not inside another one, each with the earliest stamp inside it."""
+        """Return the trees that are not inside another one, each with the earliest stamp of the trees inside it."""
         found: dict[bytes, Stamp] = {}
         for path, stamp in sorted(self.trees.items()):
             top = next((each for each in ancestors(path) if each in found), path)
@@ -93,17 +104,19 @@ class Noticed:
         return found
 
     def _limit(self) -> None:
+        """Replace the noticed changes by one scan of the whole set if they exceed `_NOTICED_MAX`, to save memory."""
         if len(self.paths) + len(self.trees) > _NOTICED_MAX:
             self.trees = {b"": min(self.stamps())}
             self.paths, self.created = {}, set()
 
 
 def ancestors(path: bytes) -> Iterable[bytes]:
-    """The folders above a path, up to the root."""
+    """Yield the folders above a path, up to the root: b"a/b/c" gives b"a/b", b"a" and b""."""
     while path:
         path = path.rpartition(b"/")[0]
         yield path
 
 
 def is_within(path: bytes, trees: Container[bytes]) -> bool:
+    """Return whether a path is one of ``trees``, or lies below one of them."""
     return path in trees or any(each in trees for each in ancestors(path))

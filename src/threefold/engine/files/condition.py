@@ -14,11 +14,14 @@ from threefold.kernel import words
 from threefold.storage.files.version import Kind, Version, shown
 
 _MASS_WINDOW_US: Final = 600_000_000
-_MASS_FILES: Final = (20, 10_000)  # between these, a quarter of the set
+_MASS_FILES: Final = (20, 10_000)  # a mass change is a quarter of the set's files, kept between these numbers
 
 
 class Condition:
-    """Times are those of the primary's clock."""
+    """What the agent has observed about one set: its size, its busy and unreadable files, and mass changes.
+
+    It outlasts the set's keepers. Times are those of the primary's clock.
+    """
 
     def __init__(self, location: str) -> None:
         self.files = self.size = 0
@@ -34,20 +37,24 @@ class Condition:
         self._short_lived = 0  # new files that were deleted again, less those that have come since
 
     def accept_deletions(self, files: int) -> None:
-        """The administrator has accepted that this many files are gone, so their deletion is no mass change."""
+        """Note that the administrator has accepted the loss of this many files, so their deletion is no mass change."""
         self._accepted += files
 
     def cannot_read(self, change: Change, error: OSError) -> None:
+        """Remember a path as unreadable, with its change and the reason, unless `UNREADABLE_MAX` are known already."""
         if len(self.unreadable) < UNREADABLE_MAX:
             self.unreadable.setdefault(change.path, (change, error.strerror or str(error)))
 
     def forget_unreadable(self, trees: Container[bytes]) -> None:
-        """A scan of these trees has found them again."""
+        """Forget the unreadable paths in these trees, because a new scan finds those that still are unreadable."""
         for path in [path for path in self.unreadable if is_within(path, trees)]:
             del self.unreadable[path]
 
     def stored(self, version: Version, previous: Version | None, now_us: int, *, moved: bool) -> None:
-        """Count a new version. ``moved``: another path had this content."""
+        """Count a newly stored version in the set's figures, and in the detection of busy files and mass changes.
+
+        ``moved`` says that another path had this content.
+        """
         self.busy.stored(version, previous, now_us)
         if now_us - self._window_us > _MASS_WINDOW_US:
             self._window_us, self._window_files, self._moved, self._lost = now_us, self.files, 0, set()
@@ -63,7 +70,10 @@ class Condition:
                 self._count_lost(version, previous, now_us)
 
     def _count_lost(self, version: Version, previous: Version, now_us: int) -> None:
-        """Count a deleted or rewritten file. Temporary files that follow each other count as one."""
+        """Count a deleted or rewritten file, and set ``mass_change`` if too many are lost within ten minutes.
+
+        Accepted deletions and moved files do not count. Temporary files that follow each other count as one.
+        """
         if version.kind is Kind.DELETED and self._accepted:
             self._accepted -= 1
             return
@@ -86,7 +96,10 @@ class Condition:
             self.mass_change = MassChange(lost, self._first_lost_us, self._window_us)
 
     def problems(self) -> Iterator[FilesProblem]:
-        """The problems that the administrator cannot accept. gaps.py has the others."""
+        """Yield the problems that the administrator cannot accept: a failure, an empty bucket, and unreadable files.
+
+        gaps.py has the others.
+        """
         if self.failure:
             yield self.failure
         if self.is_empty_bucket:

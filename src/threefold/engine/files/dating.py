@@ -22,7 +22,12 @@ _CLOCK_STEP_US: Final = 1_000_000  # a version that seems older than its predece
 def time_of_change(
     stamp: Stamp, version: Version, previous: Version | None, folders: FolderTimes, *, ahead_us: int, now_us: int
 ) -> int:
-    """The `Version.changed_us` of a version that was just read. ``ahead_us``: of the primary's clock."""
+    """Return the time of a version that was just read, by the primary's clock, for `Version.changed_us`.
+
+    A watched change has the time of its event, and any other an estimate from the ctimes. A time that is about that of
+    the ``previous`` version is moved to a millisecond after it. ``ahead_us`` is how far the primary's clock is ahead of
+    this host's.
+    """
     changed_us = stamp.at_us
     if not stamp.watched and version.ctime_ns:
         stayed = previous is not None and previous.inode == version.inode
@@ -33,7 +38,11 @@ def time_of_change(
 
 
 def _arrival(stamp: Stamp, ctime_ns: int, folders: FolderTimes, ahead_us: int) -> int:
-    """Estimate when a file came to its path. Moving a folder sets the folder's ctime, but not its mtime."""
+    """Estimate when a file came to its path, from its own ctime and the times of the folders above it.
+
+    Moving a folder sets the folder's ctime, but not its mtime. So a folder whose two times differ may have brought the
+    file later than the file's ctime says.
+    """
     moves_ns = [changed for changed, modified in folders if changed != modified]
     arrived_us, earliest_us = max([ctime_ns, *moves_ns]) // 1000 + ahead_us, stamp.since_us - _COARSE_US
     if arrived_us < earliest_us:  # it was not there yet, so it came with a folder that has changed again, or a mount

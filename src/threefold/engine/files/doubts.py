@@ -22,14 +22,15 @@ _NOTICE_LAG_US: Final = 1_000_000  # a notice can begin a little after its cause
 _REVIEW_US: Final = 10_000_000  # the first scan of a run begins with the volumes
 _MOVE_US: Final = 3_600_000_000  # moving a folder to another disk can take this long
 _SHORTLY_US: Final = 86_400_000_000
-_FAR_FEWER: Final = (10, 10_000)  # between these numbers, a quarter of the files
+_FAR_FEWER: Final = (10, 10_000)  # "far fewer" is a loss of a quarter of the files, kept between these numbers
 
 
 @dataclass(slots=True)
 class Doubts:
-    """``notes``: sentences for people. ``files``: those that changed while no agent watched, around the moment.
+    """The ways in which the stored files of a moment may differ from those that the application had.
 
-    ``fuller_at``: an earlier time at which the set had far more files.
+    ``notes`` are sentences for people. ``files`` lists those that changed around the moment while no agent watched.
+    ``fuller_at`` is an earlier time at which the set had far more files.
     """
 
     notes: list[str] = field(default_factory=list)
@@ -37,14 +38,14 @@ class Doubts:
     fuller_at: datetime | None = None
 
     def facts(self) -> dict[str, Any]:
-        """The JSON form. The notes are among those of the result."""
+        """Return the doubts for a command's JSON output, without the notes, which are among those of the result."""
         return {"in_doubt": self.files.facts(), "more_files_at": self.fuller_at}
 
 
 def doubts_of(catalogue: Catalogue, moment: Moment, under: bytes = b"", *, restored: int | None = None) -> Doubts:
-    """Find the doubts about a path and all below it. Blocks.
+    """Find the reasons why the stored files of a moment, at and below ``under``, may not be the application's.
 
-    ``restored``: the number of files of a whole set's recovery, to compare it with earlier moments.
+    ``restored`` is the number of files of a whole set's recovery, which is compared with earlier moments. Blocks.
     """
     found, notices = Doubts(), list(_notices_at(catalogue, moment))
     if restored is not None and (fuller := _fuller_moment(catalogue, moment, restored)):
@@ -71,13 +72,19 @@ def doubts_of(catalogue: Catalogue, moment: Moment, under: bytes = b"", *, resto
 
 
 def gap_notes(catalogue: Catalogue, moment: Moment) -> list[str]:
-    """Only the gaps of a moment, for the work that follows a planned stop of the agent, or repeats regularly."""
+    """Return the sentences for the gaps of a moment, except a time without an agent and a set that is scanned.
+
+    This is for work that follows a planned stop of the agent, or repeats regularly, such as a drill.
+    """
     gaps = (each for each in _notices_at(catalogue, moment) if each.kind not in {NoticeKind.UNSEEN, NoticeKind.SCANNED})
     return [each.text for each in gaps]
 
 
 def _sentence(notice: Notice) -> str:
-    """Describe a gap of the moment. The numbers in the text of two kinds are those of another time."""
+    """Describe a gap of the moment for the user of a recovery.
+
+    The numbers in the text of a mass change or of missing files are those of another time, and the sentence says so.
+    """
     if notice.kind == NoticeKind.MASS_CHANGE:
         return f"this moment may have a part of a mass change, or all of it: {notice.text}"
     found = f", as found at {_second(notice.since_us)}" if notice.kind == NoticeKind.MISSING else ""
@@ -85,7 +92,7 @@ def _sentence(notice: Notice) -> str:
 
 
 def _applies(notice: Notice, under: bytes) -> bool:
-    """Whether a notice concerns a path, something below it, or a folder above it."""
+    """Decide whether a notice concerns the path ``under``, something below it, or a folder above it."""
     own, other = f"{notice.path}/", f"{shown(under)}/"
     return not (notice.path and under) or own.startswith(other) or other.startswith(own)
 
@@ -104,11 +111,15 @@ def _before_the_link(catalogue: Catalogue, notice: Notice) -> str:
 
 
 def _just_before(time_us: int) -> datetime:
+    """Return the last whole millisecond before a time, at which a restore still gives the earlier state."""
     return time_of((time_us - 1) // 1000 * 1000)
 
 
 def _notices_at(catalogue: Catalogue, moment: Moment) -> Iterator[Notice]:
-    """The notices whose period has the moment. The time before a set's first scan is `Catalogue.incomplete`."""
+    """Yield the journal's notices that belong to the moment's history, and whose period contains the moment.
+
+    The time before a set's first scan is left to `Catalogue.incomplete`.
+    """
     lines = lineage(catalogue.summary.branches, moment)
     at_us = None if moment.at is None else microseconds(moment.at)
     for each in catalogue.summary.notices.values():
@@ -120,7 +131,10 @@ def _notices_at(catalogue: Catalogue, moment: Moment) -> Iterator[Notice]:
 
 
 def _holds_after(catalogue: Catalogue, periods: Sequence[Notice]) -> Iterator[Notice]:
-    """The volumes that were found absent at the end of these periods. Their files have no version that shows it."""
+    """Yield the notices of the volumes that were found absent right after these periods without an agent.
+
+    Such a volume may have gone at any time in the period, and its files have no version that shows it.
+    """
     for each in catalogue.summary.notices.values():
         starts = (period.until_us for period in periods if period.run == each.run)
         if each.kind == NoticeKind.MISSING and any(each.since_us - at_us < _REVIEW_US for at_us in starts):
@@ -128,7 +142,7 @@ def _holds_after(catalogue: Catalogue, periods: Sequence[Notice]) -> Iterator[No
 
 
 def _unseen(catalogue: Catalogue, moment: Moment, under: bytes, periods: Sequence[Notice], files: Listing) -> str:
-    """Describe a period without an agent, and list the files whose content its scan has found changed."""
+    """Describe the periods without an agent, and add to ``files`` those whose content the next scan found changed."""
     lines, until = lineage(catalogue.summary.branches, moment), {each.run: each.until_us for each in periods}
     for _, records in catalogue.table.walk(under):
         if any(run in until and not watched for run, *_, watched in map(origin_of, records)):
@@ -147,7 +161,10 @@ def _unseen(catalogue: Catalogue, moment: Moment, under: bytes, periods: Sequenc
 
 
 def _change(before: Version, after: Version) -> str:
-    """What has happened to the content of a path; "" if nothing. A folder has no content."""
+    """Say what has happened to a path's content between two versions: "created", "changed", "deleted" or "".
+
+    A folder has no content.
+    """
     had, has = (each.kind in {Kind.FILE, Kind.LINK} for each in (before, after))
     if had and has:
         return "" if (before.kind, before.data) == (after.kind, after.data) else "changed"
@@ -155,7 +172,10 @@ def _change(before: Version, after: Version) -> str:
 
 
 def _fuller_moment(catalogue: Catalogue, moment: Moment, restored: int) -> tuple[int, datetime] | None:
-    """The largest number of files in the day before the moment, and its last time, if that is far more."""
+    """Find out whether the set had far more than ``restored`` files in the day before the moment.
+
+    Returns the largest number of files and the last time at which the set had them, or None if that is not far more.
+    """
     far_fewer = min(max(restored // 3, _FAR_FEWER[0]), _FAR_FEWER[1]) if restored else 2
     if (end := moment.at or moment.committed_at) is None or catalogue.table.deletions() < far_fewer:
         return None
@@ -168,7 +188,10 @@ def _fuller_moment(catalogue: Catalogue, moment: Moment, restored: int) -> tuple
 
 
 def _steps(catalogue: Catalogue, moment: Moment, since_us: int) -> Counter[int]:
-    """By how much the number of files changed at each time up to the moment, without the deletions that it ignores."""
+    """Count by how much the number of files changed at each time between ``since_us`` and the moment.
+
+    A deletion is left out if the moment's recovery gives that file anyway.
+    """
     chooser, lines = Chooser(catalogue.summary.branches, moment), lineage(catalogue.summary.branches, moment)
     end_us, steps = microseconds(moment.at) if moment.at else None, Counter[int]()
     for _, records in catalogue.table.walk():
@@ -186,4 +209,5 @@ def _steps(catalogue: Catalogue, moment: Moment, since_us: int) -> Counter[int]:
 
 
 def _second(time_us: int) -> str:
+    """Format a time in microseconds as ISO 8601, to the whole second."""
     return iso(time_of(time_us).replace(microsecond=0))

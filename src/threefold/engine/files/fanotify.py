@@ -29,7 +29,10 @@ _MAX_READS: Final = 500  # about 400,000 events; a scan is faster than more of t
 
 
 class Event(NamedTuple):
-    """``mask`` has the bits of inotify. ``name`` is b"." for the folder itself. ``folder`` is b"" after a loss."""
+    """One event of fanotify: something has happened to the entry ``name`` of the folder with the handle ``folder``.
+
+    ``mask`` has the bits of inotify. ``name`` is b"." for the folder itself. ``folder`` is b"" after events were lost.
+    """
 
     mask: int
     folder: bytes
@@ -37,7 +40,10 @@ class Event(NamedTuple):
 
 
 class Group:
-    """A queue with these events of whole file systems. It has no limit, so other programs cannot overflow it."""
+    """A fanotify queue that receives the events in ``mask`` from whole file systems.
+
+    It has no limit, so other programs cannot overflow it.
+    """
 
     def __init__(self, mask: int) -> None:
         self._mask = mask
@@ -50,11 +56,14 @@ class Group:
         os.close(self._descriptor)
 
     def mark(self, folder: bytes) -> None:
-        """Report the events of the file system that has this folder."""
+        """Subscribe the queue to the events of the whole file system that has this folder."""
         _call("fanotify_mark", self._descriptor, _MARK, ctypes.c_uint64(self._mask), _AT_FDCWD, folder)
 
     def read(self) -> Iterator[Event]:
-        """Empty the queue. The events are decoded afterwards, so that a busy file system cannot prolong this."""
+        """Empty the queue, and return its events, or a single overflow if they are so many that a scan is faster.
+
+        The events are decoded afterwards, so that a busy file system cannot prolong the reading.
+        """
         parts, is_cut = [], False
         with suppress(BlockingIOError):
             while len(data := os.read(self._descriptor, _READ_BYTES)) > _READ_BYTES - _MAX_EVENT_BYTES:
@@ -66,13 +75,14 @@ class Group:
 
 
 def handle_of(path: bytes) -> bytes:
-    """The identity of a folder in its file system, as an `Event` has it."""
+    """Return the file handle that identifies a folder in its file system, as an `Event` has it."""
     handle = ctypes.create_string_buffer(_HANDLE_SIZE.pack(_MAX_HANDLE_BYTES), _HANDLE_SIZE.size + _MAX_HANDLE_BYTES)
     _call("name_to_handle_at", _AT_FDCWD, path, handle, ctypes.byref(ctypes.c_int()), 0)
     return handle.raw[: _HANDLE_SIZE.size + _HANDLE_SIZE.unpack_from(handle)[0]]
 
 
 def _decoded(data: bytes) -> Iterator[Event]:
+    """Decode the bytes that were read from a fanotify queue into events. One without a handle becomes an overflow."""
     at = 0
     while at < len(data):
         size, metadata_size, mask = _METADATA.unpack_from(data, at)
@@ -86,6 +96,7 @@ def _decoded(data: bytes) -> Iterator[Event]:
 
 
 def _call(name: str, *arguments: object) -> int:
+    """Call the C library's function ``name``, and return its result. Raises OSError if it fails or is missing."""
     if (function := getattr(_libc(), name, None)) is None:
         raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
     if (result := int(function(*arguments))) < 0:

@@ -19,9 +19,10 @@ _MAX_LASTING: Final = 10_000  # the hourly scan finds the changes of further one
 
 
 class FileWatches:
-    """The watch of each path. Of the files that are only new, the latest ones keep theirs. Not thread-safe.
+    """Keeps the inotify watches of single files. Not thread-safe.
 
-    ``blind``: the paths that only a scan covers. A file that needs a watch permanently is in it while it has none.
+    A hard link or a mounted file needs a *lasting* watch. Of the files that are only new, the latest ones keep theirs.
+    ``blind`` has the paths that only a scan covers. A file that needs a lasting watch is in it while it has none.
     """
 
     def __init__(self, inotify: INotify) -> None:
@@ -32,11 +33,14 @@ class FileWatches:
         self._lasting: dict[bytes, int] = {}
 
     def names(self, watch: int) -> Collection[bytes]:
-        """The paths of the file with this watch; none if it is not the watch of a file."""
+        """Return the paths of the file that has this watch, or none if it is not the watch of a file."""
         return self._names.get(watch, ())
 
     def add(self, path: bytes, real: bytes, *, lasting: bool, taken: Container[int]) -> None:
-        """Watch a file, unless the kernel refuses. ``taken``: the watches of the folders."""
+        """Watch the file ``path``, which is at ``real``, unless the kernel refuses or too many lasting watches exist.
+
+        ``lasting`` says that the file needs the watch permanently. ``taken`` has the watches of the folders.
+        """
         if lasting and path not in self._lasting and len(self._lasting) >= _MAX_LASTING:
             return
         lasting = lasting or path in self._lasting
@@ -69,13 +73,16 @@ class FileWatches:
                     self._inotify.rm_watch(watch)
 
     def forget(self, watch: int) -> None:
-        """Note that a watch has ended, or belongs to a folder."""
+        """Drop the record of a watch that the kernel has ended, or that belongs to a folder."""
         for path in self._names.pop(watch, ()):
             self._recent.pop(path, None)
             self._lasting.pop(path, None)
 
     def make_room(self) -> bool:
-        """End the least important watch. Returns False if there is none."""
+        """End the least important watch of a file, and return False if there is none.
+
+        That is the oldest watch of a new file, or else a lasting one, whose path becomes blind.
+        """
         path = next(iter(self._recent or self._lasting), None)
         if path is not None:
             self.blind.update([path] if path in self._lasting else [])

@@ -38,19 +38,21 @@ _NEW_NS: Final = 600 * 10**9  # a file that was linked or changed this recently 
 _NS_MAX: Final = 2**63 - 1
 _ATTRIBUTES_READ: Final = Flag.ATTRIBUTES_READ
 _OWNER_FLAGS: Final = {"name": Flag.OWNERS_BY_NAME, "number": Flag.OWNERS_BY_NUMBER}
-_GROUP_FILES: Final = (4, 500)  # at least, and at most; a change in a group makes each of its files cost more
+_GROUP_FILES: Final = (4, 500)  # files in a group, at least and at most; one change makes all of them cost more
 _Entry = tuple[bytes, Stat | OSError] | Listed
 
 
 class Folder:
     """Reads a set from this host's file systems.
 
-    ``before_listing`` is called with each folder and with the root, before they are read. ``before_reading`` is called
-    with each file that can change without an event in its folder, and with whether that is so permanently.
+    A `Watch` sets two hooks. ``before_listing`` is called with each folder and with the root, before they are read.
+    ``before_reading`` is called with each file that can change without an event in its folder, and with whether that is
+    so permanently.
 
-    ``follow``: the links that are read as their targets. ``others``: the paths of the other sets of this host.
-    ``withheld``: the excluded paths with Threefold's secrets. ``store_keys``: a small file with one of these texts is
-    unreadable. ``owners``: the set's setting.
+    ``follow`` names the links that are read as their targets, and ``others`` the paths of the other sets of this host.
+    ``withheld`` has the excluded paths with Threefold's secrets. A small file that contains one of the ``store_keys``
+    counts as unreadable. ``owners`` is the set's setting of that name. ``left_out`` collects the paths that are never
+    stored, each with the reason.
     """
 
     def __init__(
@@ -95,20 +97,23 @@ class Folder:
         self.links.protected = [roots[b""], *(os.path.realpath(bytes(each)) for each in self._others)]
 
     def real_roots(self) -> list[Path]:
-        """Where the root and the followed links lead now."""
+        """Return the real paths to which the root and the followed links lead at this moment."""
         return [Path(os.fsdecode(each)) for each in self._find_roots().values()]
 
     def remote_file_system(self) -> str:
-        """The type of a file system in the set on which changes cannot be watched; "" if there is none."""
+        """Return the type of a file system in the set on which changes cannot be watched, or "" if there is none."""
         return next(filter(None, map(remote_file_system, self.real_roots())), "")
 
     def identity(self) -> tuple[object, ...] | None:
-        """Changes when the root or a followed link is replaced or moved, or gets a mount. None: the root is absent."""
+        """Return a value that changes when the root or a followed link is replaced or moved, or gets a mount.
+
+        Returns None if the root is absent.
+        """
         root = _identity(bytes(self.root))
         return root and (root, *(_identity(bytes(self.root) + b"/" + each) for each in self._follow))
 
     def full(self, path: bytes) -> bytes:
-        """The real path of a path of the set."""
+        """Return the absolute path in the file system for a path of the set, with the followed links resolved."""
         return _full(self.roots, path)
 
     def examine_link(self, path: bytes) -> None:
@@ -122,27 +127,33 @@ class Folder:
             self.examine_link(path)
 
     def has(self, path: bytes) -> bool:
+        """Return whether anything exists at this path of the set, even a dangling link."""
         return os.path.lexists(self.full(path))
 
     def times(self, folder: bytes) -> tuple[int, int]:
-        """The ctime and the mtime of a folder, in nanoseconds; zeros if it is gone."""
+        """Return the ctime and the mtime of a folder, in nanoseconds, or zeros if it is gone."""
         with suppress(OSError):
             found = os.lstat(self.full(folder))
             return found.st_ctime_ns, found.st_mtime_ns
         return 0, 0
 
     def has_attributes(self, path: bytes) -> bool:
+        """Return whether a path has extended attributes of a kind that is stored. An error counts as none."""
         with suppress(OSError):
             return bool(xattrs.names_of(self.full(path)))
         return False
 
     def look_for_containers(self) -> bool:
-        """Mark the root if it is a container's volume. Returns whether that is new. Blocks."""
+        """Flag the root to keep its owners' numbers if it is a container's volume, and return whether that is new.
+
+        A set whose settings name a rule for the owners stays as it is. Blocks.
+        """
         is_new = not self._root_flags and is_volume(self.root)
         self._root_flags |= Flag.OWNERS_BY_NUMBER * is_new
         return is_new
 
     def walk(self, path: bytes, *, deep: bool = True) -> Iterator[tuple[bytes, Stat | OSError]]:
+        """Yield the path with its status, and with ``deep`` everything below it, as `Source.walk` describes."""
         if not deep:
             return cast("Iterator[tuple[bytes, Stat | OSError]]", self._walk(path, deep=False))
         return chain.from_iterable(
@@ -150,7 +161,10 @@ class Folder:
         )
 
     def scan(self, path: bytes, *, in_processes: bool = False) -> Generator[Found, None, None]:
-        """Walk a tree, and give neighbouring regular files together. ``in_processes``: a large one uses all cores."""
+        """Walk a tree, and yield neighbouring regular files together as `PlainFiles`, which compare faster.
+
+        With ``in_processes``, a large tree uses all cores.
+        """
         for each in with_status(self._walk(path, deep=True), in_processes=in_processes):
             if isinstance(each, Listed):
                 paths = map(each.prefix.__add__, each.names)
@@ -159,6 +173,10 @@ class Folder:
                 yield each
 
     def _walk(self, path: bytes, *, deep: bool) -> Iterator[_Entry]:
+        """Yield the entries at a path for `walk` and `scan`, with groups of regular files still without their status.
+
+        It first brings the known links and special files there up to date, and for the root also the mounts.
+        """
         if not path:
             self.locate()
             self.before_listing(path, self.roots[b""])
@@ -172,7 +190,11 @@ class Folder:
     def _entries(
         self, paths: Iterator[bytes], children: Callable[[bytes], Iterator[bytes | Listed]] | None
     ) -> Generator[_Entry, None, int]:
-        """Give the paths with their status, and with ``children`` all below them. Returns the number of folders."""
+        """Yield the paths with their status or error, depth first, and return the number of folders that were listed.
+
+        ``children`` lists a folder; without it, nothing below the paths is given. Excluded, special and vanished paths
+        are skipped.
+        """
         levels: list[Iterator[bytes | Listed]] = [paths]
         folders = 0
         while levels:
@@ -198,6 +220,7 @@ class Folder:
 
     @contextmanager
     def open(self, path: bytes) -> Iterator[Opened | None]:
+        """Open a path for reading, as `Source.open` describes. An excluded or special path counts as absent."""
         descriptor = None
         try:
             descriptor, opened = self._open(path)
@@ -212,7 +235,10 @@ class Folder:
                 os.close(descriptor)
 
     def prefetch(self, path: bytes) -> None:
-        """The kernel's read-ahead works only within a file. This lets the disk read many small ones at a time."""
+        """Ask the kernel to read the start of a file into its cache, because the file will be read soon.
+
+        The kernel's own read-ahead works only within a file. This lets the disk read many small files at a time.
+        """
         with suppress(OSError):
             if not modes.S_ISREG(os.lstat(full := self.full(path)).st_mode):
                 return  # opening a device can have effects
@@ -223,7 +249,11 @@ class Folder:
                 os.close(descriptor)
 
     def _status(self, path: bytes) -> Stat | None:
-        """None for a socket, a pipe or a device."""
+        """Return the status of one path, or None for a socket, a pipe or a device, which is noted in ``left_out``.
+
+        A link is checked for leading out of the set. A hard link or a mounted file is announced to ``before_reading``.
+        Raises OSError.
+        """
         found = _stat(info := os.lstat(full := self.full(path)))
         if found is None:
             if len(self.left_out) < MAX_NAMED:
@@ -246,11 +276,16 @@ class Folder:
                 self.left_out.pop(each, None)
 
     def _is_special(self, path: bytes) -> bool:
+        """Return whether a socket, a pipe or a device is at this path."""
         with suppress(OSError):
             return _stat(os.lstat(self.full(path))) is None
         return False
 
     def _open(self, path: bytes) -> tuple[int | None, Opened | None]:
+        """Open a path for `open`, and return the descriptor that the caller has to close, and the opened entry.
+
+        Only a regular file has a descriptor. The entry is None for a path that is not stored. Raises OSError.
+        """
         full = self.full(path)
         found = None if self.excluded(path) else self._status(path)
         if found is None or found.kind is not Kind.FILE:
@@ -270,6 +305,10 @@ class Folder:
             raise
 
     def _opened_file(self, descriptor: int, path: bytes) -> Opened | None:
+        """Return the status, the content and the attributes of the file that is open as ``descriptor``.
+
+        Returns None if what was opened is no regular file, or lies outside the set.
+        """
         found, full = _stat(os.fstat(descriptor)), self.full(path)
         # A folder on the way may have become a link since.
         inside = os.readlink(b"/proc/self/fd/%d" % descriptor) in {full, full + b" (deleted)"} or self._is_inside(path)
@@ -283,13 +322,17 @@ class Folder:
         return _opened(found, content, xattrs.read(descriptor))
 
     def _without_key(self, data: bytes) -> bytes:
+        """Pass on the content of a small file, or raise PermissionError if it contains the secret key of a store."""
         for key, store in self._store_keys.items():
             if key in data:
                 raise PermissionError(errno.EACCES, f"{HAS_KEY} {store}")
         return data
 
     def _find_roots(self) -> dict[bytes, bytes]:
-        """A link stays a link if its target overlaps the set, which would store files twice, or without end."""
+        """Return the real path of the root, under the key b"", and of the target of each link that is followed.
+
+        A link stays a link if its target overlaps the set, which would store files twice, or without end.
+        """
         roots = {b"": os.path.realpath(bytes(self.root))}
         for link in self._follow:
             parent, _, name = _full(roots, link).rpartition(b"/")
@@ -300,10 +343,12 @@ class Folder:
         return roots
 
     def _is_inside(self, path: bytes) -> bool:
+        """Return whether a path really lies in the set: no folder above it is a link that is not followed."""
         parent = self.full(path.rpartition(b"/")[0])
         return not path or os.path.realpath(parent) == parent
 
     def _children(self, folder: bytes) -> Iterator[bytes]:
+        """List the paths in a folder in sorted order, after ``before_listing`` has had the chance to watch it."""
         self.before_listing(folder, self.full(folder))
         names = sorted(os.listdir(self.full(folder)))
         return map((folder + b"/" if folder else b"").__add__, names)
@@ -321,6 +366,11 @@ class Folder:
         return self._grouped(folder + b"/" if folder else b"", real, names, others)
 
     def _grouped(self, prefix: bytes, real: bytes, names: list[bytes], others: set[bytes]) -> Iterator[bytes | Listed]:
+        """Yield the sorted ``names`` of a folder as paths, with each run of regular files as `Listed` groups.
+
+        ``others`` has the names that are no regular files. A run that is shorter than a group's minimum gives single
+        paths.
+        """
         others |= {each[len(prefix) :] for each in self.places if each.startswith(prefix)}  # a file may be mounted
         if self._has_patterns:
             names = [each for each in names if not self.excluded(prefix + each)]
@@ -333,10 +383,10 @@ class Folder:
 
 
 def followed_folders(root: Path, follow: Sequence[str]) -> frozenset[bytes]:
-    """The links of the setting `follow` through which a restore into ``root`` writes. Blocks.
+    """Return those links of the setting `follow` through which a restore into ``root`` may write. Blocks.
 
     A user who can replace a link must not direct root's writes to another user's folder. So the link has to belong to
-    the owner of its target, to root, or to this process.
+    the owner of its target, to root, or to the user of this process.
     """
     found = set()
     for link, target in Folder(root, follow=follow).roots.items() if follow else ():
@@ -348,7 +398,10 @@ def followed_folders(root: Path, follow: Sequence[str]) -> frozenset[bytes]:
 
 
 def _full(roots: dict[bytes, bytes], path: bytes) -> bytes:
-    """``roots``: in sorted order, so that the last one that matches is the innermost."""
+    """Translate a path of the set into its absolute path, below the innermost of the ``roots`` that contains it.
+
+    ``roots`` is in sorted order, so that the last one that matches is the innermost.
+    """
     if len(roots) > 1:
         for link in reversed(roots):
             if link and is_below(path, link):
@@ -357,6 +410,7 @@ def _full(roots: dict[bytes, bytes], path: bytes) -> bytes:
 
 
 def _identity(path: bytes) -> tuple[int, int, bytes] | None:
+    """Return the device, the inode and the real path of what a path leads to, or None if it cannot be opened."""
     try:
         descriptor = os.open(path, os.O_PATH | os.O_CLOEXEC)
     except OSError:
@@ -369,7 +423,7 @@ def _identity(path: bytes) -> tuple[int, int, bytes] | None:
 
 
 def _stat(found: os.stat_result) -> Stat | None:
-    """None for a socket, a pipe or a device."""
+    """Convert a result of stat(2) to a `Stat`, or return None for a socket, a pipe or a device."""
     mode, inode, _, _, uid, gid, size = found[:7]
     kind, mtime = _KINDS.get(mode & 0o170000), found.st_mtime_ns
     if kind is None:
@@ -383,11 +437,12 @@ def _stat(found: os.stat_result) -> Stat | None:
 
 
 def _hash(items: Mapping[bytes, bytes]) -> int:
+    """Return the checksum of a folder's extended attributes, by which its `Stat` shows their change."""
     return zlib.crc32(attributes.pack(items))
 
 
 def _opened(found: Stat, content: Iterator[bytes], items: Mapping[bytes, bytes]) -> Opened:
-    """The attributes get the names of the accounts in their ACLs."""
+    """Build an `Opened` with the names of the owner and the group, and of the accounts in the ACLs of ``items``."""
     if not items:
         return Opened(found, content, *_names(found.uid, found.gid))
     names = {each.key: _names(each.number, each.number)[each.kind == "group"] for each in attributes.accounts_in(items)}
@@ -396,7 +451,10 @@ def _opened(found: Stat, content: Iterator[bytes], items: Mapping[bytes, bytes])
 
 @lru_cache(1024)
 def _names(uid: int, gid: int) -> tuple[bytes, bytes]:
+    """Return the names of a user and of a group on this host, with b"" for a number that has none."""
+
     def name(find: Callable[[int], Sequence[object]], number: int) -> bytes:
+        """Look up the name of one account with ``find``, cut to 255 bytes, or return b"" if it has none."""
         try:
             return os.fsencode(str(find(number)[0]))[:255]
         except KeyError:

@@ -19,14 +19,14 @@ from threefold.engine.files.changes import is_within
 from threefold.engine.files.file_watches import FileWatches
 from threefold.engine.files.folder import Folder
 
-_MAX_NEW: Final = 1000  # and a quarter of the watches
+_MAX_NEW: Final = 1000  # folders that keep their watch for being new, and at most a quarter of the watches
 
 
 class FolderWatches:
-    """Not thread-safe.
+    """Keeps the inotify watches of a set's folders, ranked by how much each is needed. Not thread-safe.
 
-    ``paths``: by watch, until the kernel has announced its end. ``blind``: each folder without a watch is one of these,
-    or is below one. The set is shared with the watches of files.
+    ``paths`` has the folder of each watch, until the kernel has announced the watch's end. Each folder without a watch
+    is in ``blind``, or is below one that is. That set is shared with the watches of files.
     """
 
     def __init__(self, inotify: INotify, mask: int, folder: Folder, files: FileWatches) -> None:
@@ -65,20 +65,26 @@ class FolderWatches:
             self.blind.add(path)
 
     def watched(self, path: bytes) -> None:
-        """Note that a folder has a watch or a mark. If it was blind, its subfolders are so until they are listed."""
+        """Note that a folder has a watch or a mark. If it was blind, its subfolders are blind until they are listed."""
         if path in self.blind:
             self.blind.update(each for each, is_folder in self.entries(path) if is_folder)
             self.blind.remove(path)
 
     def entries(self, path: bytes) -> Iterator[tuple[bytes, bool]]:
-        """The paths in a folder, each with whether it is a folder."""
+        """Yield the paths in a folder that are not excluded, each with whether it is a folder.
+
+        An error ends the list.
+        """
         with suppress(OSError), os.scandir(self._folder.full(path)) as found:
             for entry in found:
                 if not self._folder.excluded(each := b"/".join(filter(None, (path, entry.name)))):
                     yield each, entry.is_dir(follow_symlinks=each in self._folder.roots)
 
     def end_deepest(self, *, below: int = -1) -> bool:
-        """End the watch of one of the deepest folders, if it is deeper than ``below``. Returns whether it was."""
+        """Free a watch by making one of the deepest folders blind, and return whether one was freed.
+
+        The folder must be deeper than ``below``.
+        """
         depth = max((depth for depth, watches in self._by_depth.items() if watches), default=-1)
         if depth <= below:
             return False
@@ -88,17 +94,21 @@ class FolderWatches:
         return True
 
     def end(self, watch: int) -> None:
-        """End a watch. Its queued events still have their path."""
+        """Ask the kernel to end a watch. Its path stays known, so that its queued events can still be translated."""
         self._unrank(watch)
         with suppress(OSError):  # the kernel has ended it already
             self._inotify.rm_watch(watch)
 
     def forget(self, watch: int) -> bytes | None:
-        """Note that a watch has ended. Returns its path."""
+        """Drop the record of a watch that has ended, and return the path that it had, if any."""
         self._unrank(watch)
         return self.paths.pop(watch, None)
 
     def _rank(self, watch: int, *, is_new: bool) -> None:
+        """Enter a watch in the order in which watches are given up: among the new ones, or else by its folder's depth.
+
+        The oldest new watches move on to the second group. The root and the mount points are never given up.
+        """
         if self.paths[watch] in self._folder.places:
             return
         if not is_new:
@@ -110,10 +120,12 @@ class FolderWatches:
             self._rank(oldest, is_new=False)
 
     def _unrank(self, watch: int) -> None:
+        """Remove a watch from the order in which watches are given up."""
         if watch in self.paths:
             self._new.pop(watch, None)
             self._by_depth[_depth(self.paths[watch])].discard(watch)
 
 
 def _depth(path: bytes) -> int:
+    """Return how deep a folder lies in the set: 0 for b"a", and 2 for b"a/b/c"."""
     return path.count(b"/")

@@ -36,7 +36,11 @@ _PROBLEMS: Final = {
 
 
 class Missing(NamedTuple):
-    """A place whose missing files are kept (absence.py). ``is_absent``: nothing at all is at its path."""
+    """A place of the set whose missing files are kept in the stores instead of being deleted (absence.py).
+
+    ``files`` counts them, ``first`` is one of them, and ``since_us`` is the start of the hold. ``is_absent`` says that
+    nothing at all is at the place's path.
+    """
 
     path: bytes
     files: int
@@ -55,7 +59,11 @@ class MassChange(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Observed:
-    """The state of a set. ``links``: with their targets. ``still_open``: with the time of their first write."""
+    """The facts about a set from which its gaps are derived.
+
+    ``links`` has the links out of the set with their targets, and ``still_open`` the open files with the time of their
+    first write. ``deferred`` and ``small_busy`` are the busy files (busy.py).
+    """
 
     volumes: tuple[Volume, ...] = ()
     missing: tuple[Missing, ...] = ()
@@ -69,7 +77,11 @@ class Observed:
 
 
 class Gap(NamedTuple):
-    """``key``: accepts it in the settings; "" if it cannot be accepted. ``since_us``: 0 if it has just begun."""
+    """One limit of a set's protection, with the ``text`` and the ``hint`` for people.
+
+    ``key`` is the value of the setting `accept` that accepts it, or "" if it cannot be accepted. ``since_us`` is 0 if
+    it has just begun.
+    """
 
     kind: NoticeKind
     path: str
@@ -80,9 +92,10 @@ class Gap(NamedTuple):
 
 
 class GapBook:
-    """Keeps the gaps of a set during one run. ``accept``: the setting.
+    """Keeps the gaps of a set during one run, for the agent's beacon and for the journal.
 
-    ``problems``: the gaps that are reasons in the state. ``accepted``: a sentence for the others. ``notes``: advice.
+    ``accept`` is the setting that lists the accepted gaps. ``problems`` has the other gaps, which are reasons in the
+    state. ``accepted`` has a sentence for each kind of accepted gaps, and ``notes`` has advice.
     """
 
     def __init__(self, name: str, location: str, accept: Sequence[str], summary: Summary, run: int, line: int) -> None:
@@ -100,18 +113,22 @@ class GapBook:
 
     @property
     def has_news(self) -> bool:
-        """Whether the journal lacks something."""
+        """Return whether the journal lacks a notice or a change of the volumes, so that an entry is needed."""
         return bool(self._unsent) or (self._observed is not None and self._observed.volumes != self._sent_volumes)
 
     def accepts(self, missing: Missing) -> bool:
+        """Return whether the settings accept that the missing files of this place count as deleted."""
         return self._is_accepted(self._key(NoticeKind.MISSING, missing.path, missing.since_us))
 
     def unseen(self, since_us: int, until_us: int) -> None:
-        """Record the period whose changes the first scan of this run finds."""
+        """Record the period in which no agent watched the set, whose changes the first scan of this run finds."""
         self._record(Notice(NoticeKind.UNSEEN, "", self._run, since_us, until_us, self._line))
 
     def update(self, observed: Observed, began_us: int, now_us: int) -> None:
-        """Take over the state. ``began_us``: the time of the changes that have led to it."""
+        """Derive the gaps from the set's present state, and update the beacon's sentences and the journal's notices.
+
+        ``began_us`` is the time of the changes that have led to this state, at which a new gap begins.
+        """
         if observed == self._observed:
             return
         self._observed, noticed, problems, accepted = observed, list[Gap](), [], []
@@ -128,7 +145,7 @@ class GapBook:
         self._keep_lasting(noticed, began_us, now_us)
 
     def added_to(self, entry: Entry) -> Entry:
-        """Give an entry that is about to be sent what the journal lacks."""
+        """Return an entry that is about to be sent with the notices and volumes that the journal lacks, only once."""
         if not self.has_news:
             return entry
         volumes = self._observed.volumes if self._observed else self._sent_volumes
@@ -137,6 +154,10 @@ class GapBook:
         return replace(entry, notices=notices, volumes=volumes if changed else None)
 
     def _keep_lasting(self, gaps: Iterable[Gap], began_us: int, now_us: int) -> None:
+        """Bring the lasting notices in line with the present ``gaps``, and queue each change for the journal.
+
+        A new gap begins a notice, by default at ``began_us``. A notice whose gap is gone ends at ``now_us``.
+        """
         ended, self._lasting = self._lasting, {}
         for gap in gaps:
             old = ended.pop((gap.kind, gap.path)) if self._continues(ended.get((gap.kind, gap.path))) else None
@@ -149,19 +170,28 @@ class GapBook:
             self._record(each._replace(until_us=now_us))
 
     def _is_accepted(self, key: str) -> bool:
-        """Accepting an event leaves no line in the status, so a value with ``*`` has to name its kind for that."""
+        """Decide whether the setting `accept` covers the gap with this key.
+
+        Accepting an event (missing files, a mass change) leaves no line in the status, so a value with ``*`` has to
+        name its kind for that.
+        """
         kind = key.partition(":")[0]
         is_event = kind in {NoticeKind.MISSING, NoticeKind.MASS_CHANGE}
         return is_accepted(key, (each for each in self._accept if not is_event or each.startswith(f"{kind}:")))
 
     def _continues(self, notice: Notice | None) -> bool:
-        """Whether a notice is of this history. A recovery to an earlier moment begins a new part of the log."""
+        """Decide whether a notice belongs to this run's history, so that its gap can go on.
+
+        A recovery to an earlier moment begins a new part of the log, and with it another history.
+        """
         return notice is not None and part_of(notice.line) == part_of(self._line)
 
     def _record(self, notice: Notice) -> None:
+        """Queue a new or changed notice for the next entry of the journal."""
         self._unsent[notice.identity] = notice
 
     def _gaps(self, observed: Observed) -> Iterator[Gap]:
+        """Yield all gaps that follow from the set's state, those of one kind together."""
         yield from map(self._missing, observed.missing)
         if (mass := self._mass_change(observed.mass_change)) and not self._is_accepted(mass.key):
             yield mass
@@ -181,6 +211,7 @@ class GapBook:
             yield Gap(NoticeKind.SCANNED, "", "the set is scanned, so the changes since a scan may be missing")
 
     def _missing(self, missing: Missing) -> Gap:
+        """Describe the gap of a place that is absent, or has changed to a volume that lacks stored files."""
         path, kept = shown(missing.path), plural(missing.files, "stored file")
         place = f"{self._location}/{path}" if path else self._location
         if missing.is_absent:
@@ -199,7 +230,10 @@ class GapBook:
         return Gap(NoticeKind.MISSING, path, text, hint, key, missing.since_us)
 
     def _mass_change(self, mass: MassChange | None) -> Gap | None:
-        """The newest mass change. That of an earlier run lasts, unless a recovery has gone back in time since."""
+        """Describe the newest mass change as a gap, or return None if there is none.
+
+        That of an earlier run lasts until it is accepted, unless a recovery has gone back in time since.
+        """
         old = self._lasting.get((NoticeKind.MASS_CHANGE, ""))
         if old is not None and (not self._continues(old) or self._is_accepted(old.key)):
             old = None
@@ -219,18 +253,24 @@ class GapBook:
         return Gap(NoticeKind.MASS_CHANGE, "", text, hint, key, since_us)
 
     def _link(self, path: bytes, target: bytes, to_follow: str) -> Gap:
+        """Describe the gap of a link that leads out of the set.
+
+        ``to_follow`` lists the links for the hint's setting.
+        """
         key, name = self._key(NoticeKind.LINK, path), shown(path)
         text = f"the link {name} leads out of the set, to {shown(target)}, which is not protected"
         hint = f"to protect it, add follow = [{to_follow}] to the set in [[files]]; or {accept_hint(key)}"
         return Gap(NoticeKind.LINK, name, text, hint, key)
 
     def _open(self, path: bytes, since_us: int) -> Gap:
+        """Describe the gap of a file that has been written to since ``since_us``, and stays open."""
         key, name = self._key(NoticeKind.OPEN, path), shown(path)
         text = f"{name or self._location} is written to and stays open, so commits do not wait for it"
         hint = f"{_exclude_hint([path])}; or " if path else ""
         return Gap(NoticeKind.OPEN, name, text, hint + accept_hint(key), key, since_us)
 
     def _busy(self, path: bytes) -> Gap:
+        """Describe the gap of a large file that changes all the time, and that commits do not wait for."""
         key, name = self._key(NoticeKind.BUSY, path), shown(path)
         text = f"{name} is large and changes all the time, so it is stored in the background, after its commits"
         hint = (
@@ -240,12 +280,15 @@ class GapBook:
         return Gap(NoticeKind.BUSY, name, text, hint, key)
 
     def _key(self, kind: NoticeKind, path: bytes, event_us: int = 0) -> str:
-        """The key of an event has its time, so that accepting it does not accept the next one."""
+        """Return the value with which the setting `accept` accepts a gap, such as ``link:uploads/old``.
+
+        The key of an event also has its time, so that accepting it does not accept the next one.
+        """
         return f"{kind}:{self._name}{'/' * bool(path)}{shown(path)}" + (f"@{_second(event_us)}" if event_us else "")
 
 
 def _summary(gaps: Sequence[Gap]) -> str:
-    """The text of the first gap of a kind, and the paths of the next ones."""
+    """Describe several gaps of one kind in a sentence: the text of the first, and the paths of the next ones."""
     others = [each.path for each in gaps[1:]]
     more = f" and {len(others) - _MAX_NAMED:,} more" if len(others) > _MAX_NAMED else ""
     return gaps[0].text + (f" (also {', '.join(others[:_MAX_NAMED])}{more})" if others else "")
@@ -260,6 +303,7 @@ def _limited(gaps: Sequence[Gap]) -> Sequence[Gap]:
 
 
 def _advice(busy: Iterable[bytes]) -> tuple[str, ...]:
+    """Return a note that suggests excluding the small busy files, for which commits keep waiting, if there are any."""
     if not (paths := sorted(busy)[:_MAX_NAMED]):
         return ()
     names = ", ".join(map(shown, paths))
@@ -279,4 +323,5 @@ def _exclude_hint(paths: Iterable[bytes]) -> str:
 
 
 def _second(time_us: int) -> str:
+    """Format a time in microseconds as ISO 8601, to the whole second."""
     return iso(time_of(time_us).replace(microsecond=0))

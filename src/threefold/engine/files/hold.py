@@ -33,11 +33,14 @@ _KEEP: Final = "to protect what is there now instead: "
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """``aside``: where the recovered files are; empty until they are complete.
+    """The record that the set ``name`` must not be stored from ``path`` until the recovered files are there.
 
-    ``lacked``: some of their names that the folder at ``path`` lacked. ``modified_ns``: of a single file at ``path``.
-    ``follows``: the path has the record of a restore. It is written only if it is true. An earlier build, which would
-    count the missing files as deleted, then cannot read the hold, and waits.
+    ``timeline`` is the replayed one, and ``data_dir`` is the recovered database's folder. ``aside`` is where the
+    recovered files are; it is empty until they are complete. ``lacked`` has some of their names that the folder at
+    ``path`` lacked. ``modified_ns`` is the mtime that a single file at ``path`` had.
+
+    ``follows`` says that the path has the record of a restore. It is written only if it is true. An earlier build,
+    which would count the missing files as deleted, then cannot read the hold, and waits.
     """
 
     name: str
@@ -50,7 +53,12 @@ class Hold:
     follows: bool = False
 
     def is_met(self) -> bool:
-        """Whether the recovered files were copied or moved to the path, or follow there. False if unknown. Blocks."""
+        """Decide whether the recovered files were copied or moved to the path, or a restore is bringing them there.
+
+        While ``aside`` has the files, they are compared. Once it is gone or empty, one of the ``lacked`` names must
+        have appeared; without such names, a changed mtime of a file or any existing folder suffices. Returns False if
+        the answer is unknown. Blocks.
+        """
         if not self.aside:
             return self.follows
         path, aside = Path(self.path), Path(self.aside)
@@ -64,6 +72,7 @@ class Hold:
             return False
 
     def refusal(self, file: Path) -> Refused:
+        """Build the error that says why the set is not stored yet, and how to end the hold saved in ``file``."""
         keep = f"{_KEEP}rm {shlex.quote(str(file))}"
         if not self.aside:
             return Refused(
@@ -76,9 +85,9 @@ class Hold:
         )
 
     def _command(self, settings: Path) -> str:
-        """The shell command that puts the recovered files at the path, and keeps what is there.
+        """Return the shell command that puts the recovered files at the path, and keeps what is there.
 
-        ``settings``: their folder, which must stay in its place, as the database must.
+        ``settings`` is the folder of the settings, which must stay in its place, as the database must.
         """
         real = Path(os.path.realpath(self.path))  # a link at the path stays, because it may lead to another disk
         path, aside = shlex.quote(str(real)), shlex.quote(self.aside)
@@ -99,13 +108,13 @@ def on_lines(text: str) -> str:
 
 
 def _free_name(path: Path) -> str:
-    """An unused name for what is replaced at a path, quoted for the shell."""
+    """Return an unused name, such as ``PATH.replaced1``, for what is moved away from a path, quoted for the shell."""
     names = (f"{path}.replaced{number or ''}" for number in count())
     return shlex.quote(next(each for each in names if not os.path.lexists(each)))
 
 
 def hold_file(folder: Path, system: str, name: str) -> Path:
-    """``folder``: that of the settings."""
+    """Return the path of the file with the hold for the set ``name``. ``folder`` is the folder of the settings."""
     return folder.absolute() / f"{system}.{name}.hold"
 
 
@@ -116,7 +125,7 @@ def write_hold(file: Path, hold: Hold) -> None:
 
 
 def read_hold(file: Path) -> Hold | None:
-    """Raises Refused."""
+    """Read the hold from its file, or return None if there is none. Raises Refused if the file is unreadable."""
     try:
         return Hold(**json.loads(file.read_bytes()))
     except FileNotFoundError:
@@ -126,7 +135,10 @@ def read_hold(file: Path) -> Hold | None:
 
 
 def restored_to(file: Path, hold: Hold, into: Path) -> Refused | None:
-    """Record where `recover` has put the whole set. Returns what the agent will wait for. Raises OSError."""
+    """Record in a hold that `recover` has put the whole set at ``into``, or end the hold if that meets it.
+
+    Returns the refusal with which the agent will wait, or None if the hold has ended. Raises OSError.
+    """
     path = Path(hold.path)
     lacked = (each.name for each in (into.iterdir() if into.is_dir() else ()) if not os.path.lexists(path / each.name))
     modified_ns = path.stat().st_mtime_ns if os.path.isfile(path) else None  # noqa: PTH113 - never raises
@@ -139,9 +151,9 @@ def restored_to(file: Path, hold: Hold, into: Path) -> Refused | None:
 
 
 def check_hold(file: Path, path: Path, timeline: int, *, end: bool = True) -> None:
-    """Raises Refused if ``path`` must not be stored for a primary on this timeline. Blocks.
+    """Check that no hold forbids storing ``path`` for a primary on this timeline, or else raise Refused.
 
-    ``end``: delete a hold that is met.
+    With ``end``, a hold that is met is deleted. Blocks.
     """
     hold = read_hold(file)
     if hold is None or timeline <= hold.timeline or os.path.realpath(hold.path) != os.path.realpath(path):
@@ -154,7 +166,7 @@ def check_hold(file: Path, path: Path, timeline: int, *, end: bool = True) -> No
 
 
 def _exists(path: Path) -> bool:
-    """Raises OSError if that is unknown."""
+    """Return whether anything is at a path, even a dangling link. Raises OSError if that is unknown."""
     try:
         path.lstat()
     except (FileNotFoundError, NotADirectoryError):
@@ -163,6 +175,10 @@ def _exists(path: Path) -> bool:
 
 
 def _comparisons(recovered: Path, present: Path) -> Iterator[bool]:
+    """Yield for each recovered file whether ``present`` has an equal one, and for each link whether it has a link.
+
+    Raises OSError if a file is missing there.
+    """
     if recovered.is_symlink():
         yield present.is_symlink()
     elif recovered.is_dir():

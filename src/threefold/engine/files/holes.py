@@ -24,21 +24,26 @@ class FileNamer(ChunkNamer):
 
     @cached_property
     def zero_names(self) -> list[bytes]:
+        """Return the names that a whole chunk of zeros can have, by which a restore recognises a hole."""
         return super().names(ZEROS)
 
     def names(self, plain: bytes | memoryview) -> list[bytes]:
+        """Return the names that a chunk can have, without hashing again if it is the shared `ZEROS`."""
         return self.zero_names if plain is ZEROS else super().names(plain)
 
 
 def space_of(version: Version, namer: FileNamer) -> int:
-    """The most space that a restored version takes: its size without the chunks of zeros."""
+    """Return the most disk space that a restored version takes: its size without the chunks of zeros."""
     if version.size < CHUNK_BYTES:
         return version.size
     return version.size - CHUNK_BYTES * sum(map(version.chunks.count, namer.zero_names))
 
 
 def chunks_of(descriptor: int, size: int) -> Iterator[bytes]:
-    """The first ``size`` bytes of a file, or fewer if it is shorter. A whole chunk in a hole is `ZEROS`, unread."""
+    """Read the first ``size`` bytes of a file in chunks, or fewer bytes if the file is shorter.
+
+    A whole chunk in a hole is not read, and is given as `ZEROS`.
+    """
     at = data_at = 0
     is_sparse = size > CHUNK_BYTES and os.fstat(descriptor).st_blocks * 512 < size
     while at < size:
@@ -52,6 +57,10 @@ def chunks_of(descriptor: int, size: int) -> Iterator[bytes]:
 
 
 def _next_data(descriptor: int, at: int) -> int:
+    """Return the offset of the first data at or after ``at``, or the file's size if only a hole follows.
+
+    Returns ``at`` itself if the file system cannot tell.
+    """
     try:
         return os.lseek(descriptor, at, os.SEEK_DATA)
     except OSError as error:  # ENXIO: only a hole follows
@@ -59,12 +68,12 @@ def _next_data(descriptor: int, at: int) -> int:
 
 
 def is_blank(data: bytes) -> bool:
-    """Whether a chunk has only zeros."""
+    """Return whether a chunk has only zeros."""
     return data is ZEROS or ZEROS.startswith(data)
 
 
 def data_ranges(data: bytes) -> Iterator[tuple[int, int]]:
-    """The start and the end of each part of a chunk between its blocks of zeros."""
+    """Yield the start and the end of each part of a chunk that has to be written: all but its blocks of zeros."""
     first_bytes, start = data[::BLOCK_BYTES], 0
     block = first_bytes.find(0)
     while block >= 0:
@@ -79,7 +88,10 @@ def data_ranges(data: bytes) -> Iterator[tuple[int, int]]:
 
 
 def write_sparse(descriptor: int, data: bytes, offset: int) -> int:
-    """Write a chunk where the file has only zeros. Returns the end of the last write, relative to ``offset``."""
+    """Write a chunk at ``offset``, where the file has only zeros, and skip its blocks of zeros so that they are holes.
+
+    Returns the end of the last write, relative to ``offset``.
+    """
     end = 0
     for start, end in data_ranges(data):
         write_at(descriptor, memoryview(data)[start:end], offset + start)
@@ -93,6 +105,7 @@ def erase(descriptor: int, offset: int) -> None:
 
 
 def write_at(descriptor: int, data: bytes | memoryview, offset: int) -> None:
+    """Write all of ``data`` at an offset, and continue after a partial write."""
     done = os.pwrite(descriptor, data, offset)
     while done < len(data):
         done += os.pwrite(descriptor, data[done:], offset + done)

@@ -23,7 +23,10 @@ _STATX: Final = getattr(ctypes.CDLL(None), "statx", None)
 
 
 def identify(path: bytes) -> str:
-    """The identity of what is at a path; "" if nothing is there, or if that is unknown. Blocks."""
+    """Return a text that identifies the folder or file at a path, and stays the same after a restart of the machine.
+
+    Returns "" if nothing is there, or if that is unknown. Blocks.
+    """
     try:
         created_ns = _created_ns(path)
         file_system = 0 if created_ns % 10**9 else os.statvfs(path).f_fsid
@@ -33,12 +36,12 @@ def identify(path: bytes) -> str:
 
 
 def is_weak(identity: str) -> bool:
-    """Whether another volume can have the same identity, as on a FUSE or a network file system. Pure."""
+    """Return whether another volume can have the same identity, as on a FUSE or a network file system. Pure."""
     return identity.startswith("0:") and identity.endswith(":0")
 
 
 def _created_ns(path: bytes) -> int:
-    """The time of the creation; 0 where the file system or the C library does not give it."""
+    """Return when the entry at a path was created, or 0 where the file system or the C library does not give that."""
     answer = ctypes.create_string_buffer(_STATX_BYTES)
     if _STATX is None or _STATX(_AT_FDCWD, path, _AT_SYMLINK_NOFOLLOW, _STATX_BTIME, answer):
         return 0

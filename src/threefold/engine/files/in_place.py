@@ -16,7 +16,11 @@ from threefold.storage.files.version import Kind, Version
 
 
 def live_root(files: ReferencedSet, *, is_file: bool = False) -> Path:
-    """The set's path on this machine. ``is_file``: the set is one file. Raises BadInput, NotFound."""
+    """Return the path at which the application has the set on this machine, for a restore in place.
+
+    ``is_file`` says that the set is one file. Raises BadInput for a bucket, and NotFound if the folder is not here, or
+    is only a standby's copy.
+    """
     if not files.paths:
         raise BadInput("the set is in a bucket", hint="get the files with `threefold files restore`, and upload them")
     root = files.paths[0]
@@ -28,19 +32,25 @@ def live_root(files: ReferencedSet, *, is_file: bool = False) -> Path:
 
 
 def version_at(catalogue: Catalogue, moment: Moment, path: bytes) -> Version | None:
-    """The path's version at the moment, or its last one before."""
+    """Return a path's version at the moment, its last one if it was deleted before, or None if it has neither."""
     first = next(catalogue.select(moment, under=path, deleted=True), None)
     return first.version if first and first.version.path == path else None
 
 
 def stored_as_folders(catalogue: Catalogue, moment: Moment, links: Collection[bytes]) -> frozenset[bytes]:
-    """Those of the followed links whose targets the moment has. A restore must leave the other targets alone."""
+    """Return those of the followed ``links`` that the moment has as folders, so that a restore may write through them.
+
+    A restore must leave the targets of the other links alone.
+    """
     found = (next(catalogue.select(moment, under=link), None) for link in links)
     return frozenset(links) & {each.version.path for each in found if each and each.version.kind is Kind.FOLDER}
 
 
 def with_folders(catalogue: Catalogue, moment: Moment, versions: Mapping[bytes, Version]) -> Iterator[Chosen]:
-    """In tree order. A folder that was deleted with its files gets its owner and mode back."""
+    """Yield the given versions together with the moment's versions of the folders above them, in tree order.
+
+    So a folder that was deleted with its files gets its owner and mode back.
+    """
     for path in with_parents(versions):
         version = versions.get(path) or version_at(catalogue, moment, path)
         if version and (path in versions or version.kind is Kind.FOLDER):
@@ -48,6 +58,6 @@ def with_folders(catalogue: Catalogue, moment: Moment, versions: Mapping[bytes, 
 
 
 def folders_above(catalogue: Catalogue, at: datetime | None, path: bytes) -> list[Chosen]:
-    """From the set's root down."""
+    """Return the stored versions of the folders above a path at a time, from the set's root down."""
     found = (version_at(catalogue, catalogue.moment_at(at), each) for each in with_parents([path])[:-1])
     return [Chosen(each, Why.CURRENT) for each in found if each and each.kind is Kind.FOLDER]

@@ -25,14 +25,16 @@ from threefold.engine.files.source import Source, Stat
 from threefold.engine.files.stored import StoredFiles
 from threefold.storage.files.version import Kind, Version
 
-_NEWEST: Final = (1000, 32_000_000)  # of a bulk, commits wait for this many files and bytes
+_NEWEST: Final = (1000, 32_000_000)  # of too many changes, commits wait for this many of the newest files and bytes
 
 
 @dataclass(slots=True)
 class Intake:
-    """One comparison. Its methods block.
+    """One comparison of noticed paths with the stored files, which finds the changes to read. Its methods block.
 
-    ``absence``: None for a bucket. ``is_empty_bucket``: None unless a whole bucket was scanned.
+    A scanned file whose ctime is ``doubt_ns`` or later counts as changed. ``absence`` is None for a bucket. Setting
+    ``cancelled`` ends a walk in another thread. The comparison leaves its other findings in ``unreadable`` and in
+    ``is_empty_bucket``, which is None unless a whole bucket was scanned.
     """
 
     source: Source
@@ -43,10 +45,14 @@ class Intake:
     unreadable: list[tuple[Change, OSError]] = field(default_factory=list)
     is_empty_bucket: bool | None = None
     cancelled: bool = False
-    is_awaited: bool = False  # by commits, so that a large scan may use all cores
+    is_awaited: bool = False  # commits wait for this comparison, so a large scan may use all cores
 
     def waited_for(self, noticed: Noticed) -> list[Change]:
-        """The changes within the limits, deletions last. The others are added to the backlog."""
+        """Return the changes that commits wait for, deletions last, and add the others to the backlog.
+
+        A file above `WAIT_FILE_BYTES` always goes to the backlog. If the changes together exceed `WAIT_FILES` or
+        `WAIT_BYTES`, all go there, and only the newest files come back as the result.
+        """
         changes = self.changes(noticed)
         found: dict[bytes, Change] = {}
         size = 0
@@ -62,6 +68,10 @@ class Intake:
         return sorted(found.values(), key=lambda change: change.size < 0)
 
     def changes(self, noticed: Noticed) -> Iterator[Change]:
+        """Yield a change for each noticed path, for its changed hard links, and for what differs in each noticed tree.
+
+        A scan of the whole set first checks which volumes are absent. An empty bucket yields no deletions.
+        """
         if self.absence is not None and b"" in noticed.trees:
             self.absence.review(self._walk)
         inodes: dict[tuple[int, bool], Stamp] = {}
@@ -79,10 +89,14 @@ class Intake:
                     yield from self._checked(path, stamp, found)
 
     def _stat(self, path: bytes) -> Stat | OSError | None:
+        """Return the status of one path in the source, the error that hides it, or None if it does not exist."""
         return next(self.source.walk(path, deep=False), (path, None))[1]
 
     def _inodes_at(self, path: bytes, found: Stat | OSError | None) -> list[tuple[int, bool]]:
-        """The inodes of the file that is at a path and of the one that was there, and whether they are the same."""
+        """Return the inodes whose other names may have changed with this path. A set without hard links has none.
+
+        They are those of the file that is at the path and of the stored one, each with whether the two are the same.
+        """
         if not (isinstance(self.source, Folder) and self.source.has_hard_links):
             return []
         files = (each for each in (found, self.stored.current(path)) if isinstance(each, Stat | Version))
@@ -90,14 +104,18 @@ class Intake:
         return [(each, inodes.count(each) > 1) for each in inodes]
 
     def _other_names(self, inode: int, known: Container[bytes], *, in_place: bool) -> Iterator[tuple[bytes, Stat]]:
-        """The changed hard links of a file. A new or a removed name changes only their ctime, which does not count."""
+        """Yield the other hard links of an inode whose content has changed, except the ``known`` paths.
+
+        ``in_place`` says that the file was changed under one name, so all its names count. Otherwise the size or the
+        mtime must differ: a new or a removed name changes only the ctime.
+        """
         for other in self.stored.with_inode(inode):
             now = None if other.path in known else self._stat(other.path)
             if isinstance(now, Stat) and (in_place or (now.size, now.mtime_ns) != (other.size, other.mtime_ns)):
                 yield other.path, now
 
     def _scan(self, tree: bytes) -> Iterator[Found]:
-        """Walk a tree as `_walk` does, but with the regular files of a folder in groups."""
+        """Walk a tree of the source until the comparison is cancelled, with a folder's regular files in groups."""
         if not isinstance(self.source, Folder):
             yield from self._walk(tree)
             return
@@ -108,7 +126,11 @@ class Intake:
                 yield each
 
     def _walk(self, tree: bytes) -> Iterator[tuple[bytes, Stat | OSError]]:
-        """Walk a tree until the comparison is cancelled. A bucket has no identity, so an empty one deletes nothing."""
+        """Yield each path of a tree with its status, until the comparison is cancelled.
+
+        A walk of a whole bucket also sets ``is_empty_bucket``. A bucket has no identity that would show a wrong one, so
+        an empty one must delete nothing.
+        """
         found = self.source.walk(tree)
         if not tree and self.absence is None:
             first = list(islice(found, 2))
@@ -120,6 +142,11 @@ class Intake:
             yield each
 
     def _checked(self, path: bytes, stamp: Stamp, found: Stat | OSError | None) -> Iterator[Change]:
+        """Yield the change for a path, unless its stored version has to stay. ``found`` is None for an absent path.
+
+        The version stays if the path is unreadable, which is noted in ``unreadable``, or if its volume is absent. It
+        also stays if an unfinished restore has yet to bring the file, or has placed it and it is unchanged.
+        """
         if isinstance(found, OSError):
             if len(self.unreadable) < UNREADABLE_MAX:
                 self.unreadable.append((Change(path, stamp, 0), found))

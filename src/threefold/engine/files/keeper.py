@@ -1,9 +1,16 @@
-"""Stores one set during one run, and says which WAL position may be confirmed (storage/files/choice.py has the reason).
+"""Stores one set during one run, and decides which WAL position the agent may confirm for it.
 
-Each time WAL has arrived, `received` empties the kernel's queue. A *round* reads what was noticed, and appends an
-entry. A position is confirmed when everything that was noticed up to it is in entries that are on two stores. Rounds do
-not wait for each other's entries. Confirmations do not wait for two other tasks: one stores the backlog, and one the
-files that stay open or are busy.
+Each time WAL has arrived, `Keeper.received` empties the kernel's queue of file events. A *round* then reads the paths
+that were noticed, and appends them to the journal as an entry. A position is confirmed when everything that was noticed
+up to it is in entries that are on two stores. A round does not wait for the entry of the previous one.
+
+This is safe because the kernel queues the event of a close before the application can commit. For example, a file is
+closed, and its row's commit ends at 900. When the WAL up to 900 has arrived, the event is in the queue or was taken
+earlier, so 900 is confirmed only after the file's entry. storage/files/choice.py has the whole argument. What happened
+before the run has no event, so nothing is confirmed before the first scan of the whole set.
+
+Two other tasks read and upload files without making confirmations wait. One stores the backlog (backlog.py), and one
+the *deferred* files, which stay open or are busy (busy.py).
 """
 
 from __future__ import annotations
@@ -37,13 +44,14 @@ from threefold.storage.files.version import microseconds
 from threefold.storage.vault.uploads import Uploads
 
 _TICK_S: Final = 0.1
-_BACKLOG_BYTES: Final = 512 * 2**20  # in one entry
+_BACKLOG_BYTES: Final = 512 * 2**20  # of the backlog, at most, in one entry
 _FEW_FILES: Final = 16  # up to these local files, handing the work to a thread takes longer than doing it
 _FEW_BYTES: Final = 2**20
 _REREADS: Final = 2
 _STOP_S: Final = 2.0  # for the last entry of a run
-_DEFERRED_PAUSE: Final = (4, 60.0)  # times as long as storing the open and busy files took, and at most
-_REVIEW_S: Final = 300.0  # of a feature that is held back, and of the containers
+# The pause after storing the open and busy files: this many times as long as that took, and at most these seconds.
+_DEFERRED_PAUSE: Final = (4, 60.0)
+_REVIEW_S: Final = 300.0  # between two checks of a feature that is held back, and of the containers' mounts
 
 
 T = TypeVar("T")
@@ -51,7 +59,10 @@ T = TypeVar("T")
 
 @dataclass(slots=True)
 class _Wait:
-    """``position`` may be confirmed when ``slots`` are on two stores."""
+    """A WAL ``position`` that may be confirmed as soon as the run's first ``slots`` entries are on two stores.
+
+    ``since`` is the monotonic time at which its round began, or 0 if its duration is not measured.
+    """
 
     slots: int
     position: int
@@ -59,7 +70,10 @@ class _Wait:
 
 
 class Keeper:
-    """``on_confirmed`` is called when ``confirmed`` has grown."""
+    """Stores the changes of one set, and keeps in ``confirmed`` the WAL position that the agent may confirm.
+
+    ``confirmed`` is 0 until the first scan is stored. ``on_confirmed`` is called whenever it has grown.
+    """
 
     def __init__(
         self, protected: ProtectedSet, primary: Primary, condition: Condition, on_confirmed: Callable[[], None]
@@ -77,7 +91,7 @@ class Keeper:
         self._absence: Absence | None = None
         self._is_storing_deferred = False
         self._waits: deque[_Wait] = deque()
-        self._round: list[Stamp] = []  # what the running round has taken
+        self._round: list[Stamp] = []  # the stamps of the changes that the running round has taken
         self._from_backlog: Sequence[Change] = ()
         self._is_backlog_sent = False  # an entry has all of ``_from_backlog``, and is not settled yet
         self._scanned = self._first_copy = False
@@ -86,21 +100,29 @@ class Keeper:
 
     @property
     def run_number(self) -> int:
+        """Return the number of the journal's run that this keeper writes, or 0 before that run has begun."""
         return self._recorder.writer.run if self._recorder else 0
 
     @property
     def idle(self) -> bool:
-        """Whether everything that was noticed is stored."""
+        """Return whether the first scan, all noticed changes and the backlog are on two stores.
+
+        Unreadable paths, deferred files that are not yet due, and changes that a pause holds back do not count.
+        """
         busy = self._round or self._observer.noticed or self._backlog.files or self._waits or self._is_storing_deferred
         return self._scanned and not busy and self._recorder is not None and self._recorder.settled
 
     @property
     def stored(self) -> StoredFiles | None:
-        """What the stores have; None until the first scan and the backlog are stored."""
+        """Return the view of the files in the stores, or None while the first scan or a backlog is not stored."""
         return self._recorder.stored if self._recorder and self.confirmed and not self._backlog.files else None
 
     def received(self) -> None:
-        """WAL has arrived, up to the primary's ``position``. This is the path of every commit."""
+        """React to newly arrived WAL: collect the file events, and start a round if there are changes to store.
+
+        Without changes or a running round, the position waits only for the entries that were sent. This is the path of
+        every commit.
+        """
         self._observer.collect()
         if self._observer.noticed:
             self._wake.set()
@@ -108,15 +130,19 @@ class Keeper:
             self._release(self._observer.position)
 
     def pause(self) -> None:
-        """The connection has ended. Changes from a second later on are held back: they may be of another history."""
+        """Hold back the changes from a second after the connection has ended: they may be of another history."""
         self._observer.pause()
 
     def resume(self) -> None:
+        """Store the changes that `pause` has held back, because the new connection continues the same history."""
         self._observer.resume()
         self.received()
 
     async def run(self) -> None:
-        """Runs until it is cancelled. Raises Fenced, and other errors after which a new keeper may succeed."""
+        """Begin a run of the set's journal, scan the set, and then store its changes until the task is cancelled.
+
+        Raises Fenced if another agent has taken over, and other errors after which a new keeper may succeed.
+        """
         stores = self._set.stores
         async with AsyncExitStack() as stack:
             stack.callback(self._backlog.close)
@@ -146,7 +172,10 @@ class Keeper:
             await asyncio.gather(*tasks)
 
     async def record_stop(self) -> None:
-        """Record when the agent ends, so that no earlier moment is in doubt. It gives up after a short time."""
+        """Store the last changes and the time of the agent's end, so that no earlier moment is in doubt.
+
+        It gives up silently after `_STOP_S`, or after an error.
+        """
         with suppress(ThreefoldError, TimeoutError):
             async with asyncio.timeout(_STOP_S):
                 self._observer.collect_all()
@@ -157,6 +186,7 @@ class Keeper:
                     await self._recorder.record_stop(self._progress)
 
     def status(self) -> SetStatus:
+        """Return the set's part of the agent's beacon: its figures, its backlog and its problems."""
         return self._reporter.status(
             self._recorder,
             self._absence,
@@ -167,6 +197,7 @@ class Keeper:
         )
 
     def _absence_of(self, folder: Folder, recorder: Recorder) -> Absence:
+        """Create the `Absence` that tells deleted files from those of an absent volume during this run."""
         return Absence(
             folder,
             recorder.stored,
@@ -180,7 +211,11 @@ class Keeper:
     # --- confirming ---
 
     def _release(self, position: int, since: float = 0.0) -> None:
-        """Everything that was noticed up to this position is in the entries that were sent."""
+        """Allow ``position`` to be confirmed as soon as all entries that were sent so far are on two stores.
+
+        The caller guarantees that those entries have every change that a commit up to ``position`` waits for. ``since``
+        is as in `_Wait`.
+        """
         if self._recorder is None:
             return
         writer, waits = self._recorder.writer, self._waits
@@ -191,6 +226,10 @@ class Keeper:
         self._settled()
 
     def _settled(self) -> None:
+        """Advance ``confirmed`` to the last waiting position whose entries are on two stores, and tell the agent.
+
+        Nothing more is confirmed once the journal's writer has failed or was fenced.
+        """
         if self._recorder is None or self._recorder.writer.failure:
             return
         before = self.confirmed
@@ -206,12 +245,16 @@ class Keeper:
     # --- the tasks ---
 
     def _on_event(self) -> None:
-        """Store a closed file before its commit arrives, so that an unconfirmed row rarely outlives its file."""
+        """Collect the kernel's events as they arrive, and start a round if a file was closed.
+
+        The file is then stored before its commit arrives, so that an unconfirmed row rarely outlives its file.
+        """
         self._observer.collect()
         if self._observer.noticed.has_closed:
             self._wake.set()
 
     async def _ticks(self, recorder: Recorder) -> None:
+        """Run the timed work every `_TICK_S`: due scans, rounds and compactions. Raises the writer's failure."""
         while True:
             if recorder.writer.failure:
                 raise recorder.writer.failure
@@ -221,6 +264,11 @@ class Keeper:
             await self._clock.sleep(_TICK_S)
 
     async def _rounds(self, recorder: Recorder, reading: Reading, uploads: Uploads) -> None:
+        """Store the noticed changes as one entry after another, and release the WAL position that waits for each.
+
+        The position is noted before the round takes the changes, so it covers no later event. If another entry has
+        overtaken a read, the path is noticed again, and the round releases nothing.
+        """
         while True:
             await self._wake.wait()
             self._wake.clear()
@@ -241,14 +289,18 @@ class Keeper:
             self.received()
 
     async def _read_noticed(self, recorder: Recorder, batch: Batch, began: float) -> bool:
-        """Returns whether the whole set was scanned."""
+        """Read the noticed changes into a round's batch, and return whether they included a scan of the whole set.
+
+        A file that has vanished may have moved, so the events since then are read too, up to `_REREADS` times. An error
+        of a scanned set becomes a problem in the status; that of a watched set is raised.
+        """
         whole = False
         for _ in range(1 + _REREADS):
             noticed, doubt_ns = self._observer.take()
             self._round += noticed.stamps()
             for change in batch.within(noticed.trees):  # the comparison does not know what an earlier pass has read
                 noticed.paths.setdefault(change.path, change.stamp)
-            if self._set.waits:  # in a scanned set, the next scan corrects it
+            if self._set.waits:  # in a scanned set, the next scan corrects an outdated read
                 recorder.comparing(batch, noticed.trees)
             batch.vanished = bool(noticed.trees)  # a folder may move while it is listed
             try:
@@ -271,6 +323,10 @@ class Keeper:
         return whole
 
     async def _compare(self, noticed: Noticed, reading: Reading, doubt_ns: int) -> list[Change]:
+        """Return the noticed changes that this round has to read, and put those beyond its limits into the backlog.
+
+        ``doubt_ns`` is the ctime from which on a scanned file is read although its status is unchanged.
+        """
         intake = Intake(reading.source, reading.stored, self._backlog, doubt_ns, self._absence)
         intake.is_awaited = self._set.waits
         try:
@@ -282,6 +338,7 @@ class Keeper:
         return changes
 
     def _learn(self, noticed: Noticed, intake: Intake) -> None:
+        """Keep for the status what a comparison has found besides changes: unreadable paths, and an empty bucket."""
         if self._condition.unreadable and noticed.trees:
             self._condition.forget_unreadable(noticed.trees)
         if intake.is_empty_bucket is not None:
@@ -290,6 +347,7 @@ class Keeper:
             self._condition.cannot_read(*each)
 
     async def _read(self, batch: Batch, changes: Sequence[Change]) -> None:
+        """Read the changed files into a batch, and upload each pack that fills up. Much work runs in a thread."""
         steps = batch.read(changes)
         few = self._set.waits and len(changes) <= _FEW_FILES and sum(each.size for each in changes) <= _FEW_BYTES
         while next(steps, False) if few else await asyncio.to_thread(next, steps, False):
@@ -299,17 +357,19 @@ class Keeper:
             await batch.packer.upload_full()
 
     async def _may_store_attributes(self, *, warn: bool = False) -> bool:
+        """Ask whether the feature for files' extended attributes may be used. With ``warn``, log a refusal."""
         if (reason := await self._set.gate(Feature.FILE_ATTRIBUTES)) and warn:
             event, hint = "the ACLs and extended attributes of files are not stored yet", "threefold upgrade check"
             log_event(event, level="warning", set=self._set.name, reason=reason, hint=hint)
         return not reason
 
     async def _look_for_containers(self) -> bool:
+        """Check whether the set is a container's volume, and return whether that was found only now."""
         source = self._set.source
         return isinstance(source, Folder) and await asyncio.to_thread(source.look_for_containers)
 
     async def _review_regularly(self, recorder: Recorder) -> None:
-        """Scan again when attributes become possible, or a container has mounted the set."""
+        """Request a scan when extended attributes may be stored at last, or a container has mounted the set."""
         while True:
             await self._clock.sleep(_REVIEW_S)
             if recorder.stored.takes_attributes is False and await self._may_store_attributes():
@@ -319,6 +379,7 @@ class Keeper:
                 self._observer.scan_soon()
 
     async def _work_off_backlog(self, recorder: Recorder, reading: Reading, uploads: Uploads) -> None:
+        """Store the backlog in the background, one entry at a time. A change is pending until it is on two stores."""
         while True:
             await self._wake_backlog.wait()
             self._wake_backlog.clear()
@@ -334,11 +395,12 @@ class Keeper:
             self._first_copy = self._first_copy and bool(self._backlog.files)
 
     async def _take_backlog(self) -> Sequence[Change]:
+        """Take the changes for one entry from the backlog, and remember them as being stored."""
         self._from_backlog = await asyncio.to_thread(self._backlog.take, WAIT_FILES, _BACKLOG_BYTES)
         return self._from_backlog
 
     async def _store_deferred(self, recorder: Recorder, reading: Reading, uploads: Uploads) -> None:
-        """Store the open and the busy files. They are gaps of their own, and so do not count as pending."""
+        """Regularly store the open and the busy files. They are gaps of their own, and so do not count as pending."""
         while True:
             began = self._clock.monotonic()
             if self._scanned and (noticed := self._observer.take_deferred()):
@@ -354,7 +416,11 @@ class Keeper:
             )
 
     async def _check_regularly(self, recorder: Recorder) -> None:
-        """Store what no event announces, without making commits wait."""
+        """Look every second for what no event announces, and record changed gaps in the journal.
+
+        This runs the hourly scan, and retries unreadable paths. Their changes go to the backlog, so commits do not
+        wait.
+        """
         while True:
             await self._clock.sleep(1.0)
             self._condition.busy.expire(self._primary.now_us())
@@ -372,13 +438,16 @@ class Keeper:
                 self._wake_backlog.set()
 
     def _needs_scan(self) -> bool:
-        """Look at the links and the volumes, whose changes have no event. Blocks."""
+        """Decide whether a watched set needs a scan because a volume or an unfinished restore has changed. Blocks.
+
+        It also looks for links whose target has appeared, which no event announces either.
+        """
         if isinstance(self._set.source, Folder):
             self._set.source.look_for_link_targets()
         return self._set.waits and self._absence is not None and self._absence.needs_review()
 
     async def _in_background(self, noticed: Noticed, recorder: Recorder, use: Callable[[Iterable[Change]], T]) -> T:
-        """Compare outside a round, and give the changes to ``use`` in another thread."""
+        """Compare paths with the stored files outside a round, and give the changes to ``use``, in another thread."""
         now_ns = microseconds(self._clock.now()) * 1000
         intake = Intake(self._set.source, recorder.stored, self._backlog, now_ns, self._absence)
         try:
@@ -391,7 +460,11 @@ class Keeper:
     # --- what an entry says about the rest ---
 
     def _progress(self, lane: Lane | None = None) -> Progress:
-        """The state once an entry of this lane is stored. It also brings the gaps up to date."""
+        """Work out how far the set is completely stored once an entry of ``lane`` is, and bring the gaps up to date.
+
+        The earliest change that is still outstanding sets the limit, whether it is unnoticed, noticed, in a round, in
+        the backlog or unreadable. ``lane`` is None for an entry without files.
+        """
         recorder, is_sent = self._recorder, lane is Lane.BACKLOG or self._is_backlog_sent
         unstored = self._reporter.unstored(() if is_sent else self._from_backlog)
         if recorder is None or not self._scanned:

@@ -21,16 +21,17 @@ from threefold.storage.files.version import Kind
 
 
 class AwaitedFiles:
-    """The view of one run of the agent, on the line ``line``. The methods block, and may run in several threads.
+    """What one run of the agent knows of an unfinished restore in its set. ``line`` is the line of that run.
 
-    ``left``: the state of the restore at the last look; None without a restore.
+    The methods block, and may run in several threads. ``left`` is the state of the restore at the last look, or None
+    without a restore.
     """
 
     def __init__(self, folder: Folder, stored: StoredFiles, line: int) -> None:
         self.left: RestoreLeft | None = None
         self._folder, self._stored, self._line = folder, stored, line
         self._marks: Marks | None = None  # of the restore that the last review has found
-        self._last_run = 0  # before the recovery
+        self._last_run = 0  # the set's last run before the recovery
         self._has_seen_restore = False
         self._lock = threading.Lock()
 
@@ -55,14 +56,14 @@ class AwaitedFiles:
         return (self.left is None) != (self._marks is None)
 
     def keeps(self, path: bytes) -> bool:
-        """Whether a path that was found absent must not count as deleted."""
+        """Decide whether a path that was found absent must not count as deleted, because a restore is bringing it."""
         if not self._has_seen_restore or self._folder.excluded(path):
             return False
         # The restore marks a path after it has placed it, so the path may have arrived since it was found absent.
         return self._is_awaited(path) or any(self._folder.walk(path, deep=False))
 
     def is_as_restored(self, path: bytes, found: Stat) -> bool:
-        """Whether a file has the stored version's content, because it is unchanged since the restore has placed it."""
+        """Decide whether a file needs no reading, as it is unchanged since the restore placed its stored version."""
         if self._marks is None or found.kind is Kind.FOLDER:
             return False
         version = self._stored.current(path)
@@ -73,6 +74,10 @@ class AwaitedFiles:
             return self._marks is not None and mark in self._marks
 
     def _is_awaited(self, path: bytes) -> bool:
+        """Decide whether the restore has yet to place a stored path.
+
+        A path whose current version was stored since the recovery belongs to the application, and is not awaited.
+        """
         version = self._stored.current(path)
         with self._lock:
             if self._marks is None or version is None or (version.line == self._line and version.run > self._last_run):

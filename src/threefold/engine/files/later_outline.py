@@ -28,14 +28,16 @@ class _Measure:
 
     @property
     def has_many_files(self) -> bool:
+        """Return whether the number of files alone makes the set large, so that the rest need not be read."""
         return len(self._sizes) > MAX_SMALL_FILES
 
     @property
     def is_large(self) -> bool:
+        """Return whether the set has more files or bytes than a small set may have."""
         return self.has_many_files or sum(self._sizes.values()) > MAX_SMALL_BYTES
 
     def roots_of(self, records: bytes) -> bytes:
-        """Count these versions, and return those of the root."""
+        """Count the files in these encoded versions, and return only the versions of the set's root."""
         roots, sizes, file = [], self._sizes, int(versions.Kind.FILE)
         for key, record in versions.split(records):
             if not key:
@@ -48,9 +50,10 @@ class _Measure:
 
 
 async def outline_of_large_set(stores: SetStores) -> Catalogue | None:
-    """A catalogue whose only path is the root, which the caller closes. None for a small set, or a single file.
+    """Read a large set's outline: a catalogue whose only path is the root. The caller closes it.
 
-    The size is that of the set's newest state. Raises Unavailable, Damaged, NotFound.
+    Returns None for a small set, or a single file. The size is that of the set's newest state. Raises Unavailable,
+    Damaged or NotFound.
     """
     outline, measure = Catalogue(stores, chunks=False), _Measure()
     try:

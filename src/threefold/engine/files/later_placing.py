@@ -38,11 +38,12 @@ _APPLICATIONS_OWN: Final = "the application has written this path since, so the 
 
 
 def staged_name(path: bytes) -> bytes:
-    """The name of a file in the staging folder, which has no subfolders."""
+    """Return the name that a path's file has in the staging folder: a digest, as that folder has no subfolders."""
     return Mark.PLACED.of(path).hex().encode()
 
 
 def staging_lost() -> Unavailable:
+    """Build the error for files that another process has deleted from the staging folder."""
     return Unavailable(f"another process has deleted files in {LATER_STAGING.decode()}", hint="leave that folder alone")
 
 
@@ -60,11 +61,12 @@ def can_place_in(folder: Path) -> bool:
 
 
 class Placer:
-    """Places files and folders. The methods block, and raise OSError for a fault of the whole disk or of the record.
+    """Moves staged files to their paths, creates their folders, and marks each step in the restore's record.
 
-    ``staging``: the descriptor of that folder. ``folder_version`` returns the version for the folder at a path.
-    ``recreated``: the folders that the application had removed or renamed. ``uncertain``: the files whose move was
-    interrupted, and that are neither staged nor at their paths.
+    The methods block, and raise OSError for a fault of the whole disk or of the record. ``staging`` is the descriptor
+    of the staging folder. ``folder_version`` returns the version for the folder at a path. ``recreated`` lists the
+    folders that the application had removed or renamed. ``uncertain`` lists the files whose move was interrupted, and
+    that are neither staged nor at their paths.
     """
 
     def __init__(
@@ -76,13 +78,17 @@ class Placer:
         result: Restored,
     ) -> None:
         self.recreated, self.uncertain = Listing(), Listing()
-        self._known_folders: set[bytes] = set()  # placed ones; this saves a query for each file
+        self._known_folders: set[bytes] = set()  # folders known as placed; this saves a query for each file
         self._staged_mark = partial(staged_mark, staging=record.state.staging if record.state else 0)
         self._record, self._staging, self._folder_version = record, staging, folder_version
         self._owners, self._result, self._attributes = owners, result, AttributeWriter(result)
 
     def is_placed(self, version: Version) -> bool:
-        """Whether a file needs no further work. This completes the marks that an interruption has left out."""
+        """Decide whether a file has had its place already, so that it needs no further work.
+
+        A file that was marked as staged and has left the staging folder was moved. If an interruption has left out its
+        mark as placed, that mark is added.
+        """
         marks, path = self._record.marks, version.path
         if self._staged_mark(path) not in marks:
             return Mark.PLACED.of(path) in marks
@@ -95,39 +101,52 @@ class Placer:
         return True
 
     def forget_staged(self) -> None:
-        """Make the next run fetch the files that are still staged, so that it cannot take a lost one for placed."""
+        """Invalidate the marks of all staged files, so that the next run fetches those that are not placed again.
+
+        Otherwise it would take a file that was lost from the staging folder for a placed one.
+        """
         state = self._record.state or State()
         self._record.save(replace(state, staging=state.staging + 1))
 
     def is_staged(self, path: bytes) -> bool:
-        """Whether the staging folder has a file. One with a second name has had its place (`_move`)."""
+        """Return whether a path's file waits in the staging folder.
+
+        A file there with a second name has had its place: `_move` was interrupted between its two steps.
+        """
         found = disk.status_of(self._staging, staged_name(path))
         return found is not None and found.st_nlink == 1
 
     def unstaged(self, batch: Sequence[Version]) -> list[Version]:
-        """The files that have to be staged. A copy without the mark is deleted: the disk may lack its content."""
+        """Return the files of a batch that still have to be written to the staging folder.
+
+        A copy there without its mark is deleted, because the disk may lack its content.
+        """
         unmarked = [each for each in batch if self._staged_mark(each.path) not in self._record.marks]
         for each in unmarked:
             self._discard(each.path)
         return unmarked
 
     def place_files(self, staged: Sequence[Version]) -> list[Version]:
-        """Move files that are complete on the disk. Returns those that need no further work."""
+        """Mark staged files durably, move them to their paths, and return those that need no further work.
+
+        The files must be complete on the disk. A file that fails is listed in the result instead.
+        """
         self._record.add((self._staged_mark(each.path) for each in staged), sync=True)
         return [each for each in staged if self._attempt(self._place_file, each)]
 
     def leave_to_application(self, path: bytes) -> None:
-        """Give up a file whose path the application has used."""
+        """Give up a file whose path the application has used: report a conflict, and mark the path as placed."""
         self._result.conflicts.add(path, _APPLICATIONS_OWN)
         self._record.add([self._staged_mark(path), Mark.PLACED.of(path)])
         self._discard(path)
 
     def _discard(self, path: bytes) -> None:
+        """Delete a path's file from the staging folder, if it is there."""
         with suppress(FileNotFoundError):
             os.unlink(staged_name(path), dir_fd=self._staging)
 
     def place_folder(self, version: Version) -> None:
-        """Create a folder, unless it has had its place."""
+        """Create a folder and those above it, unless the record says that it was placed before."""
         if Mark.PLACED.of(version.path) not in self._record.marks:
             self._attempt(lambda each: os.close(self._open_folder(each.path)), version)
 
@@ -138,7 +157,11 @@ class Placer:
                 os.fchmod(folder, version.mode)
 
     def _attempt(self, work: Callable[[Version], None], version: Version) -> bool:
-        """Returns whether it has succeeded. A failure is listed in the result."""
+        """Do ``work`` for a file or a folder, and return whether it has succeeded.
+
+        It is tried again if the application removes a folder on the way. A failure is listed in the result. An error of
+        the device or a full disk is raised.
+        """
         reason = "the application keeps removing its folder"
         for _ in range(_ATTEMPTS):
             try:
@@ -158,6 +181,11 @@ class Placer:
         return False
 
     def _place_file(self, version: Version) -> None:
+        """Move one staged file to its path and mark it as placed, or leave the path to a file that is there already.
+
+        A file that arrives unchanged also gets its `fingerprint`, so that the agent need not read it. Raises
+        `staging_lost` if the staged file is gone.
+        """
         if (written := disk.status_of(self._staging, staged_name(version.path))) is None:
             self.forget_staged()
             raise staging_lost()
@@ -190,6 +218,11 @@ class Placer:
         return folder
 
     def _open_child(self, parent: int, name: bytes, path: bytes) -> int:
+        """Open the folder ``name`` in ``parent``, create it if it is missing, and mark its ``path`` as placed.
+
+        A folder that existed before the restore gets its stored owner and mode at this point. The caller closes the
+        result.
+        """
         marks = self._record.marks
         was_placed = path in self._known_folders or Mark.PLACED.of(path) in marks
         if was_placed and len(self._known_folders) < _MAX_KNOWN_FOLDERS:
@@ -224,16 +257,21 @@ class Placer:
                 self._apply_attributes(folders.open(name), path)
 
     def _apply_attributes(self, folder: int, path: bytes) -> None:
+        """Give an open folder the stored owner, mode and attributes of ``path``, but with full rights for its owner."""
         wanted = self._owners.attributes(self._folder_version(path))
         self._attributes.apply(folder, wanted._replace(mode=wanted.mode | stat.S_IRWXU), path)
 
 
 def _without_ctime(found: os.stat_result) -> tuple[int, ...]:
+    """Return the parts of a file's status that a rename leaves alone, to detect a change during the move."""
     return found.st_ino, found.st_size, found.st_mtime_ns, found.st_mode, found.st_uid, found.st_gid
 
 
 def _move(source: int, staged: bytes, folder: int, name: bytes) -> None:
-    """Raises FileExistsError if the name is taken. A file system without such a rename, as NFS, needs two steps."""
+    """Move a staged file to ``name`` in ``folder`` without replacing anything, or raise FileExistsError.
+
+    A file system without such a rename, as NFS, needs two steps: a link and an unlink.
+    """
     if not disk.rename_without_replacing(source, staged, folder, name):
         os.link(staged, name, src_dir_fd=source, dst_dir_fd=folder, follow_symlinks=False)
         os.unlink(staged, dir_fd=source)

@@ -46,16 +46,20 @@ class Mark(Enum):
     UNOWNED = b"unowned"  # a folder that existed before the record, and lacks its stored owner and mode
 
     def of(self, path: bytes) -> bytes:
+        """Return the digest that stands in the record for this mark on a path."""
         return _digest(self.value, path)
 
 
 def staged_mark(path: bytes, staging: int) -> bytes:
-    """The mark of a file that was complete in the staging folder of this number, which it leaves when placed."""
+    """Return the mark which says that a file was complete in the staging folder with the number ``staging``.
+
+    A file with this mark that has left that folder was placed.
+    """
     return _digest(b"staged", b"%d\0%b" % (staging, path))
 
 
 def fingerprint(version: Version, inode: int, ctime_ns: int, mtime_ns: int) -> bytes:
-    """The mark of a file as the restore has left it.
+    """Return the mark by which the agent recognises a file that is still as the restore has left it.
 
     A later change gives the file another ctime. A write within the same tick of the clock replaces its old mtime.
     """
@@ -63,6 +67,7 @@ def fingerprint(version: Version, inode: int, ctime_ns: int, mtime_ns: int) -> b
 
 
 def _digest(kind: bytes, data: bytes) -> bytes:
+    """Hash ``data`` to a mark of the record. Each ``kind`` of mark gives other digests."""
     return hashlib.blake2b(data, digest_size=_DIGEST_BYTES, person=kind).digest()
 
 
@@ -70,8 +75,9 @@ def _digest(kind: bytes, data: bytes) -> bytes:
 class State:
     """Identifies the restore, and says what it has left to do.
 
-    ``run``: the set's last run of an agent before the recovery. ``command``: continues the restore. ``files`` and
-    ``bytes`` are None until the restore has read the list of files. ``staging``: the number of staging folders so far.
+    ``data_dir`` is the recovered database's folder, and ``run`` is the set's last run of an agent before the recovery.
+    ``command`` continues the restore. ``files`` and ``bytes`` are None until the restore has read the list of files.
+    ``staging`` is the number of staging folders so far.
     """
 
     data_dir: str = ""
@@ -85,7 +91,8 @@ class State:
 class Marks:
     """The marks of a record, including those that are appended later. For one thread at a time.
 
-    ``descriptor``: of their file, which this object closes. It is None for an unreadable file, which has no marks.
+    ``descriptor`` is that of their file, which this object closes. It is None for an unreadable file, which has no
+    marks.
     """
 
     def __init__(self, descriptor: int | None) -> None:
@@ -93,6 +100,7 @@ class Marks:
         self._table = Scratch("CREATE TABLE marks (digest BLOB PRIMARY KEY) WITHOUT ROWID;")
 
     def __contains__(self, digest: bytes) -> bool:
+        """Return whether the record has this mark, after reading the marks that were appended since the last call."""
         while self._descriptor is not None:
             data = os.pread(self._descriptor, _READ_BYTES, self._read_to)
             if len(data) < _DIGEST_BYTES:
@@ -110,9 +118,10 @@ class Marks:
 
 
 class RecordWriter:
-    """Creates the record in ``root``, or continues the one that is there. Raises OSError, Refused.
+    """Writes the record of a restore in ``root``: a new one, or the one that is there. It holds the record's lock.
 
-    ``state``: None until `save` has completed a new record. ``top``: the descriptor of the root.
+    ``state`` is None until `save` has completed a new record. ``top`` is the descriptor of the root. The methods raise
+    OSError, and the constructor raises Refused for the record of another user.
     """
 
     def __init__(self, root: Path) -> None:
@@ -140,6 +149,7 @@ class RecordWriter:
             self.close = stack.pop_all().close
 
     def add(self, digests: Iterable[bytes], *, sync: bool = False) -> None:
+        """Append marks to the record. With ``sync``, they are on the disk when the call returns."""
         data = b"".join(digests)
         while data:
             data = data[os.write(self._marks, data) :]
@@ -147,7 +157,7 @@ class RecordWriter:
             os.fsync(self._marks)
 
     def save(self, state: State) -> None:
-        """Replace the state, durably and after all marks."""
+        """Replace the record's state durably, after all marks so far are on the disk."""
         os.fsync(self._marks)
         with os.fdopen(self._create(_STATE + b".new", os.O_WRONLY | os.O_TRUNC), "w") as draft:
             json.dump(asdict(state), draft)
@@ -159,13 +169,17 @@ class RecordWriter:
         self.state = state
 
     def _create(self, name: bytes, flags: int) -> int:
+        """Open a file of the record, or create it, readable for all users and without following a link."""
         descriptor = os.open(name, flags | os.O_CREAT | os.O_NOFOLLOW, 0o644, dir_fd=self._folder)
         os.fchmod(descriptor, 0o644)
         return descriptor
 
 
 def read_state(root: Path) -> State | None:
-    """The state of the unfinished restore in a set's root; None if there is none. An unreadable one is empty."""
+    """Return the state of the unfinished restore in a set's root, or None if there is none.
+
+    An unreadable record gives an empty state, so that it still counts as a restore.
+    """
     try:
         with _opened_record(root) as folder:
             return _read_state(folder)
@@ -176,13 +190,14 @@ def read_state(root: Path) -> State | None:
 
 
 def read_marks(root: Path) -> Marks:
+    """Open the marks of the restore in a set's root. The caller closes them. An unreadable record has none."""
     with suppress(OSError), _opened_record(root) as folder, disk.opened_file(folder, _MARKS, os.O_RDONLY) as opened:
         return Marks(os.dup(opened[0]))
     return Marks(None)
 
 
 def restore_left(root: Path) -> RestoreLeft | None:
-    """What `threefold status` shows of the unfinished restore in a set's root; None if there is none."""
+    """Return what `threefold status` shows of the unfinished restore in a set's root, or None if there is none."""
     if (state := read_state(root)) is None:
         return None
     left = RestoreLeft(False, state.files, state.bytes)
@@ -211,6 +226,7 @@ def remove_record(root: Path) -> None:
 
 @contextmanager
 def _opened_record(root: Path) -> Iterator[int]:
+    """Open the record's folder in a set's root without following a link, and provide its descriptor."""
     folder = os.open(root / os.fsdecode(LATER_RECORD), OPEN_FOLDER)
     try:
         yield folder
@@ -219,6 +235,7 @@ def _opened_record(root: Path) -> Iterator[int]:
 
 
 def _read_state(folder: int) -> State | None:
+    """Read the state from the record's open folder. Returns None without the file, and an empty state if invalid."""
     try:
         with disk.opened_file(folder, _STATE, os.O_RDONLY) as (descriptor, _):
             state = State(**known_fields(State, json.loads(os.read(descriptor, _READ_BYTES))))

@@ -42,16 +42,17 @@ from threefold.storage.files.choice import Chosen, Moment, Why
 from threefold.storage.files.version import Flag, Kind, Version, is_safe
 
 T = TypeVar("T")
-_BATCH_FILES: Final = (100, 4000)  # it grows, so that the newest files arrive soon, and the others in large reads
+_BATCH_FILES: Final = (100, 4000)  # batches grow, so that the newest files arrive soon, and the rest in large reads
 _BATCH_BYTES: Final = 256 * 2**20
 _EARLY_FOLDERS: Final = 1000  # the outermost ones precede all files, because the application may expect them
 _MAX_RESERVE_BYTES: Final = 2**30  # or a twentieth of the free space: the application and its database need room
 
 
 def begin(record: RecordWriter, state: State) -> None:
-    """Complete a new record, or continue that of the same recovery. Blocks. Raises OSError, Refused.
+    """Save the record of a new restore with ``state``, or continue the record of the same recovery. Blocks.
 
-    What a new record finds in the folder belongs to the sets inside it, which are restored already.
+    What a new record finds in the folder belongs to the sets inside it, which are restored already. Raises Refused if
+    the record belongs to another recovery, and OSError.
     """
     if record.state is None:
         for each in entries_below(bytes(record.root), b"", excluding(())):
@@ -78,7 +79,11 @@ def _open_to_application(top: int, path: bytes) -> None:
 async def fill(
     record: RecordWriter, catalogue: Catalogue, moment: Moment, progress: Progress, *, owners: str | None
 ) -> tuple[Restored, list[str]]:
-    """Restore what is left. Returns the result, and notes for the user. Raises OSError, and as `restore_files`."""
+    """Restore all files of a moment that the record does not have as placed, while the application uses the folder.
+
+    ``owners`` is an `OwnerRule`, or None to choose one. Returns the result, and notes for the user. Raises OSError, and
+    as `restore_files` does.
+    """
     clock, name = catalogue.stores.clock, catalogue.stores.name
     began = clock.monotonic()
     with ExitStack() as stack:
@@ -100,7 +105,11 @@ async def fill(
 
 
 def _open_staging(record: RecordWriter) -> int:
-    """A new staging folder gets a new number, so that the files of a deleted one do not count as placed."""
+    """Open the staging folder in the set's root, create it if it is missing, and return its descriptor.
+
+    A new staging folder gets a new number, so that the files of a deleted one do not count as placed. Raises Refused if
+    the folder belongs to another user.
+    """
     if status_of(record.top, LATER_STAGING) is None:
         state = record.state or State()
         record.save(replace(state, staging=state.staging + 1))
@@ -127,13 +136,14 @@ class _Filling:
         self._reserve = min(_MAX_RESERVE_BYTES, (free_bytes(staging) or 0) // 20)
 
     async def plan(self, progress: Progress) -> None:
+        """Queue the moment's folders and its files that are not placed yet, and save in the record how much is left."""
         chosen = self._catalogue.select(self._moment)
         while count := await _in_thread(partial(self._enqueue, chosen)):
             progress.advance(count)
         await _in_thread(self._save_progress)
 
     def _enqueue(self, chosen: Iterator[Chosen]) -> int:
-        """Take the next versions into the queue, and return their number."""
+        """Count the next versions of ``chosen``, queue those that still need work, and return how many were taken."""
         taken = list(islice(chosen, _BATCH_FILES[1]))
         for version, why in taken:
             if not is_safe(version.path):
@@ -150,6 +160,10 @@ class _Filling:
         return len(taken)
 
     async def run(self, progress: Progress) -> None:
+        """Restore the queue: the outermost folders, then the files batch by batch, and then the remaining folders.
+
+        Read-only folders get their modes last, and only if no file has failed.
+        """
         await self._for_folders(self.placer.place_folder, islice(self._queue.folders(), _EARLY_FOLDERS))
         for batch in self._queue.batches(*_BATCH_FILES, _BATCH_BYTES):
             staged = await self._stage(self._fitting(batch))
@@ -163,11 +177,12 @@ class _Filling:
         _add_accounts(self.result, Restored(unknown_owners=[*self._owners.unknown], renumbered=self._owners.renumbered))
 
     async def _for_folders(self, work: Callable[[Version], None], folders: Iterator[Version]) -> None:
+        """Call ``work`` for each of the folders in another thread, a limited number of them at a time."""
         while await _in_thread(lambda: list(map(work, islice(folders, _EARLY_FOLDERS)))):
             pass
 
     def _fitting(self, batch: Sequence[Version]) -> list[Version]:
-        """The files that leave the reserve free. The others are listed as failed."""
+        """Return the files of a batch that fit on the disk beside the reserve, and list the others as failed."""
         if (free := free_bytes(self._record.top)) is None:
             return list(batch)
         fitting = []
@@ -206,6 +221,10 @@ class _Filling:
         return await _in_thread(lambda: [each for each in batch if self.placer.is_staged(each.path)])
 
     def _place(self, staged: Sequence[Version]) -> None:
+        """Move staged files to their paths, except where the application has written since, and save the progress.
+
+        Blocks.
+        """
         wanted, done = [], []
         for each in staged:
             if self._was_written_since(each.path):
@@ -218,20 +237,24 @@ class _Filling:
         self._save_progress()
 
     def _was_written_since(self, path: bytes) -> bool:
-        """Whether an agent of the recovered database has stored content at this path.
+        """Decide whether an agent of the recovered database has stored content at this path.
 
-        An agent of the old primary may have run since the recovery too, but on a line that is older than that.
+        An agent of the old primary may have run since the recovery too, but on a line that is older than the recovery.
         """
         branches = self._catalogue.summary.branches
         lines = {line for line, branch in branches.items() if branch.first_run > self._state.run}
         return bool(lines) and any(each.kind and each.line in lines for each in self._catalogue.versions(path))
 
     def _save_progress(self) -> None:
+        """Save in the record how many files and bytes are left, for `threefold status`."""
         self._record.save(replace(self._state, files=self.files_left, bytes=self.bytes_left))
 
 
 async def _in_thread(work: Callable[[], T]) -> T:
-    """Run blocking work. A cancellation waits for it, because the caller then closes the descriptors that it uses."""
+    """Run blocking work in a thread, and return its result.
+
+    A cancellation waits for the work, because the caller then closes the descriptors that the work uses.
+    """
     task = asyncio.ensure_future(asyncio.to_thread(work))
     try:
         return await asyncio.shield(task)
@@ -242,6 +265,7 @@ async def _in_thread(work: Callable[[], T]) -> T:
 
 
 def _count(version: Version, why: Why, result: Restored) -> None:
+    """Count a chosen version in the result, and list it there if it is an extra file of the moment."""
     result.folders += version.kind is Kind.FOLDER
     result.links += version.kind is Kind.LINK
     if version.kind is Kind.FILE:
@@ -252,7 +276,7 @@ def _count(version: Version, why: Why, result: Restored) -> None:
 
 
 def _add_staging(result: Restored, done: Restored, path_of: Callable[[bytes], bytes]) -> None:
-    """Add the result of one batch, with the files' own paths in the place of their staged names."""
+    """Add the result of one batch to the total, with the files' own paths in the place of their staged names."""
     for total, part in ((result.failed, done.failed), (result.without_attributes, done.without_attributes)):
         for name, reason in part.first:
             total.add(path_of(name), reason)
@@ -266,11 +290,13 @@ def _add_staging(result: Restored, done: Restored, path_of: Callable[[bytes], by
 
 
 def _add_accounts(result: Restored, done: Restored) -> None:
+    """Add the unknown and the renumbered owners of ``done`` to the total ``result``, each only once."""
     result.unknown_owners = sorted({*result.unknown_owners, *done.unknown_owners})
     result.renumbered = list(dict.fromkeys((*result.renumbered, *done.renumbered)))
 
 
 def _recreated_notes(folders: Listing) -> list[str]:
+    """Return the note for the user about folders that the application had removed and that were created again."""
     note = (
         f"the application removed or renamed {plural(folders.count, 'folder')} that still lacked files; "
         f"those files are at their old paths: {folders.names()}"
@@ -279,6 +305,7 @@ def _recreated_notes(folders: Listing) -> list[str]:
 
 
 def _uncertain_notes(files: Listing) -> list[str]:
+    """Return the note for the user about missing files whose move was interrupted, if there are any."""
     note = (
         f"the interruption came during the move of {plural(files.count, 'file')}. What is missing now counts as "
         f"deleted by the application; `threefold files restore --at` gives it back: {files.names()}"

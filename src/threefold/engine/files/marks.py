@@ -36,14 +36,20 @@ _SCHEMA: Final = "CREATE TABLE folders (device, handle BLOB, path BLOB, PRIMARY 
 
 
 class _Queues(NamedTuple):
-    """In the order of reading: the writes before a close are then read together with it, or earlier."""
+    """The two fanotify queues of one file system.
+
+    They are in the order of reading: the writes before a close are then read together with it, or earlier.
+    """
 
     changes: Group
     writes: Group
 
 
 class Marks:
-    """``poller`` becomes readable when a file is closed, created, moved or deleted. Not thread-safe."""
+    """Watches the folders of one set through fanotify. Not thread-safe.
+
+    ``poller`` becomes readable when a file is closed, created, moved or deleted.
+    """
 
     def __init__(self, poller: select.epoll) -> None:
         self._poller = poller
@@ -56,18 +62,21 @@ class Marks:
         self._cached: dict[tuple[int, bytes], bytes | None] = {}  # None: the folder is not in the set
 
     def __bool__(self) -> bool:
-        """Whether a file system is marked."""
+        """Return whether fanotify is in use, which means that at least one file system is marked."""
         return bool(self._queues)
 
     def close(self) -> None:
         self._closing.close()
 
     def renew(self) -> None:
-        """Mark each file system again with its next folder: a mark ends without an event when it is unmounted."""
+        """Have `add` mark each file system again, because a mark ends without an event when it is unmounted."""
         self._is_marked.clear()
 
     def add(self, path: bytes, real: bytes) -> bool:
-        """Watch a folder. Returns False if the kernel refuses: without the privilege, or on a btrfs subvolume."""
+        """Watch the folder ``path`` of the set, which is at ``real`` in the file system.
+
+        Returns False if that is impossible, as without the privilege, on an overlay, or on a btrfs subvolume.
+        """
         try:
             found = os.lstat(real)
             if not stat.S_ISDIR(found.st_mode) or not self._mark(found.st_dev, real):
@@ -80,7 +89,7 @@ class Marks:
         return True
 
     def read(self) -> list[tuple[bytes, int]]:
-        """Empty the queues. Returns each path with the bits of all its events, whose order is unknown."""
+        """Empty the queues, and return each changed path with the bits of all its events, whose order is unknown."""
         masks: dict[tuple[bytes, int], int] = {}
         for device, queues in self._queues.items():
             changes = list(queues.changes.read())
@@ -92,12 +101,20 @@ class Marks:
         return [(path, mask) for (path, _), mask in masks.items()]
 
     def _mute(self, device: int, *, is_foreign: bool) -> None:
-        """After changes of other folders only, stop polling the queue until the next commit or tick reads it."""
+        """Keep the changes of other folders on a file system from waking the agent all the time.
+
+        ``is_foreign`` says that the queue had only such changes. The queue is then not polled until the next commit or
+        tick reads it.
+        """
         if is_foreign or device in self._muted:
             self._muted ^= {device}
             self._poller.modify(self._queues[device].changes, 0 if device in self._muted else select.EPOLLIN)
 
     def _mark(self, device: int, real: bytes) -> bool:
+        """Mark the file system ``device`` through its folder ``real``, once, and return whether it is marked.
+
+        An overlay or FUSE file system is never marked. The first attempt raises OSError if the kernel refuses.
+        """
         if device not in self._is_marked:
             mount = mount_with(Path(os.fsdecode(real)), own_mounts())
             self._is_marked[device] = False
@@ -107,6 +124,7 @@ class Marks:
         return self._is_marked[device]
 
     def _mark_queues(self, device: int, real: bytes) -> None:
+        """Subscribe both queues of a file system to its events, and create them at the first call. Raises OSError."""
         if device in self._queues:
             for group in self._queues[device]:
                 group.mark(real)
@@ -122,6 +140,7 @@ class Marks:
             self._closing.push(opened.pop_all())
 
     def _in_the_set(self, device: int, events: Iterator[Event]) -> Iterator[tuple[bytes, int]]:
+        """Yield the path and the bits of each event that concerns the set, and forget the folders that were deleted."""
         for mask, handle, name in events:
             if (folder := self._path((device, handle)) if handle else b"") is None:
                 continue
@@ -131,6 +150,7 @@ class Marks:
                 self._cached.pop((device, handle), None)
 
     def _path(self, key: tuple[int, bytes]) -> bytes | None:
+        """Return the path in the set for a folder's device and handle, or None if the folder is not in the set."""
         if key not in self._cached:
             if len(self._cached) >= _MAX_CACHED:
                 self._cached.clear()

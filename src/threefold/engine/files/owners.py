@@ -23,12 +23,17 @@ _OMITTED: Final = attributes.pack({attributes.LEFT_OUT: b"its ACLs and attribute
 
 
 class OwnerRule(StrEnum):
+    """Says what a restored file keeps if its owner's name has another number here: the name, or the number."""
+
     NAME = "name"
     NUMBER = "number"
 
 
 class Attributes(NamedTuple):
-    """What an entry gets, with the numbers of this machine. ``extended``: packed; None if the version lacks them."""
+    """The mode, owner, time and extended attributes that a restored entry gets, with the numbers of this machine.
+
+    ``extended`` is packed. It is None if the version does not say which extended attributes the entry had.
+    """
 
     mode: int
     uid: int
@@ -38,7 +43,11 @@ class Attributes(NamedTuple):
 
 
 def default_rule(catalogue: Catalogue, target: Path) -> OwnerRule:
-    """The rule that the agent has recorded with the set's root; else by number for a container's volume. Blocks."""
+    """Choose whether owners are restored by name or by number, when neither the settings nor an option say so.
+
+    The rule that the agent has recorded with the set's root comes first. Otherwise a container's volume keeps its
+    numbers, and any other set its names. Blocks.
+    """
     flags = next((each.flags for each in reversed(catalogue.versions(b"")) if each.kind), 0)
     if flags & Flag.OWNERS_BY_NAME:
         return OwnerRule.NAME
@@ -47,9 +56,10 @@ def default_rule(catalogue: Catalogue, target: Path) -> OwnerRule:
 
 
 class Owners:
-    """``rule`` is called only if a name has another number here. For one thread at a time.
+    """Finds the accounts of this machine for the owners in one restore. For one thread at a time.
 
-    ``renumbered``: those names. ``unknown``: the names that this machine lacks.
+    ``rule`` is called only if a name has another number here, and ``renumbered`` lists those names. ``unknown`` has the
+    names that this machine lacks.
     """
 
     def __init__(self, rule: Callable[[], OwnerRule]) -> None:
@@ -61,10 +71,15 @@ class Owners:
 
     @cached_property
     def by_number(self) -> bool:
+        """Return whether the stored numbers are kept where a name has another number on this machine."""
         return self._rule() is OwnerRule.NUMBER
 
     def attributes(self, version: Version) -> Attributes:
-        """A file gets privileges only for a number that has the stored name here: it may belong to another account."""
+        """Return the mode, owner, time and extended attributes that a version gets on this machine.
+
+        A file gets privileges (set-id bits, capabilities) only for a number that has the stored name here, because the
+        number may belong to another account.
+        """
         uid, same_user = self._number("user", version.uid, version.user)
         gid, same_group = self._number("group", version.gid, version.group)
         mode = stat.S_IMODE(version.mode)
@@ -78,9 +93,14 @@ class Owners:
         return Attributes(mode, uid, gid, version.mtime_ns, extended)
 
     def _translated(self, packed: bytes, *, privileged: bool) -> bytes:
+        """Rewrite packed extended attributes for this machine: the accounts in the ACLs get their numbers here.
+
+        Without ``privileged``, a capability is removed, and listed as left out.
+        """
         stored = attributes.unpack(packed)
 
         def number_of(account: Account) -> int:
+            """Return the number that an account of an ACL gets here, by the name that was stored with it."""
             return self._number(*account, stored.get(account.key, b""))[0]
 
         items = {name: value for name, value in stored.items() if attributes.is_stored(name)}
@@ -91,7 +111,10 @@ class Owners:
         return attributes.pack(items | {attributes.LEFT_OUT: b"\0".join(left_out)} if left_out else items)
 
     def _number(self, kind: str, stored: int, name: bytes) -> tuple[int, bool]:
-        """The account's number here, and whether that number has its name."""
+        """Return the number that a stored user or group gets here, and whether that number has the stored name here.
+
+        ``kind`` is "user" or "group". A name that is unknown or has another number is noted for the result.
+        """
         if (key := (kind, stored, name)) not in self._found:
             here = _number_of_name(kind, name)
             if here is None and name:
@@ -105,6 +128,7 @@ class Owners:
 
 
 def _number_of_name(kind: str, name: bytes) -> int | None:
+    """Look up the number of a "user" or a "group" on this machine, or return None for an unknown name."""
     text = os.fsdecode(name)
     try:
         return pwd.getpwnam(text).pw_uid if kind == "user" else grp.getgrnam(text).gr_gid

@@ -26,7 +26,10 @@ _Status = tuple[bytes, int]  # the last two fields of `PlainFiles`
 
 
 class Listed(NamedTuple):
-    """Neighbours that were listed as regular files. Their paths begin with ``prefix``, and their folder is ``real``."""
+    """A group of neighbouring names in one folder that were listed as regular files, still without their status.
+
+    Their paths in the set begin with ``prefix``, and their folder is at ``real`` in the file system.
+    """
 
     prefix: bytes
     real: bytes
@@ -34,7 +37,10 @@ class Listed(NamedTuple):
 
 
 class PlainFiles(NamedTuple):
-    """Neighbours that are regular files with one name each. ``stats``: a `STAT` for each. ``newest_ns``: a ctime."""
+    """A group of neighbouring regular files without hard links, together with their status.
+
+    ``stats`` has a packed `STAT` for each file, and ``newest_ns`` is their newest ctime.
+    """
 
     prefix: bytes
     names: list[bytes]
@@ -42,7 +48,7 @@ class PlainFiles(NamedTuple):
     newest_ns: int
 
     def entries(self) -> Iterator[tuple[bytes, Stat]]:
-        """Return each file as a walk gives it."""
+        """Yield each file of the group with its path and its status, as a walk gives it."""
         for name, found in zip(self.names, STAT.iter_unpack(self.stats), strict=True):
             yield self.prefix + name, Stat(Kind.FILE, *found[1:])
 
@@ -51,7 +57,11 @@ Found = tuple[bytes, Stat | OSError] | PlainFiles  # an element of a scan
 
 
 def with_status(entries: Iterator[T | Listed], *, in_processes: bool) -> Iterator[T | Listed | PlainFiles]:
-    """Replace each `Listed` by `PlainFiles`, unless one of its files is no longer such a file. Keeps the order."""
+    """Read the status of the files in a walk: replace each `Listed` by `PlainFiles`, and keep the order.
+
+    A group stays `Listed` if one of its files is gone, has a hard link, or is no regular file. With ``in_processes``,
+    worker processes take over after `MIN_FILES`.
+    """
     files = 0
     for each in entries:
         if not isinstance(each, Listed):
@@ -67,6 +77,7 @@ def with_status(entries: Iterator[T | Listed], *, in_processes: bool) -> Iterato
 
 
 def _start_workers(stack: ExitStack) -> list[Worker]:
+    """Start one worker process for each core, which ``stack`` ends. Returns none if one of them cannot start."""
     try:
         workers = [stack.enter_context(closing(Worker(__name__))) for _ in range(worker_count())]
         for worker in workers:
@@ -77,6 +88,7 @@ def _start_workers(stack: ExitStack) -> list[Worker]:
 
 
 def _batches(entries: Iterable[T | Listed]) -> Iterator[list[T | Listed]]:
+    """Divide the entries of a walk into batches of about `_BATCH` files, each of which is one request to a worker."""
     batch, size = [], 0
     for each in entries:
         batch.append(each)
@@ -89,7 +101,10 @@ def _batches(entries: Iterable[T | Listed]) -> Iterator[list[T | Listed]]:
 
 
 def _in_workers(batches: Iterable[list[T | Listed]], idle: list[Worker]) -> Iterator[T | Listed | PlainFiles]:
-    """Give the batches to the workers in turn. A worker gets its next batch before the last one is compared."""
+    """Have the workers read the status of the batches in turn, and yield the completed entries in their order.
+
+    A worker gets its next batch before its last one is compared.
+    """
     busy: deque[tuple[Worker, list[T | Listed]]] = deque()
     for batch in batches:
         worker, earlier = (idle.pop(), []) if idle else busy.popleft()
@@ -103,10 +118,12 @@ def _in_workers(batches: Iterable[list[T | Listed]], idle: list[Worker]) -> Iter
 
 
 def _request(batch: Iterable[object]) -> list[tuple[bytes, bytes]]:
+    """Build a worker's request for a batch: the folder and the names, joined by slashes, of each `Listed` in it."""
     return [(each.real, b"/".join(each.names)) for each in batch if isinstance(each, Listed)]
 
 
 def _receive(worker: Worker, batch: list[T | Listed]) -> list[T | Listed | PlainFiles]:
+    """Wait for a worker's answer, and return its batch with the status. If the worker has ended, read it here."""
     try:
         answers = iter(worker.receive())
     except WorkerEndedError:
@@ -115,15 +132,20 @@ def _receive(worker: Worker, batch: list[T | Listed]) -> list[T | Listed | Plain
 
 
 def _joined(listed: Listed, status: _Status | None) -> Listed | PlainFiles:
+    """Combine a group of names with its status into `PlainFiles`. A group without a status stays as it is."""
     return PlainFiles(listed.prefix, listed.names, *status) if status else listed
 
 
 def _answer(request: list[tuple[bytes, bytes]]) -> list[_Status | None]:
+    """Read the status of each group of files in a request. This is the work of a worker process."""
     return [_status(real, names.split(b"/")) for real, names in request]
 
 
 def _status(real: bytes, names: list[bytes]) -> _Status | None:
-    """Read the status of files in the folder ``real``. None: one of them needs the general code of folder.py."""
+    """Read the status of files in the folder ``real``, and return it packed, with the newest ctime.
+
+    Returns None if one of them needs the general code of folder.py, as a hard link or a vanished file does.
+    """
     pack, file, flag = STAT.pack, int(Kind.FILE), Flag.ATTRIBUTES_READ - stat.S_IFREG
     try:
         folder = os.open(real, getattr(os, "O_PATH", os.O_RDONLY) | os.O_DIRECTORY)

@@ -43,7 +43,11 @@ class NameTakenError(Unavailable):
 
 
 class PrimaryLink:
-    """``dsn``: of all hosts."""
+    """An open replication stream on which the files agent learns the primary's position, and confirms positions.
+
+    The link keeps ``primary`` up to date. ``dsn`` names all hosts of the system, so that the link can notice the
+    promotion of another one.
+    """
 
     def __init__(self, link: ReplicationLink, primary: Primary, dsn: str, system_id: int) -> None:
         self.primary = primary
@@ -51,30 +55,45 @@ class PrimaryLink:
         self._dsn = dsn
         self._link = link
         self._confirmed = self._applied = _NOWHERE
-        self._ahead = deque([primary.ahead_us], maxlen=8)  # the largest had the shortest delay
+        self._ahead = deque([primary.ahead_us], maxlen=8)  # clock samples; the largest had the shortest delay
 
     def confirm(self, position: int) -> None:
-        """Release the commits up to this position."""
+        """Report the WAL up to ``position`` as flushed, so that the commits up to there stop waiting for the agent.
+
+        The caller must have stored the files before that position. A position that is not above the last one is
+        ignored.
+        """
         if position > self._confirmed:
             self._confirmed = Lsn(position)
             self._send_status()
 
     def report_stores(self, *, cut_off: bool) -> None:
+        """Tell the primary whether the agent is cut off from the stores, which the agent's beacon then cannot say.
+
+        The signal is the replay position `CUT_OFF` in pg_stat_replication. It precedes every record, so it releases no
+        commit.
+        """
         applied = Lsn(CUT_OFF) if cut_off else _NOWHERE
         if applied != self._applied:
             self._applied = applied
             self._send_status()
 
     async def stream(self, on_wal: Callable[[], None]) -> None:
-        """Call ``on_wal`` whenever the position has grown, until the primary ends the stream. Raises Unavailable."""
+        """Receive WAL until the primary ends the stream, and call ``on_wal`` whenever the position has grown.
+
+        Raises Superseded when another host is promoted. Raises Unavailable if the connection fails, or if the primary
+        shuts down while the agent is cut off from the stores: the shutdown would otherwise wait for a confirmation.
+        """
         clock = self.primary.clock
         stream = unless_blocking_shutdown(self._stream(on_wal), self._link.dsn, clock, lambda: self._applied == CUT_OFF)
         await unless_superseded(stream, self._dsn, self.system_id, self.primary.timeline)
 
     async def _stream(self, on_wal: Callable[[], None]) -> None:
+        """Pass the primary's messages to `_take` until the stream ends, from a callback of the socket if possible."""
         link = self._link
 
         def readable() -> None:
+            """Handle the messages that have arrived, and end the socket's watch if more are left or the stream ends."""
             self._take(link.receive_nowait(), on_wal)
             if not link.drained:
                 watch.end()
@@ -86,6 +105,11 @@ class PrimaryLink:
                 await watch.run()
 
     def _take(self, got: Sequence[WalData | Keepalive], on_wal: Callable[[], None]) -> None:
+        """Process messages of the primary, and call ``on_wal`` once if they have advanced its position.
+
+        Of WAL data, only the end position is kept. A keepalive updates the estimate of the primary's clock, and is
+        answered if it asks for that.
+        """
         primary = self.primary
         before = primary.position
         for message in got:
@@ -100,6 +124,7 @@ class PrimaryLink:
             on_wal()
 
     def _send_status(self) -> None:
+        """Send the primary a standby status update: the confirmed position, and the signal of `report_stores`."""
         self._link.send_status(written=self._confirmed, flushed=self._confirmed, applied=self._applied)
 
 
@@ -107,9 +132,11 @@ class PrimaryLink:
 async def connect(
     dsn: str, standby: str, stores: SetStores, system_id: int | None = None, timeline: int = 0
 ) -> AsyncIterator[PrimaryLink]:
-    """Connect, if the server is the primary whose log the DRaaS server writes. Raises ThreefoldError.
+    """Open the agent's replication stream under the name ``standby``, from the primary's present position on.
 
-    ``system_id``, ``timeline``: of the last known primary.
+    The server must be the primary whose log the DRaaS server writes. ``system_id`` and ``timeline`` are those of the
+    last known primary, and help to choose among several hosts. Raises NameTakenError if another agent has the name, and
+    another ThreefoldError for any other failure.
     """
     server = await next_primary_dsn(dsn, system_id, timeline)
     options = f"{_SENDER_TIMEOUT} {conninfo_to_dict(dsn).get('options', '')}"
@@ -134,15 +161,20 @@ async def connect(
 
 
 async def measure_ahead(link: ReplicationLink, clock: Clock) -> int:
-    """Measure by how many microseconds the primary's clock is ahead.
+    """Measure by how many microseconds the primary's clock is ahead of this host's.
 
-    An answer that is read late gives too little, which would date every version too early. So the largest one counts.
+    An answer that is read late gives too little, which would date every version too early. So the largest of several
+    samples counts.
     """
     return max([_ahead(await link.now(), clock.now()) for _ in range(_CLOCK_SAMPLES)])
 
 
 async def _part(link: ReplicationLink, stores: SetStores) -> int:
-    """The part of the log that holds this server's WAL, from a beacon that the leader has written just now."""
+    """Return the number of the part of the log that holds this server's WAL.
+
+    It comes from a beacon that the leader has written just now. Raises Unavailable if no such beacon names this server
+    within `_LEADER_WAIT_S`.
+    """
     clock, first = stores.clock, None
     until = clock.monotonic() + _LEADER_WAIT_S
     while clock.monotonic() < until:
@@ -160,9 +192,15 @@ async def _part(link: ReplicationLink, stores: SetStores) -> int:
 
 
 def _leads(leader: beacon.LeaderStatus, server: Identity) -> bool:
+    """Decide whether the leader's beacon shows that the DRaaS server writes the log of this very server.
+
+    The system and the timeline must match, the leader must not be waiting for a primary, and the log must not have more
+    WAL than the server.
+    """
     same = (leader.system_identifier, leader.timeline) == (server.system_id, server.timeline)
     return same and leader.state != "waiting-for-primary" and leader.settled <= server.flushed
 
 
 def _ahead(primary: datetime, own: datetime) -> int:
+    """Return by how many microseconds a reading of the primary's clock is ahead of one of this host's clock."""
     return microseconds(primary) - microseconds(own)

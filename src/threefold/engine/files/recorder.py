@@ -1,4 +1,9 @@
-"""Appends batches to a set's journal, keeps the agent's view of the stored files, and starts compactions."""
+"""Appends batches to a set's journal, keeps the agent's view of the stored files, and starts compactions.
+
+Up to three batches are read at the same time, one for each `Lane`, and any of them can be sent first. An older read
+must not replace a newer version, nor name a chunk that prune may delete. So each entry tells the open batches what it
+has changed, and `Recorder.append` drops the reads that were overtaken, which are then repeated.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +44,7 @@ _COMPACTION_RETRY_S: Final = 60.0
 
 
 class Lane(Enum):
-    """What an entry comes from. Only a round makes commits wait."""
+    """The task of the keeper that an entry comes from. Only a round makes commits wait."""
 
     ROUND = auto()
     BACKLOG = auto()
@@ -47,7 +52,12 @@ class Lane(Enum):
 
 
 class Progress(NamedTuple):
-    """What is stored together with an entry. The fields are as in `Completeness` and `Entry`."""
+    """How far the set is completely stored, as an entry records it.
+
+    Every change from before the WAL position ``up_to`` and the time ``known_us`` is stored. ``pending`` counts the
+    known changes that are not, and ``unstored`` names the first such paths. The fields are as in `Completeness` and
+    `Entry`.
+    """
 
     up_to: int
     pending: int
@@ -56,10 +66,11 @@ class Progress(NamedTuple):
 
 
 class Recorder:
-    """Writes the entries of one run.
+    """Writes the entries of one run, and keeps ``stored`` equal to what the entries that were sent say.
 
-    ``completeness``: as last stored. ``last_change_ns``: the newest ctime that the stores had at the start.
-    ``summary``: of the journal at the start.
+    ``completeness`` is that of the last entry. ``summary`` describes the journal at the start of the run, and
+    ``last_change_ns`` is the newest ctime that the stores had then. ``gaps`` has the notices that the entries take
+    along.
     """
 
     def __init__(
@@ -91,13 +102,14 @@ class Recorder:
 
     @property
     def settled(self) -> bool:
+        """Return whether every entry that was sent is on two stores."""
         return self.writer.settled == self.writer.sent
 
     @property
     def known_us(self) -> int:
-        """The time up to which the earlier runs have stored every change; 0 if there is none.
+        """Return the time up to which the earlier runs have stored every change, or 0 if there is none.
 
-        An earlier build did not record it. Its newest file is then the best evidence.
+        An earlier build did not record that time. The ctime of its newest file is then the best evidence.
         """
         if self.summary.known_us or self.completeness.pending or not self.last_change_ns:
             return min(self.summary.known_us, self._primary.now_us())
@@ -106,13 +118,18 @@ class Recorder:
 
     @property
     def unsettled_since(self) -> float | None:
-        """When the oldest entry that is not on two stores was sent."""
+        """Return the monotonic time of sending of the oldest entry that is not on two stores, or None if all are."""
         while self._sent_at and self._sent_at[0][0] <= self.writer.settled:
             self._sent_at.popleft()
         return self._sent_at[0][1] if self._sent_at else None
 
     @contextmanager
     def batch(self, reading: Reading, uploads: Uploads) -> Iterator[Batch]:
+        """Open an empty batch for one entry. While it is open, it learns what the other entries change.
+
+        At the exit, a thread that still reads into the batch is told to stop, and prune may delete the packs of an
+        unsent one.
+        """
         batch = Batch(reading, self.writer.packer(uploads))
         self._batches.append(batch)
         try:
@@ -124,7 +141,10 @@ class Recorder:
             uploads.missing.clear()
 
     def comparing(self, batch: Batch, trees: Iterable[bytes]) -> None:
-        """A round begins to compare these trees. What another batch has read there may be from before that."""
+        """Tell the other open batches that the round of ``batch`` begins to compare these trees with the stored files.
+
+        What they have read there may be from before that comparison, which does not know of their reads.
+        """
         for other in self._batches:
             if other is not batch:
                 other.compared.update(trees)
@@ -132,7 +152,12 @@ class Recorder:
     async def append(
         self, batch: Batch, uploads: Uploads, lane: Lane, progress: Callable[[Lane], Progress]
     ) -> list[Change]:
-        """Send the batch as an entry, if it says anything new. Returns the changes that have to be read again."""
+        """Send a batch to the journal as an entry, if it says anything new, and return the changes to read again.
+
+        Those are the changes whose reads another entry has overtaken. The batch's packs are on two stores before the
+        entry is sent, but the call does not wait for the entry itself. ``progress`` returns how far the set is stored
+        with this entry. Raises Fenced.
+        """
         entry, own_pack = await batch.packer.entry(Entry())
         await uploads.settle()
         await self.writer.wait_for_room()
@@ -157,13 +182,16 @@ class Recorder:
         return again
 
     async def record_gaps(self, progress: Callable[[], Progress]) -> None:
-        """Send an entry if the gaps, or the paths that the stores lack, have changed without one."""
+        """Send an entry without files if the gaps, or the paths that the stores lack, differ from the journal's."""
         if progress().unstored != self._unstored or self.gaps.has_news:
             await self.writer.wait_for_room()
             self._send(Entry(completeness=(self.completeness,), unstored=progress().unstored))
 
     async def record_stop(self, progress: Callable[[], Progress]) -> None:
-        """Store the position and the time at which the agent ends. The next run's scan finds the later changes."""
+        """Store the position and the time at which the agent ends, and wait until that entry is on two stores.
+
+        The next run's scan finds the later changes.
+        """
         await self.writer.wait_for_room()
         up_to, pending, known_us, unstored = progress()
         now = Completeness(self.completeness.line, up_to, pending)
@@ -171,12 +199,20 @@ class Recorder:
         await self.writer.wait_for_slots(self.writer.sent)
 
     def _send(self, entry: Entry, own_pack: bytes = b"", packer: Packer | None = None) -> None:
+        """Hand an entry to the journal's writer, with the notices that the journal lacks, without waiting for it.
+
+        ``own_pack`` has the chunks that travel inside the entry. The caller has waited for room in the writer.
+        """
         self._bytes += self.writer.append(self.gaps.added_to(entry), own_pack, packer)
         self._sent_at.append((self.writer.sent, self._primary.clock.monotonic()))
         self._entries, self.completeness, self._unstored = self._entries + 1, entry.completeness[0], entry.unstored
 
     def compact_if_due(self, *, busy: bool) -> None:
-        """``busy``: with a backlog, after which another manifest would be due."""
+        """Start writing a manifest in the background if the journal has grown long enough since the last one.
+
+        ``busy`` says that there is a backlog, after which another manifest would be due. Only the upper limit of
+        `JOURNAL_ENTRIES` applies then.
+        """
         wanted = min(max(self._condition.files // _FILES_PER_ENTRY, JOURNAL_ENTRIES[0]), JOURNAL_ENTRIES[1])
         due = self._entries >= JOURNAL_ENTRIES[1] if busy else self._entries >= wanted or self._bytes >= _JOURNAL_BYTES
         if due and (self._compaction is None or self._compaction.done()):
@@ -187,6 +223,7 @@ class Recorder:
         await self.writer.close()
 
     async def _compact(self) -> None:
+        """Write a manifest that covers the journal so far. A failure is logged, and delays the next attempt."""
         entries, size = self._entries, self._bytes
         try:
             done = await compact(self._set.stores.another())
@@ -198,6 +235,7 @@ class Recorder:
         log_event("manifest written", set=self._set.name, number=done.manifest)
 
     def _note_unreadable(self, batch: Batch) -> None:
+        """Update the set's list of unreadable paths: remove the files that a batch has read, and add its failures."""
         for path in batch.examined if self._condition.unreadable else ():
             if path not in batch.folders:
                 self._condition.unreadable.pop(path, None)
@@ -205,6 +243,10 @@ class Recorder:
             self._condition.cannot_read(*each)
 
     def _record(self, batch: Batch) -> bytes:
+        """Turn the reads of a batch into the encoded versions for its entry, and apply them to the stored files.
+
+        The open batches learn which paths are replaced, and which chunks may no longer be reused.
+        """
         if not batch.reads:
             return b""
         reads, now_us = batch.reads.values(), self._primary.now_us()
@@ -221,6 +263,10 @@ class Recorder:
         return records
 
     def _stamped(self, read: Read, now_us: int) -> Version:
+        """Complete a read's version with its origin: the run, the line, two WAL positions and the time of the change.
+
+        Its position ``after`` is never below that of the path's previous version.
+        """
         stamp, version, previous = read.change.stamp, read.version, read.previous
         ahead_us = self._primary.ahead_us
         changed_us = time_of_change(stamp, version, previous, read.folders, ahead_us=ahead_us, now_us=now_us)
@@ -231,7 +277,10 @@ class Recorder:
 
 @asynccontextmanager
 async def begin_recording(protected: ProtectedSet, primary: Primary, condition: Condition) -> AsyncIterator[Recorder]:
-    """Begin a run. Raises as `begin_run` does."""
+    """Take over the set's journal with a new run, and provide the `Recorder` of that run until the exit.
+
+    The set's figures in ``condition`` are set from the stored files. Raises as `begin_run` does.
+    """
     catalogue = Catalogue(protected.stores, chunks=False, in_blocks=True)
     try:
         writer = await begin_run(catalogue, lambda summary, run: _opening(protected, primary, summary, run))
@@ -248,9 +297,11 @@ async def begin_recording(protected: ProtectedSet, primary: Primary, condition: 
 
 
 async def _supersede_prune(catalogue: Catalogue, line: int, run: int) -> None:
-    """Raises Unavailable if a prune may drop what the branch of this run has just inherited.
+    """Make sure that no running prune drops the versions that a new branch has just inherited.
 
-    A prune claims a manifest and then looks for new branches. This is the other half: either sees the other.
+    A prune claims a manifest and then looks for new branches. This is the other half: the run has created its branch
+    and then looks for a new claim, so one of the two sees the other. If there is a claim, it writes a newer manifest
+    and raises Unavailable, so that the next run compares the files again.
     """
     stores, branch, known = catalogue.stores, catalogue.summary.branches[line], catalogue.manifest_number
     if branch.first_run == run and branch.parent and await stores.newest(object_keys.CLAIMS, known) != known:
@@ -259,7 +310,10 @@ async def _supersede_prune(catalogue: Catalogue, line: int, run: int) -> None:
 
 
 def _opening(protected: ProtectedSet, primary: Primary, summary: Summary, run: int) -> Entry:
-    """Slot 0, which begins a branch if the primary is on a new line."""
+    """Build the first entry of a run (slot 0), which begins a branch if the primary is on a new line.
+
+    The new branch inherits its parent's versions, and its completeness up to the position where the histories separate.
+    """
     line = line_of(primary.part, primary.timeline)
     if line in summary.branches:
         return Entry(source=protected.location)

@@ -10,7 +10,10 @@ from threefold.storage.files.set_stores import SetStores
 
 @dataclass(frozen=True, slots=True)
 class ReferencedSet:
-    """``source``: its path or its bucket's URL. ``paths``: where production may have it; none for a bucket."""
+    """A set together with the query ``references``, which names the files that the rows of ``database`` refer to.
+
+    ``source`` is its path or its bucket's URL. ``paths`` says where production may have it, and is empty for a bucket.
+    """
 
     stores: SetStores
     source: str

@@ -40,7 +40,10 @@ _MAX_EXAMPLES: Final = 5
 
 
 class Reference(NamedTuple):
-    """A row of the query. ``checksum``: as the row has it, in hex, base64 or bytes; b"": none."""
+    """One row of the reference query: the path of a file, and optionally its size and its checksum.
+
+    ``checksum`` is as the row has it, in hex, base64 or bytes. It is b"" if the row has none.
+    """
 
     path: bytes
     size: int | None = None
@@ -49,7 +52,7 @@ class Reference(NamedTuple):
 
     @property
     def digest(self) -> bytes | None:
-        """None: the checksum is absent or invalid."""
+        """Return the row's checksum as raw bytes, or None if it is absent or invalid."""
         length, text = _DIGEST_BYTES.get(self.algorithm), self.checksum.strip().removeprefix(b"\\x")
         if len(self.checksum) == length:
             return self.checksum
@@ -71,6 +74,7 @@ class QueryName(NamedTuple):
 
     @classmethod
     def of_set(cls, name: str) -> QueryName:
+        """Return the name and the hint for errors of the query `references` of the set ``name``."""
         hint = "correct `references` or `database` in [[files]]: it is one SELECT, which you can try with psql"
         return cls(f"the query `references` of {name}", hint)
 
@@ -88,9 +92,10 @@ class Fault(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Folder:
-    """Where a set's files are. ``original``: where the application has them, if that is elsewhere.
+    """The folder of a set, in which the files that rows refer to are looked up.
 
-    ``follow``: the set's setting. These links count as folders or files of the set.
+    ``original`` is where the application has the files, if that is elsewhere. ``follow`` is the set's setting: these
+    links count as folders or files of the set.
     """
 
     root: Path
@@ -98,7 +103,10 @@ class Folder:
     follow: tuple[str, ...] = ()
 
     def resolve(self, path: bytes) -> bytes | None:
-        """The path in the set, without links, `.` and `..`. None: it leads out of the set. Raises OSError."""
+        """Resolve a row's path to the path in the set, without links, `.` and `..`.
+
+        Returns None if the path leads out of the set. Raises OSError.
+        """
         root, done, rest, links = os.fsencode(self.root), list[bytes](), self._parts(path), 0
         while rest:
             name = rest.pop(0)
@@ -116,21 +124,30 @@ class Folder:
         return None if rest is None else b"/".join(done)
 
     def follows(self, path: bytes) -> bool:
-        """Whether the path is a link that is stored as its target. One whose target overlaps the set stays a link."""
+        """Decide whether the path is a link that is stored as its target, because the setting `follow` names it.
+
+        A link whose target overlaps the set stays a link.
+        """
         if (name := os.fsdecode(path)) not in self.follow:
             return False
         root, target = Path(os.path.realpath(self.root)), Path(os.path.realpath(self.root / name))
         return not (target.is_relative_to(root) or root.is_relative_to(target))
 
     def _parts(self, path: bytes) -> list[bytes] | None:
-        """An absolute path counts only below the set's original path."""
+        """Split a path into its names from the set's root on, or return None if it is an absolute path elsewhere.
+
+        An absolute path counts only below the set's original path.
+        """
         parts, home = (_split(each) for each in (path, os.fsencode(self.original or self.root)))
         if not path.startswith(b"/"):
             return parts
         return parts[len(home) :] if parts[: len(home)] == home else None
 
     def examine(self, reference: Reference, *, checksums: bool = True) -> Fault | None:
-        """None: the file is as the row says."""
+        """Compare a row with its file, and return the fault, or None if the file is as the row says.
+
+        Without ``checksums``, the file's content is not read.
+        """
         if b"\0" in reference.path:
             return Fault.OUTSIDE
         try:
@@ -144,10 +161,12 @@ class Folder:
 
 
 def _split(path: bytes) -> list[bytes]:
+    """Split a path into its names, without the empty ones and `.`."""
     return [name for name in path.split(b"/") if name not in {b"", b"."}]
 
 
 def _compare(path: Path, reference: Reference, checksums: bool) -> Fault | None:
+    """Compare the file at ``path`` with a row's size and checksum, and return the fault, if any. Raises OSError."""
     found = path.stat()
     if not stat.S_ISREG(found.st_mode):
         return Fault.MISSING
@@ -166,9 +185,10 @@ def _compare(path: Path, reference: Reference, checksums: bool) -> Fault | None:
 
 @dataclass
 class Findings:
-    """``references``: the rows with a path. ``sizes``, ``checksums``: those whose file had the stated one.
+    """The result of comparing the rows of a reference query with their files.
 
-    ``first``: the first paths with a fault. A file's name can identify a customer, so only `summary` may be stored.
+    ``references`` counts the rows with a path. ``sizes`` and ``checksums`` count those whose file had the stated one.
+    ``first`` has the first paths with a fault. A file's name can identify a customer, so only `summary` may be stored.
     """
 
     references: int = 0
@@ -178,6 +198,7 @@ class Findings:
     first: list[tuple[bytes, Fault]] = field(default_factory=list)
 
     def add(self, reference: Reference, fault: Fault | None, *, checksums: bool) -> None:
+        """Count one row with the ``fault`` of its file, or None. ``checksums`` says whether checksums were compared."""
         self.references += 1
         if fault is None:
             self.sizes += reference.size is not None
@@ -189,7 +210,7 @@ class Findings:
 
     @property
     def summary(self) -> str:
-        """The counts, without a name."""
+        """Return the counts as a sentence that names no file."""
         total = f"rows refer to {plural(self.references, 'file')}"
         if self.faults:
             return f"{total}: {', '.join(f'{number:,} {fault}' for fault, number in self.faults.most_common())}"
@@ -199,6 +220,7 @@ class Findings:
 
     @property
     def examples(self) -> list[str]:
+        """Return the first faulty paths with their faults, for the operator only."""
         return [f"{shown(path)} ({fault})" for path, fault in self.first]
 
 
@@ -212,10 +234,14 @@ async def check_references(
     limit: int | None = None,
     advance: Callable[[int], None] = lambda _: None,
 ) -> Findings:
-    """Compare up to ``limit`` rows of the set ``name``. Raises BadInput for a wrong query, Unavailable."""
+    """Run the reference query of the set ``name``, and compare up to ``limit`` of its rows with their files.
+
+    ``advance`` gets the number of rows after each batch. Raises BadInput for a wrong query, and Unavailable.
+    """
     findings = Findings()
 
     def examine(batch: list[Reference]) -> list[Fault | None]:
+        """Return the fault of each row's file in a batch, or None where it matches. Blocks."""
         return [folder.examine(each, checksums=checksums) for each in batch]
 
     async with read_only(connection, name):
@@ -229,9 +255,10 @@ async def check_references(
 
 @asynccontextmanager
 async def read_only(connection: Connection, name: str | QueryName) -> AsyncIterator[None]:
-    """Open a transaction or a savepoint for a query, in which row security raises an error instead of hiding rows.
+    """Open a read-only transaction or savepoint for a query, in which row security fails instead of hiding rows.
 
-    ``name`` is that of a set, for its `references`, or describes another query.
+    ``name`` is that of a set, for its `references`, or describes another query. An error of the query is raised as
+    BadInput or Unavailable with that name.
     """
     with _query_errors(QueryName.of_set(name) if isinstance(name, str) else name):
         async with connection.transaction():
@@ -240,7 +267,10 @@ async def read_only(connection: Connection, name: str | QueryName) -> AsyncItera
 
 
 async def normalised(connection: Connection, name: str, query: str) -> str:
-    """The query with the four columns that `batches` reads, and without the rows that have no path."""
+    """Wrap a reference query so that it has the four columns that `batches` reads, and no row without a path.
+
+    It asks the server for the query's columns, and raises BadInput if they are wrong.
+    """
     source = f"(\n{query.strip().rstrip('; ')}\n) q"
     # A binary result needs the extended protocol, which accepts only one statement.
     columns = (await connection.execute(f"SELECT * FROM {source} LIMIT 0", binary=True)).description or []  # noqa: S608
@@ -258,6 +288,7 @@ async def normalised(connection: Connection, name: str, query: str) -> str:
 
 
 def _column_problem(names: list[str]) -> str:
+    """Say what is wrong with the names of a reference query's columns, or return "" if they are valid."""
     if "path" not in names:
         return "it returns no column `path`"
     if unknown := [each for each in names if each not in {"path", "size", *_ALGORITHMS}]:
@@ -266,7 +297,7 @@ def _column_problem(names: list[str]) -> str:
 
 
 def _as_bytes(column: str, types: Mapping[str, int], encoding: str) -> str:
-    """An empty value counts as NULL."""
+    """Return the SQL that gives a column of the reference query as bytea. An empty or absent one gives NULL."""
     if column not in types:
         return "NULL::bytea"
     value = f"q.{column}" if types[column] == _BYTEA else f"pg_catalog.convert_to(q.{column}::text, '{encoding}')"
@@ -274,7 +305,7 @@ def _as_bytes(column: str, types: Mapping[str, int], encoding: str) -> str:
 
 
 async def batches(connection: Connection, rows: str) -> AsyncIterator[list[Reference]]:
-    """The result of a `normalised` query. Only within `read_only`."""
+    """Yield the rows of a `normalised` query in batches, through a cursor. Call it only within `read_only`."""
     cursor = connection.cursor(binary=True, row_factory=tuple_row)
     await cursor.execute(f"DECLARE threefold_references NO SCROLL CURSOR FOR {rows}", prepare=False)
     fetch = f"FETCH {_BATCH_ROWS} FROM threefold_references"
@@ -287,13 +318,19 @@ async def batches(connection: Connection, rows: str) -> AsyncIterator[list[Refer
 
 
 def is_row_security(error: psycopg.Error) -> bool:
-    """Tell row security from a missing right. Both have the SQLSTATE 42501, and the message may be translated."""
+    """Decide whether a query was denied by row security, and not for a missing right.
+
+    Both have the SQLSTATE 42501, and the message may be translated.
+    """
     return error.diag.source_function == "check_enable_rls"
 
 
 @contextmanager
 def _query_errors(name: QueryName) -> Iterator[None]:
-    """Only errors about the statement are quoted: the others can contain a value of a row."""
+    """Turn psycopg's errors into Unavailable or BadInput, with the query's name and a hint.
+
+    Only errors about the statement or the connection are quoted, because the others can contain a value of a row.
+    """
     try:
         yield
     except psycopg.Error as error:

@@ -66,13 +66,16 @@ async def restore_files(  # noqa: PLR0913 - options with defaults, given by name
     all_must_fit: bool = True,
     links: Collection[bytes] = (),
 ) -> Restored:
-    """Write ``chosen``, which is in tree order. The path ``under`` becomes ``target``.
+    """Write the ``chosen`` versions, which are in tree order, to the disk. The set's path ``under`` becomes ``target``.
 
-    A link at ``target`` is followed only for a whole set, and with ``follow``. A restore that adopts files does not
-    read one that has the right size and mtime, unless its ctime is ``trusted_before_ns`` or later. ``owners``: an
-    `OwnerRule`; None chooses one. Raises Unavailable for stores that do not answer, and BadInput for a target that
-    cannot be written. With ``all_must_fit``, it also raises `lack_of_room`, after it has written the files that fit.
-    ``links``: the `followed_folders` of a whole set's target.
+    A link at ``target`` is followed only for a whole set, and with ``follow``. ``links`` are the `followed_folders` of
+    a whole set's target. ``existing`` says what happens to entries that differ. A restore that adopts files does not
+    read one that has the right size and mtime, unless its ctime is ``trusted_before_ns`` or later. ``owners`` is an
+    `OwnerRule`, or None to choose one. With ``sync``, the files are durable on return.
+
+    A single file that fails is listed in the result. Raises Unavailable for stores that do not answer, and BadInput for
+    a target that cannot be written. With ``all_must_fit``, it also raises `lack_of_room`, after it has written the
+    files that fit.
     """
     began = stores.clock.monotonic()
     target = _resolved(target, follow=follow and not under)
@@ -103,7 +106,10 @@ async def restore_files(  # noqa: PLR0913 - options with defaults, given by name
 
 
 def lack_of_room(done: Restored, target: Path) -> Unavailable | None:
-    """The error for files that did not fit. It names none of them, because a drill's report shows it."""
+    """Return the error for the files of a restore that did not fit on the disk, or None if all did.
+
+    It names none of them, because a drill's report shows it.
+    """
     message = f"the disk of {shown(os.fsencode(target))} is full: it has no room for {plural(done.no_room, 'file')}"
     return Unavailable(message, hint=FULL_HINT) if done.no_room else None
 
@@ -116,6 +122,10 @@ async def sync_files(target: Path, links: Iterable[bytes] = ()) -> None:
 
 
 def _resolved(target: Path, *, follow: bool) -> Path:
+    """Return a restore's target as an absolute path, and with ``follow`` also with its links resolved.
+
+    Raises BadInput for a path without a name of its own, such as ``/``.
+    """
     target = Path(os.path.realpath(target)) if follow else target.absolute()
     if target.name in {"", ".."}:
         raise BadInput(f"cannot restore files as {target}", hint="name a folder below it")
@@ -123,13 +133,17 @@ def _resolved(target: Path, *, follow: bool) -> Path:
 
 
 def _parents(path: bytes) -> Iterator[bytes]:
-    """From the nearest to the outermost, without the root."""
+    """Yield the folders above a path, from the nearest to the outermost, without the root."""
     while path := path.rpartition(b"/")[0]:
         yield path
 
 
 def _placed(chosen: Iterable[Chosen], under: bytes, name: bytes, result: Restored) -> Iterator[tuple[bytes, Version]]:
-    """Count the versions, and give each its path in the target, which has ``name``. Adds missing parents."""
+    """Yield each chosen version with its path in the target, and count it in ``result``.
+
+    For example, with ``under`` b"a" and the target's ``name`` b"out", b"a/b/c" gets the path b"out/b/c". Parents that
+    the stores lack are added. A version whose path leads outside is listed as failed.
+    """
     prefix = under + b"/" if under else b""
     above: list[tuple[bytes, Version]] = []  # the folders that lead to the last path
     for version, why in chosen:
@@ -155,6 +169,10 @@ def _placed(chosen: Iterable[Chosen], under: bytes, name: bytes, result: Restore
 
 
 def _count(version: Version, why: Why, result: Restored, name: bytes) -> None:
+    """Count a chosen version in the result, and list it there if it is an extra file of the moment.
+
+    A set's only file has no path, and is listed as ``name``.
+    """
     if version.kind is Kind.FOLDER:
         result.folders += 1
         return
@@ -168,9 +186,9 @@ def _count(version: Version, why: Why, result: Restored, name: bytes) -> None:
 
 
 class _Restore:
-    """The part that runs in the event loop: it uses the catalogue and the stores, and passes work to the threads.
+    """The part of a restore that runs in the event loop: it reads the stores, and passes work to the threads.
 
-    ``to_sync``: its file system is written to the disk in the background, which shortens the final sync.
+    The file system of ``to_sync`` is written to the disk in the background, which shortens the final sync.
     """
 
     def __init__(
@@ -185,9 +203,11 @@ class _Restore:
         self._unanswered_in_a_row = 0
 
     async def in_thread(self, work: Callable[..., T], *arguments: object) -> T:
+        """Run blocking work in one of the restore's own threads, for which `close` waits."""
         return await asyncio.get_running_loop().run_in_executor(self._threads, work, *arguments)
 
     def _sync_in_background(self) -> None:
+        """Start writing the target's file system to the disk after each `_SYNC_BYTES`, unless that is still running."""
         fetched = self._writer.result.fetched
         if (
             self._to_sync
@@ -199,21 +219,24 @@ class _Restore:
             self._syncing, self._synced_bytes = in_own_thread(partial(sync_file_system, self._to_sync)), fetched
 
     async def synced(self) -> None:
+        """Wait for the last sync that runs in the background, and raise its error."""
         if self._syncing:
             await asyncio.wrap_future(self._syncing)
 
     async def close(self) -> None:
-        """No thread and no process uses the target afterwards, even if this is cancelled."""
+        """End the threads and processes, so that none uses the target afterwards, even if this call is cancelled."""
         try:
             await asyncio.to_thread(self._end_writers)
         finally:
             self._end_writers()
 
     def _end_writers(self) -> None:
+        """Wait for the running writes, drop the queued ones, and end the threads and the worker processes. Blocks."""
         self._threads.shutdown(cancel_futures=True)
         self._workers.close()
 
     async def prepare(self, catalogue: Catalogue, versions: Iterator[tuple[bytes, Version]]) -> None:
+        """Compare the target with the versions, create what needs no content, and list the chunks to fetch."""
         self._progress.step("files-compare", f"{self._stores.name}: finding the files to restore", unit="files")
         while batch := list(islice(versions, _VERSIONS_AT_ONCE)):
             pieces = await self.in_thread(self._writer.prepare, batch)
@@ -222,11 +245,16 @@ class _Restore:
             self._progress.advance(len(batch))
 
     def _located(self, catalogue: Catalogue, pieces: list[Piece], otherwise: str) -> Read:
+        """Return the pieces together with the places of their chunks in the stores.
+
+        A piece whose chunk the catalogue lacks fails with the reason ``otherwise``.
+        """
         places = catalogue.places([piece.name for piece in pieces])
         self._work.fail((piece for piece in pieces if piece.name not in places), otherwise)
         return [(places[piece.name], piece) for piece in pieces if piece.name in places]
 
     async def fetch(self, target: Path) -> None:
+        """Fetch and write all chunks of the work list, several ranges at a time, without the files that cannot fit."""
         mounted = [each for each in mounted_within(target) if target in each.parents]
         await self.in_thread(self._writer.room.plan, self._work, _on_its_disk(target), mounted)
         total, reads = await self.in_thread(self._work.take_needed)
@@ -251,13 +279,17 @@ class _Restore:
         await self.fetch(target)
 
     async def _fetch_each(self, reads: Iterable[Read]) -> None:
+        """Fetch one range after another from ``reads``, which the parallel tasks share, and report the progress."""
         for read in reads:
             if not all(piece.path in self._writer.room.given_up for _, piece in read):
                 await self._fetch(read)
             self._progress.advance(sum(place.size for place, _ in read))
 
     async def _fetch(self, read: Read) -> None:
-        """Fetch one range of a pack. One thread or process verifies and writes a chunk, while it is in its cache."""
+        """Fetch one range of a pack and write its chunks, and look for other copies of those that are damaged.
+
+        One thread or process both verifies and writes a chunk, while the chunk is in its processor's cache.
+        """
         first, last = read[0][0], read[-1][0]
         reader, length = self._stores.reader, last.offset + last.stored - first.offset
         fetching = partial(reader.read, first.key, _unverified, start=first.base + first.offset, length=length)
@@ -267,7 +299,10 @@ class _Restore:
             await self._fetch_intact(damaged)
 
     async def _fetch_intact(self, read: Read) -> None:
-        """Find a copy of each chunk on any store."""
+        """Find an intact copy of each of these chunks on any store, and write it.
+
+        A chunk without one fails only its own files.
+        """
         places = {piece.name: place for place, piece in read}
         try:
             chunks = await self._answer(read, partial(self._stores.chunks, list(places.items())))
@@ -283,7 +318,11 @@ class _Restore:
             await self._write(read, lambda _, name: plain[name])
 
     async def _write(self, read: Read, content: Content, stored: bytes = b"") -> Read:
-        """Write a read, and return its damaged pieces. Workers can take a share if its ``stored`` bytes are given."""
+        """Write the pieces of a read to their files, and return those whose chunks are damaged.
+
+        ``content`` gives the verified bytes of a chunk. Worker processes can take a share if the read's ``stored``
+        bytes are given.
+        """
         damaged: Read = []
         failed: list[tuple[Piece, str]] = []
         left = read
@@ -300,7 +339,11 @@ class _Restore:
         return damaged
 
     async def _answer(self, read: Read, fetching: Callable[[], Awaitable[T]]) -> T | None:
-        """None: the object cannot be read, which fails these pieces. Raises Damaged, Unavailable."""
+        """Run the request ``fetching`` for a read, and return its answer, or None if the object cannot be read.
+
+        In that case, the read's pieces are listed as failed. Raises Damaged, and Unavailable if too many objects in a
+        row have no answer.
+        """
         key, pieces = read[0][0].key, (piece for _, piece in read)
         if key in self._unanswered:  # do not wait for the timeout again
             self._work.fail(pieces, self._unanswered[key])
@@ -322,16 +365,18 @@ class _Restore:
 
 
 async def _unverified(data: bytes) -> bytes:
+    """Accept a fetched range as it is, because each of its chunks is verified later, before it is written."""
     return data
 
 
 def _on_its_disk(target: Path) -> Path:
-    """An existing path on the file system that gets the files. The target can be a mounted file."""
+    """Return an existing path on the file system that gets the files. The target can be a mounted file."""
     return target if target.exists() and not target.is_symlink() else target.parent
 
 
 @contextmanager
 def _disk_errors(target: Path) -> Iterator[None]:
+    """Turn errors of the target's disk, and of the temporary work list, into Unavailable or BadInput with a hint."""
     where = shown(os.fsencode(target))
     try:
         yield

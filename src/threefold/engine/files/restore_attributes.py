@@ -20,14 +20,17 @@ _SET_ID: Final = stat.S_ISUID | stat.S_ISGID
 
 
 class AttributeWriter:
-    """Thread-safe. Its methods raise OSError."""
+    """Sets the attributes of restored entries, and counts in ``result`` what the target refuses.
+
+    It is thread-safe, and its methods raise OSError.
+    """
 
     def __init__(self, result: Restored) -> None:
         self._result = result
         self._lock = threading.Lock()
 
     def add_counts(self, other: Restored) -> None:
-        """Add what the target has refused another process."""
+        """Add to the result the owners and attributes that the target has refused to a worker process."""
         with self._lock:
             self._result.wrong_owners += other.wrong_owners
             self._result.without_set_id += other.without_set_id
@@ -36,14 +39,16 @@ class AttributeWriter:
             lacking.first += other.without_attributes.first[: MAX_LISTED - len(lacking.first)]
 
     def count_lost_bits(self, wanted: int, given: int) -> None:
+        """Count an entry in the result if the mode ``given`` lacks a setuid or setgid bit of the mode ``wanted``."""
         if wanted & ~given & _SET_ID:
             with self._lock:
                 self._result.without_set_id += 1
 
     def apply(self, descriptor: int, wanted: Attributes, path: bytes | None) -> None:
-        """``path``: names the entry in the result; None counts nothing.
+        """Give an open file or folder its owner, extended attributes, mode and time, as far as this user may.
 
         An entry with another owner gets no set-id bits, which would grant that owner's rights, and no capabilities.
+        ``path`` names the entry in the result; with None, no refusal is counted.
         """
         mode, owned = wanted.mode, True
         try:
@@ -60,9 +65,10 @@ class AttributeWriter:
         self._apply_mode_and_time(descriptor, wanted, mode, path)
 
     def apply_beside_own(self, descriptor: int, wanted: Attributes, names: list[bytes], path: bytes) -> None:
-        """Correct a file that keeps its extended attributes ``names``, because the stores lack them.
+        """Correct the owner, mode and time of a file that keeps its own extended attributes, which the stores lack.
 
-        An ACL includes the mode. Each chown(2) removes a capability, so only a wrong owner is changed.
+        ``names`` lists those attributes. An ACL includes the mode, so a file with one keeps its permissions. Each
+        chown(2) removes a capability, so only a wrong owner is changed.
         """
         found = os.fstat(descriptor)
         mode = wanted.mode & ~0o777 | found.st_mode & 0o777 if attributes.ACCESS_ACL in names else wanted.mode
@@ -78,6 +84,7 @@ class AttributeWriter:
                 self._result.without_attributes.add(path, _described((attributes.CAPABILITY, "")))
 
     def apply_to_link(self, folder: int, name: bytes, wanted: Attributes) -> None:
+        """Give the symbolic link ``name`` in ``folder`` its owner and time, without following it."""
         try:
             os.chown(name, wanted.uid, wanted.gid, dir_fd=folder, follow_symlinks=False)
         except OSError as error:
@@ -85,6 +92,10 @@ class AttributeWriter:
         os.utime(name, ns=(wanted.mtime_ns, wanted.mtime_ns), dir_fd=folder, follow_symlinks=False)
 
     def _apply_mode_and_time(self, descriptor: int, wanted: Attributes, mode: int, path: bytes | None) -> None:
+        """Set ``mode`` and the wanted mtime on an open entry.
+
+        Set-id bits that are refused are left out, and counted.
+        """
         try:
             os.fchmod(descriptor, mode)
         except PermissionError:  # as in a service with RestrictSUIDSGID
@@ -94,7 +105,11 @@ class AttributeWriter:
         os.utime(descriptor, ns=(wanted.mtime_ns, wanted.mtime_ns))
 
     def _apply_extended(self, descriptor: int, packed: bytes, mode: int, path: bytes | None, *, owned: bool) -> int:
-        """Returns the mode that the entry may have with the ACL that it got."""
+        """Make an entry's extended attributes equal the ``packed`` ones, and list in the result those that it lacks.
+
+        Returns the mode that the entry may have with the ACL that it got. ``owned`` says that it has its stored owner,
+        without which it gets no capability.
+        """
         items, present = attributes.unpack(packed), xattrs.names_of(descriptor)
         if not items and not present:
             return mode
@@ -118,6 +133,7 @@ class AttributeWriter:
         return attributes.mode_without_acl(mode, lost_acl)
 
     def _refuse(self, error: OSError, *, counted: bool) -> None:
+        """Handle a failed chown: tolerate a lack of permission, count it if ``counted``, and raise any other error."""
         if error.errno not in NOT_ALLOWED:
             raise error
         with self._lock:
@@ -125,7 +141,7 @@ class AttributeWriter:
 
 
 def has_extended(descriptor: int, wanted: Attributes) -> bool:
-    """Whether an entry's extended attributes need no change. Raises OSError."""
+    """Return whether an entry already has the wanted extended attributes, and no surplus one. Raises OSError."""
     if wanted.extended is None:
         return True
     items = attributes.unpack(wanted.extended)
@@ -135,12 +151,15 @@ def has_extended(descriptor: int, wanted: Attributes) -> bool:
 
 
 def _is_surplus(name: bytes) -> bool:
-    """Whether an attribute is removed if the version lacks it. An agent that is not root cannot see ``trusted.*``."""
+    """Decide whether an extended attribute is removed from an entry when the entry's version lacks it.
+
+    All but ``trusted.*`` are, which an agent that is not root cannot see.
+    """
     return not name.startswith(b"trusted.")
 
 
 def _set(descriptor: int, name: bytes, value: bytes) -> str:
-    """Returns why the attribute was refused; "" if it is set."""
+    """Set one extended attribute, and return why it was refused, or "" if it is set. An I/O error is raised."""
     if not xattrs.SUPPORTED:
         return os.strerror(errno.EOPNOTSUPP)
     try:
@@ -153,11 +172,13 @@ def _set(descriptor: int, name: bytes, value: bytes) -> str:
 
 
 def _remove(descriptor: int, name: bytes) -> None:
+    """Remove one extended attribute from an open entry, and ignore a failure."""
     with suppress(OSError):
         os.removexattr(descriptor, name)
 
 
 def _described(refusal: tuple[bytes, str]) -> str:
+    """Describe for the user an attribute that was not restored, from its name and the reason, if there is one."""
     name, reason = refusal
     text = {attributes.ACCESS_ACL: "the ACL", attributes.DEFAULT_ACL: "the default ACL"}.get(name) or shown(name)
     if not reason:

@@ -31,9 +31,9 @@ _RENAME_NOREPLACE: Final = 1  # linux/fs.h
 
 
 class Folders:
-    """Opens the folders below ``top``, and keeps the last one open. For one thread; use it in a ``with`` statement.
+    """Opens the folders below ``top`` without following links, and keeps the last one open.
 
-    ``followed``: the links that count as folders.
+    It is for one thread; use it in a ``with`` statement. ``followed`` has the links that count as folders.
     """
 
     def __init__(self, top: int, followed: Container[bytes] = ()) -> None:
@@ -48,7 +48,7 @@ class Folders:
         self._move(self._top, b"")
 
     def open(self, path: bytes) -> int:
-        """The descriptor is valid until the next call."""
+        """Open the folder at a path below the top, and return its descriptor, which is valid until the next call."""
         if path != self._path:
             if not path.startswith(self._path + b"/"):
                 self._move(self._top, b"")
@@ -59,11 +59,12 @@ class Folders:
         return self._descriptor
 
     def entry(self, path: bytes) -> tuple[int, bytes]:
-        """The folder of a path, and its name there."""
+        """Open the folder that contains a path, and return its descriptor and the path's last name."""
         folder, _, name = path.rpartition(b"/")
         return self.open(folder), name
 
     def _move(self, descriptor: int, path: bytes) -> None:
+        """Make another open folder the current one, and close the previous one unless it is the top."""
         if self._descriptor != self._top:
             os.close(self._descriptor)
         self._descriptor, self._path = descriptor, path
@@ -84,7 +85,7 @@ def opened_parent(target: Path) -> Iterator[int]:
 
 
 def status_of(folder: int, name: bytes) -> os.stat_result | None:
-    """None: there is no such entry."""
+    """Return the status of the entry ``name`` in an open folder, without following a link, or None if it is absent."""
     try:
         return os.stat(name, dir_fd=folder, follow_symlinks=False)
     except FileNotFoundError:
@@ -93,7 +94,10 @@ def status_of(folder: int, name: bytes) -> os.stat_result | None:
 
 @contextmanager
 def opened_file(folder: int, name: bytes, flags: int) -> Iterator[tuple[int, os.stat_result]]:
-    """Open an existing regular file. One that has another name, perhaps outside the target, is not opened to write."""
+    """Open an existing regular file in a folder, without following a link, and provide its descriptor and status.
+
+    A file that has another name, perhaps outside the target, is not opened to write.
+    """
     descriptor = os.open(name, flags | _EXISTING_FILE, dir_fd=folder)
     try:
         found = os.fstat(descriptor)
@@ -105,17 +109,21 @@ def opened_file(folder: int, name: bytes, flags: int) -> Iterator[tuple[int, os.
 
 
 def partial_name(name: bytes) -> bytes:
-    """The same in each run, so that a later run finds it. A suffix could exceed the length limit of a name."""
+    """Return the temporary name under which the file ``name`` is written until it is complete.
+
+    It is the same in each run, so that a later run finds it. It is a hash, because a suffix could exceed the length
+    limit of a name.
+    """
     return _PARTIAL + hashlib.blake2s(name, digest_size=8).hexdigest().encode()
 
 
 def is_temporary(name: bytes) -> bool:
-    """Whether this is the name of a file that a restore has not completed."""
+    """Return whether this is the name of a file that a restore has not completed."""
     return name.startswith(_PARTIAL)
 
 
 def create_partial(folder: int, partial: bytes) -> int:
-    """Create an empty file, in the place of what an interrupted run has left. Returns its descriptor."""
+    """Create an empty partial file, in the place of what an interrupted run has left, and return its descriptor."""
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
     try:
         descriptor = os.open(partial, flags, 0o600, dir_fd=folder)
@@ -129,7 +137,11 @@ def create_partial(folder: int, partial: bytes) -> int:
 
 
 def rename_without_replacing(source: int, old: bytes, folder: int, new: bytes) -> bool:
-    """Move an entry unless its new name is taken. Returns False where that call is missing, as on NFS."""
+    """Move the entry ``old`` of the folder ``source`` to ``new`` in ``folder``, unless that name is taken.
+
+    Raises FileExistsError if it is taken. Returns False, and moves nothing, where that system call is missing, as on
+    NFS.
+    """
     if _RENAMEAT2 is None:
         return False
     if _RENAMEAT2(source, old, folder, new, _RENAME_NOREPLACE) == 0:
@@ -186,6 +198,7 @@ def remove(folder: int, name: bytes) -> int:
 
 
 def names_in(folder: int) -> Iterator[bytes]:
+    """Yield the names of the entries in an open folder, in no particular order."""
     with os.scandir(folder) as entries:
         yield from (os.fsencode(each.name) for each in entries)
 

@@ -25,12 +25,15 @@ _EXTRA: Final = {
 
 
 def unstored_lines(paths: Iterable[Unstored]) -> list[str]:
-    """One line for each path that the agent had not stored."""
+    """Return one line for the user for each path that the agent had not stored."""
     return [f"not stored: {each.path} ({each.reason})" for each in paths]
 
 
 class Renumbering(NamedTuple):
-    """A stored user or group whose name has another number ``here``. ``kept``: the files have the stored number."""
+    """A stored user or group whose name has another number ``here``.
+
+    ``kept`` says that the restored files have the stored number.
+    """
 
     kind: str
     name: str
@@ -41,33 +44,37 @@ class Renumbering(NamedTuple):
 
 @dataclass(slots=True)
 class Listing:
-    """A number of paths. ``first``: up to `MAX_LISTED` of them, each with a reason."""
+    """A count of paths for a report. ``first`` keeps up to `MAX_LISTED` of them, each with a reason."""
 
     count: int = 0
     first: list[tuple[bytes, str]] = field(default_factory=list)
 
     def add(self, path: bytes, reason: str = "") -> None:
+        """Count a path, and keep it with its reason if it is among the first `MAX_LISTED`."""
         self.count += 1
         if len(self.first) < MAX_LISTED:
             self.first.append((path, reason))
 
     def names(self, skipped: int = 0) -> str:
-        """``a, b, c and 4 more``, without the first ``skipped`` of these three."""
+        """Name the first three paths for a message, as in ``a, b, c and 4 more``, without the first ``skipped``."""
         more = f" and {self.count - _MAX_IN_NOTE:,} more" if self.count > _MAX_IN_NOTE else ""
         return ", ".join(shown(path) for path, _ in self.first[skipped:_MAX_IN_NOTE]) + more
 
     def facts(self) -> dict[str, Any]:
+        """Return the count and the first paths with their reasons, for a command's JSON output."""
         return {"count": self.count, "first": [{"path": shown(path), "reason": why} for path, why in self.first]}
 
 
 @dataclass(slots=True)
 class Restored:
-    """``files``, ``folders``, ``links`` and ``size`` count what was selected, including what has failed.
+    """The result of a restore of files: its counts, and the paths that it could not restore as they were stored.
 
-    ``unchanged``: files and links that were there already. ``conflicts``: paths at which something else was kept.
-    ``wrong_owners``: entries whose owner the process could not set. ``unknown_owners``: names that this machine
-    lacks. ``no_room``: how many of the ``failed`` did not fit. ``without_attributes``: entries that lack ACLs or other
-    extended attributes. The paths are relative to the set; a set's only file has the name of the target.
+    ``files``, ``folders``, ``links`` and ``size`` count what was selected, including what has failed. ``unchanged``
+    counts the files and links that were there already. ``conflicts`` lists the paths at which something else was kept.
+    ``wrong_owners`` counts the entries whose owner the process could not set, and ``unknown_owners`` has the names that
+    this machine lacks. ``no_room`` says how many of the ``failed`` did not fit. ``without_attributes`` lists the
+    entries that lack ACLs or other extended attributes. The paths are relative to the set; a set's only file has the
+    name of the target.
     """
 
     files: int = 0
@@ -94,10 +101,14 @@ class Restored:
 
     @property
     def complete(self) -> bool:
+        """Return whether every selected path was restored: none has failed, and at none was something else kept."""
         return not self.failed.count and not self.conflicts.count
 
     def notes(self, *, has_option: bool = False) -> list[str]:
-        """Describe the extra files, owners and attributes. ``has_option``: the command takes ``--owners``."""
+        """Return sentences for the user about the extra files, and about owners and attributes that differ.
+
+        ``has_option`` says that the command takes ``--owners``.
+        """
         notes = [f"{plural(each.count, 'file')} {_EXTRA[why]}: {each.names()}" for why, each in self.extra.items()]
         if self.wrong_owners:
             notes.append(
@@ -123,6 +134,7 @@ class Restored:
         return notes
 
     def _numbers_note(self, *, has_option: bool) -> str:
+        """Say which accounts have other numbers here, which rule the restore has used, and how to get the other one."""
         other = "name" if self.renumbered[0].kept else "number"
         way = f"--owners {other}" if has_option else f'owners = "{other}" in [[files]]'
         listed = self.renumbered[:_MAX_ACCOUNTS]
@@ -134,7 +146,7 @@ class Restored:
 
     @property
     def hint(self) -> str:
-        """What to do about the files that were not restored."""
+        """Return advice on what to do about the files that were not restored."""
         if self.no_room:
             return FULL_HINT
         if not self.failed.count:
@@ -144,13 +156,13 @@ class Restored:
         return "`threefold verify --deep` shows the damage"
 
     def problems(self) -> list[str]:
-        """One line for each of the first paths that were not restored."""
+        """Return one line with the reason for each of the first paths that were not restored."""
         listed = [*self.failed.first, *self.conflicts.first][:_MAX_PROBLEM_LINES]
         more = self.failed.count + self.conflicts.count - len(listed)
         return [f"{shown(path)}: {why}" for path, why in listed] + ([f"and {more:,} more"] if more else [])
 
     def facts(self) -> dict[str, Any]:
-        """The JSON form."""
+        """Return the result for a command's JSON output."""
         return {
             "files": self.files,
             "folders": self.folders,

@@ -22,18 +22,24 @@ _RESERVE_BYTES: Final = 2**30  # PostgreSQL's default max_wal_size; or a twentie
 
 
 def free_bytes(place: int | Path) -> int | None:
-    """The space that this user can use. None: the file system does not tell. Raises OSError."""
+    """Return the disk space that this user can use, or None if the file system does not tell. Raises OSError."""
     disk = os.statvfs(place)
     return disk.f_frsize * (disk.f_bavail if os.geteuid() else disk.f_bfree) if disk.f_blocks else None
 
 
 def _reserve_for(needed: int, free: int | None) -> int | None:
-    """Return the bytes that a restore leaves free on a disk. None: everything fits, or the free space is unknown."""
+    """Return the bytes that a restore of up to ``needed`` bytes has to leave free on a disk.
+
+    Returns None if no write has to check that, because everything fits, or the free space is unknown.
+    """
     return None if free is None or needed <= free else min(_RESERVE_BYTES, free // 20)
 
 
 class Room:
-    """``given_up``: the files that do not fit, with the reasons. Thread-safe after `plan`."""
+    """Keeps one restore from filling its disk, by giving up the largest files. Thread-safe after `plan`.
+
+    ``given_up`` has the files that do not fit, with the reasons.
+    """
 
     def __init__(self) -> None:
         self.given_up: dict[bytes, str] = {}
@@ -45,9 +51,10 @@ class Room:
         self._lock = threading.Lock()
 
     def plan(self, work: WorkList, target: Path, mounted: Sequence[Path]) -> None:
-        """Remove the files that cannot fit from the work list. Raises OSError.
+        """Decide how much space stays free, and remove the files that cannot fit from the work list. Raises OSError.
 
-        ``mounted``: the mount points below ``target``. With any, only a write shows which disk a file needs.
+        ``mounted`` has the mount points below ``target``. With any, only a write shows which disk a file needs, so no
+        file is removed.
         """
         free, (least, most) = free_bytes(target), work.needed_bytes()
         self._reserve = _reserve_for(most, free)
@@ -69,11 +76,11 @@ class Room:
 
     @property
     def is_ample(self) -> bool:
-        """Whether no write has to check the free space, and no file was given up."""
+        """Return whether everything fits: no write has to check the free space, and no file was given up."""
         return not self.given_up and all(each is None for each in (self._reserve, *self._mounted_reserves.values()))
 
     def is_short(self, descriptor: int, data: bytes) -> bool:
-        """Whether writing this chunk would use the reserve. Raises OSError."""
+        """Return whether writing this chunk to an open file would use the space that must stay free. Raises OSError."""
         reserve = self._reserve
         if self._mounted_reserves:
             reserve = self._mounted_reserves.get(os.fstat(descriptor).st_dev, reserve)
@@ -82,20 +89,22 @@ class Room:
         return free < reserve + sum(end - start for start, end in data_ranges(data))
 
     def begin(self, path: bytes, length: int) -> None:
+        """Note that a large file is being written, so that it can be given up if a smaller one finds no room."""
         with self._lock:
             if path not in self.given_up:
                 self._unfinished[path] = length
 
     def end(self, path: bytes) -> bool:
-        """A large file is complete. Returns False if it was given up."""
+        """Note that a large file has all its chunks, and return False if it was given up meanwhile."""
         with self._lock:
             self._unfinished.pop(path, None)
             return path not in self.given_up
 
     def make_way(self, path: bytes, length: int, reason: str, discard: Callable[[bytes], None]) -> None:
-        """After a write to ``path`` has failed, give up a larger unfinished file, or else this one.
+        """Free space after a write to ``path`` has found none: give up a larger unfinished file, or else this one.
 
-        Another thread may just have freed space, so each file gets one more attempt after such a change.
+        ``discard`` deletes what was written of that file. Another thread may just have freed space, so each file gets
+        one more attempt after such a change.
         """
         with self._lock:
             if self._tried_after.get(path, 0) < self._freed:

@@ -35,7 +35,7 @@ _PLACE_FIELDS: Final = len(Place._fields)
 
 @dataclass(frozen=True, slots=True)
 class _Options:
-    """What a worker gets at its start. ``memory``: the descriptor of the memory that it shares with the restore."""
+    """What a worker gets at its start. ``memory`` is the descriptor of the memory that it shares with the restore."""
 
     writing: WriteOptions
     keyring: Keyring
@@ -43,7 +43,10 @@ class _Options:
 
 
 class Outcome(NamedTuple):
-    """What a worker has done with a read. ``left``: the pieces that a thread has to write."""
+    """What a worker has done with the pieces of a read.
+
+    ``left`` has the pieces that a thread still has to write, and ``counts`` is to be added to the restore's result.
+    """
 
     damaged: Read
     failed: list[tuple[Piece, str]]
@@ -72,7 +75,11 @@ class _Process:
         return self._has_started
 
     def write(self, read: Read, data: bytes, offset: int) -> Outcome:
-        """Have the process write these whole files. Raises WorkerEndedError, and the OSError of a failed device."""
+        """Have the process verify and write the small files of a read, and wait for its outcome.
+
+        ``data`` has the stored bytes of the pack from ``offset`` on. If the process cannot take them, all pieces are
+        left to the threads. Raises WorkerEndedError, and the OSError of a failed device.
+        """
         if not self.has_started() or len(data) > READ_BYTES or os.pwrite(self._options.memory, data, 0) < len(data):
             return Outcome([], [], read, Restored())
         self.worker.send((offset, len(data), [place + piece for place, piece in read]))  # plain tuples pickle faster
@@ -105,7 +112,10 @@ class RestoreWorkers:
             self._threads = ThreadPoolExecutor(len(self._processes), "restore-worker")
 
     async def write(self, read: Read, data: bytes) -> Outcome:
-        """Write the small files of a read. ``data`` has its stored bytes. Raises Unavailable, OSError."""
+        """Have a worker write the small files of a read, and return the outcome with the pieces that are left.
+
+        ``data`` has the read's stored bytes. Raises Unavailable or OSError.
+        """
         small = [each for each in read if is_whole_file(each[1])] if self._threads else []
         if not small:
             return Outcome([], [], read, Restored())
@@ -115,6 +125,10 @@ class RestoreWorkers:
         return done
 
     def _write(self, read: Read, data: bytes, offset: int) -> Outcome:
+        """Give a read to the next idle process, and wait for its outcome.
+
+        Raises Unavailable if the process has ended.
+        """
         process = self._idle.get()
         try:
             return process.write(read, data, offset)
@@ -139,6 +153,7 @@ def _begin(options: _Options) -> Callable[[tuple[Any, ...]], object]:
     memory = memoryview(mmap.mmap(options.memory, READ_BYTES, prot=mmap.PROT_READ))
 
     def answer(request: tuple[Any, ...]) -> object:
+        """Write the files of one request from the shared memory, and return the fields of `Outcome`, or the OSError."""
         offset, length, rows = request
         read = [(Place._make(row[:_PLACE_FIELDS]), Piece._make(row[_PLACE_FIELDS:])) for row in rows]
         writer = ContentWriter(options.writing)

@@ -53,10 +53,12 @@ class Existing(Enum):
 
     @property
     def replaces(self) -> bool:
+        """Return whether any entry that differs may be deleted or overwritten."""
         return self is Existing.REPLACE
 
     @property
     def adopts(self) -> bool:
+        """Return whether a file with the right content gets the version's owner, mode and time."""
         return self in {Existing.ADOPT, Existing.REPLACE}
 
 
@@ -69,7 +71,10 @@ class WriteOptions:
     followed: Container[bytes]
 
     def set_path(self, path: bytes) -> bytes:
-        """Return the path by which the result names an entry."""
+        """Convert a path in the target to the path in the set, by which the result names the entry.
+
+        For example, with ``under`` b"a", b"out/b" becomes b"a/b". The root of a whole set keeps the target's name.
+        """
         inner = path.partition(b"/")[2]
         return self.under + b"/" + inner if self.under and inner else self.under or inner or path
 
@@ -80,7 +85,11 @@ def is_whole_file(piece: Piece) -> bool:
 
 
 class Writer:
-    """Paths begin with the target's name, and are relative to ``top``, its parent. ``under``: its path in the set."""
+    """Compares the target of a restore with the chosen versions, and does all the work that needs no chunk.
+
+    Paths begin with the target's name, and are relative to ``top``, the descriptor of its parent. ``under`` is the
+    target's path in the set.
+    """
 
     def __init__(  # noqa: PLR0913 - options, given by name
         self,
@@ -105,7 +114,11 @@ class Writer:
         self._failed_folder = b"\0", ""  # with a final slash, and the reason: it could not be created
 
     def prepare(self, versions: Iterable[tuple[bytes, Version]]) -> list[Piece]:
-        """``versions``: in tree order, each with its path in the target."""
+        """Create the folders, links and empty files of these versions, and return the pieces that the other files need.
+
+        ``versions`` is in tree order, and has each with its path in the target. A path that fails is listed in the
+        result, but an error at the target itself is raised.
+        """
         pieces: list[Piece] = []
         with Folders(self._top, self._followed) as folders:
             for path, version in versions:
@@ -118,6 +131,10 @@ class Writer:
         return pieces
 
     def _fail(self, folders: Folders, path: bytes, version: Version, error: OSError) -> None:
+        """List a path as failed in the result, and delete its partial file.
+
+        A path below a folder that could not be created gets that folder's reason.
+        """
         folder, reason = self._failed_folder
         if not path.startswith(folder):
             reason = _NO_ROOM.get(error.errno or 0) or _reason(error)
@@ -131,6 +148,7 @@ class Writer:
         _discard_partial(folders, path)
 
     def _prepare(self, folders: Folders, path: bytes, version: Version) -> list[Piece]:
+        """Make one path match its version as far as that needs no chunk, and return the pieces that it lacks."""
         if version.kind is Kind.DELETED:
             with suppress(FileNotFoundError, NotADirectoryError):
                 self.result.removed += disk.remove(*folders.entry(path))
@@ -145,7 +163,10 @@ class Writer:
         return []
 
     def _make_room(self, folders: Folders, path: bytes) -> bool:
-        """Delete what is in the way, if that is allowed."""
+        """Delete the entry that is in the way at a path if the restore may replace it, and return whether it may.
+
+        Otherwise the entry stays, and is listed as a conflict.
+        """
         if self._existing.replaces:
             self.result.removed += disk.remove(*folders.entry(path))
         else:
@@ -153,6 +174,10 @@ class Writer:
         return self._existing.replaces
 
     def _folder(self, folders: Folders, path: bytes, version: Version, found: os.stat_result | None) -> None:
+        """Create a folder or use the existing one, and remember it so that `finish` sets its attributes.
+
+        ``found`` is the status of what is at the path. With `Existing.KEEP`, an existing folder stays unchanged.
+        """
         wanted = self._owners.attributes(version)
         if found and stat.S_ISDIR(found.st_mode):
             if self._existing is Existing.KEEP:
@@ -170,6 +195,7 @@ class Writer:
         self._work.add_folder(path, wanted)
 
     def _link(self, folders: Folders, path: bytes, version: Version, found: os.stat_result | None) -> None:
+        """Create a symbolic link with its owner and time, unless it exists already, or another entry has to stay."""
         folder, name = folders.entry(path)
         if found and stat.S_ISLNK(found.st_mode) and os.readlink(name, dir_fd=folder) == version.target:
             self.result.unchanged += 1
@@ -183,7 +209,10 @@ class Writer:
         self._attributes.apply_to_link(folder, name, self._owners.attributes(version))
 
     def _placing(self, folders: Folders, path: bytes, version: Version, found: os.stat_result) -> Placing | None:
-        """How to write a file whose name is taken. None: it is not written."""
+        """Decide how to write a file whose name is taken by the entry ``found``.
+
+        Returns None if it is not written, because the entry already has the content, or has to stay as a conflict.
+        """
         if not stat.S_ISREG(found.st_mode):
             return Placing.OVERWRITE if self._make_room(folders, path) else None
         wanted = self._owners.attributes(version)
@@ -204,12 +233,17 @@ class Writer:
 
     @cached_property
     def _mounted(self) -> set[bytes]:
+        """Return the paths in the target at which something is mounted. A file there cannot be replaced by a rename."""
         real = Path(os.path.realpath(self._target.parent), self._target.name)
         places = (each.place for each in mounts_of(real))
         return {bytes(each.relative_to(real.parent)) for each in places if each.is_relative_to(real)}
 
     def _begin_in_place(self, folders: Folders, path: bytes, version: Version, *, replaces: bool) -> bool:
-        """Empty a mounted file if it may be replaced, or has only what an interrupted restore has written."""
+        """Prepare a mounted file for being written in place, by emptying it, and return whether that was allowed.
+
+        It is allowed with ``replaces``, for an empty file, and for one with only what an interrupted restore has
+        written.
+        """
         with disk.opened_file(*folders.entry(path), os.O_RDWR) as (descriptor, found):
             is_begun = found.st_size == version.size and all(self._differing(descriptor, version).values())
             if found.st_size and not (replaces or is_begun):
@@ -221,9 +255,10 @@ class Writer:
     def _adopt(
         self, folders: Folders, path: bytes, version: Version, wanted: Attributes, found: os.stat_result
     ) -> bool:
-        """Whether a file of the right size can stay. Corrects its attributes, if the restore adopts files.
+        """Decide whether an existing file of the right size can stay, because it has the version's content.
 
-        A trusted file is not read if it has the version's mtime and was written after the version.
+        If the restore adopts files, this also corrects the file's attributes. A trusted file is not read if it has the
+        version's mtime and was written after the version.
         """
         same_time = found.st_mtime_ns == wanted.mtime_ns
         trusted = same_time and version.changed_us * 1000 < found.st_ctime_ns < self._trusted_before_ns
@@ -246,13 +281,17 @@ class Writer:
         return False
 
     def _differing(self, descriptor: int, version: Version) -> dict[int, bool]:
-        """The numbers of the chunks that a file lacks, each with whether the file has only zeros there."""
+        """Return the numbers of the chunks in which a file differs from a version, each with whether it is blank."""
         if self._existing is Existing.RESUME and hasattr(os, "posix_fadvise"):
             os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)  # the cache may have data that the disk refused
         pairs = enumerate(zip_longest(version.chunks, holes.chunks_of(descriptor, version.size), fillvalue=b""))
         return {number: holes.is_blank(data) for number, (name, data) in pairs if not self._namer.is_named(data, name)}
 
     def _file(self, folders: Folders, path: bytes, version: Version, placing: Placing) -> list[Piece]:
+        """Begin to write a file, and return the pieces that have to be fetched for it.
+
+        A file that needs none, such as an empty one, is completed here.
+        """
         chunks, wanted = version.chunks, self._owners.attributes(version)
         self._attributes.count_lost_bits(version.mode, wanted.mode)
         if len(chunks) == 1:
@@ -266,9 +305,9 @@ class Writer:
         return [Piece(path, chunks[n], n * CHUNK_BYTES, len(lacking), version.size, placing, *wanted) for n in lacking]
 
     def _begin(self, folders: Folders, path: bytes, version: Version) -> Iterable[int]:
-        """Create a large file's partial file, or continue that of an interrupted run. Returns the chunks that it lacks.
+        """Create a large file's partial file, or continue that of an interrupted run, and return its missing chunks.
 
-        The file has only zeros at these chunks, because a write skips the blocks of zeros.
+        The file has only zeros at the chunks with these numbers, because a write skips the blocks of zeros.
         """
         folder, name = folders.entry(path)
         unfinished = disk.partial_name(name)
@@ -283,7 +322,7 @@ class Writer:
         return range(len(version.chunks))
 
     def finish(self) -> None:
-        """Delete the partial files of those that have failed, and set the folders' attributes."""
+        """End the restore: list the failed files, delete their partial files, and set the folders' attributes."""
         result, given_up = self.result, self.room.given_up
         with Folders(self._top, self._followed) as folders:
             others = (each for each in self._work.failed_files() if each[0] not in given_up)
@@ -323,7 +362,11 @@ class ContentWriter:
         self._write(folders, piece, b"")
 
     def write(self, read: Read, content: Content) -> tuple[Read, list[tuple[Piece, str]]]:
-        """Returns the pieces for which ``content`` raises Damaged, and failed ones with the reason. Thread-safe."""
+        """Write the pieces of a read to their files, with the verified bytes that ``content`` gives. Thread-safe.
+
+        Returns the pieces for which ``content`` raises Damaged, and those that could not be written, each with the
+        reason.
+        """
         damaged, failed, last, data = [], [], None, b""
         with Folders(self._top, self._followed) as folders:
             for place, piece in read:
@@ -338,6 +381,7 @@ class ContentWriter:
         return damaged, failed
 
     def _write_if_room(self, folders: Folders, piece: Piece, data: bytes) -> None:
+        """Write a piece, and while the disk is full, give up files and try again, until its own file is given up."""
         while piece.path not in self.room.given_up:
             try:
                 self._write(folders, piece, data)
@@ -378,7 +422,10 @@ class ContentWriter:
             self._lacking.pop(piece.path, None)
 
     def _for_new_file(self, folder: int, piece: Piece) -> Attributes:
-        """The attributes to set. Only a file that has inherited an ACL needs a system call to have none."""
+        """Return the attributes to set on a small new file, without extended ones if no system call is needed for them.
+
+        A file that should have none needs such a call only if it may have inherited an ACL from its ``folder``.
+        """
         if piece.extended != b"":
             return piece.attributes
         parent = piece.path.rpartition(b"/")[0]
@@ -389,11 +436,16 @@ class ContentWriter:
         return piece.attributes if inherits else Attributes(piece.mode, piece.uid, piece.gid, piece.mtime_ns)
 
     def _write_data(self, descriptor: int, piece: Piece, data: bytes) -> int:
+        """Write a piece's bytes to an open file, and return where the last write ends, relative to the piece's start.
+
+        Raises ENOSPC instead if the write would use the space that must stay free.
+        """
         if self.room.is_short(descriptor, data):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         return holes.write_sparse(descriptor, data, piece.start)
 
     def _is_last(self, piece: Piece) -> bool:
+        """Count a piece as written, and return whether it was the last one that its file lacked."""
         with self._lock:
             lacking = self._lacking[piece.path] = self._lacking.get(piece.path, piece.pieces) - 1
         return lacking <= 0
@@ -409,7 +461,7 @@ def _discard_partial(folders: Folders, path: bytes) -> None:
 
 
 def _reason(error: OSError) -> str:
-    """Why one path has failed. Raises an error that concerns the whole disk."""
+    """Say for the user why writing one path has failed. An I/O error concerns the whole disk, and is raised."""
     if error.errno == errno.EIO:
         raise error
     if error.errno in {errno.ENOTDIR, errno.ELOOP}:

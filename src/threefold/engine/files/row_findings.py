@@ -20,7 +20,10 @@ _MAX_UNCHECKED: Final = timedelta(hours=24)
 
 @dataclass(frozen=True, slots=True)
 class RowSource:
-    """Where the rows of a set are. ``path``: the set's path in the settings, with which absolute paths begin."""
+    """The database and the query that give the files which a set's rows refer to.
+
+    ``path`` is the set's path in the settings, with which absolute paths in the rows begin.
+    """
 
     database: str
     references: str
@@ -29,13 +32,14 @@ class RowSource:
 
 @dataclass(frozen=True, slots=True)
 class RowFindings:
-    """The parts that are added to a `SetStatus`."""
+    """What a lookup of rows has found, as problems, accepted gaps and notes that are added to a `SetStatus`."""
 
     problems: tuple[FilesProblem, ...] = ()
     accepted: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
 
     def added_to(self, status: SetStatus) -> SetStatus:
+        """Return a set's status with these findings appended to its own."""
         return replace(
             status,
             problems=status.problems + self.problems,
@@ -45,7 +49,11 @@ class RowFindings:
 
 
 def without_files(name: str, missing: int, accept: Sequence[str]) -> RowFindings:
-    """Describe the files that the stores lack. A key accepts up to its number, so that a new loss is reported."""
+    """Report that the stores lack ``missing`` files to which rows of the set refer, as a problem or as accepted.
+
+    A key in ``accept`` covers up to its number, so that a new loss is reported: ``rows:uploads@3`` accepts three
+    missing files, but not four.
+    """
     if not missing:
         return RowFindings()
     start, text = f"rows:{name}@", f"rows refer to {plural(missing, 'file')} that the stores do not have"

@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 _PAGE: Final = 200
 _MAX_LINKS: Final = 40
-_REST: Final = 50  # times as long as the queries and the lookup of their paths took
+_REST: Final = 50  # a lookup is followed by a pause this many times as long as its work, up to _LONGEST_S
 _LONGEST_S: Final = 6 * 3600.0
 _UNFINISHED: Final = ThreefoldError(
     "no lookup has finished", hint="it begins when the agent is connected and has stored its backlog"
@@ -40,9 +40,11 @@ _UNFINISHED: Final = ThreefoldError(
 
 
 class Pace(NamedTuple):
-    """The seconds before the first lookup, before a second look, after a problem or a failure, and otherwise.
+    """The pauses of a row lookup, in seconds.
 
-    While the number of missing files stays the same, the pause doubles from ``again_s`` up to ``regular_s``.
+    They precede the first lookup (``first_s``) and the second look at missing files (``second_look_s``), and follow a
+    problem or a failure (``again_s``) or any other lookup (``regular_s``). While the number of missing files stays the
+    same, the pause doubles from ``again_s`` up to ``regular_s``.
     """
 
     first_s: float = 60.0
@@ -53,7 +55,7 @@ class Pace(NamedTuple):
 
 
 class Ready(NamedTuple):
-    """An agent that is connected to ``dsn``, and has stored its first scan and its backlog."""
+    """What a lookup gets from an agent that is connected to ``dsn``, and has stored its first scan and its backlog."""
 
     dsn: str
     stored: StoredFiles
@@ -61,7 +63,10 @@ class Ready(NamedTuple):
 
 
 class RowLookup:
-    """The lookup of one set. It outlasts the set's keepers. ``ready`` returns None while it has to wait."""
+    """Regularly checks that the stores have the files which the rows of one set refer to.
+
+    It outlasts the set's keepers. ``ready`` returns None while the lookup has to wait for the agent.
+    """
 
     def __init__(
         self, protected: ProtectedSet, rows: RowSource, ready: Callable[[], Ready | None], pace: Pace | None = None
@@ -72,9 +77,9 @@ class RowLookup:
         self._pace = pace or Pace()
         self._clock = protected.stores.clock
         self._homes = [os.fsencode(each) for each in (protected.location, rows.path) if each.startswith("/")]
-        self._missing = 0  # by the last lookup that succeeded
+        self._missing = 0  # the files that the last successful lookup did not find
         self._succeeded_at: datetime | None = None
-        self._tried_since: datetime | None = None  # the start of the first lookup after that one
+        self._tried_since: datetime | None = None  # the start of the first lookup since the last successful one
         self._error: ThreefoldError | None = None
         self._again_s = self._pace.again_s
         self._work_s = 0.0
@@ -100,13 +105,13 @@ class RowLookup:
             self._tried_since = self._clock.now()
 
     async def run(self) -> None:
-        """Runs until it is cancelled, and raises no error."""
+        """Look up the files of the rows again and again, until the task is cancelled. It raises no error."""
         await self._clock.sleep(self._pace.first_s)
         while True:
             await self._clock.sleep(await self.look())
 
     async def look(self) -> float:
-        """Look the files up once, and return the seconds until the next time."""
+        """Look up the rows' files once, keep the result or the error, and return the seconds until the next time."""
         self._work_s, self._tried_since = 0.0, self._tried_since or self._clock.now()
         try:
             pause_s = self._record(await self._find_missing())
@@ -116,7 +121,7 @@ class RowLookup:
         return max(pause_s, min(_REST * self._work_s, _LONGEST_S))
 
     def _record(self, missing: int) -> float:
-        """Keep the result of a lookup, and return the pause that it needs."""
+        """Keep the number of missing files from a successful lookup, and return the seconds until the next one."""
         pace = self._pace
         self._again_s = min(2 * self._again_s, pace.regular_s) if missing and missing == self._missing else pace.again_s
         self._missing, self._succeeded_at, self._tried_since, self._error = missing, self._clock.now(), None, None
@@ -124,6 +129,7 @@ class RowLookup:
         return self._again_s if is_problem else pace.regular_s
 
     async def _find_missing(self) -> int:
+        """Return the number of files that the stores lack in two runs of the query, with a pause between them."""
         with closing(_Paths()) as paths:
             if missing := await self._count_missing(paths, paths.add):
                 scan_s = 0.0 if isinstance(self._set.source, Folder) else (await self._until_ready()).scan_seconds
@@ -132,7 +138,10 @@ class RowLookup:
         return missing
 
     async def _count_missing(self, paths: _Paths, keep: Callable[[list[bytes]], None]) -> int:
-        """Run the query, and leave only the missing files in ``paths``."""
+        """Run the query once, look up its paths in the stored files, and return how many are missing.
+
+        ``keep`` enters the query's paths in ``paths``, from which the files that are found are then removed.
+        """
         name, query = self._set.name, self._rows.references
         await self._ask(partial(read_paths, name=name, query=query, keep=keep))
         missing, last = 0, b""
@@ -147,7 +156,10 @@ class RowLookup:
         return missing
 
     def _absent(self, stored: StoredFiles, page: Iterable[bytes]) -> list[bytes]:
-        """The paths whose files are neither stored nor pending. Blocks."""
+        """Return the paths of ``page`` whose files are neither stored nor in the folder, waiting to be stored.
+
+        Blocks.
+        """
         absent, source = [], self._set.source
         for path in page:
             inside, version = find_stored(stored.current, path, self._homes)
@@ -160,6 +172,7 @@ class RowLookup:
         return absent
 
     async def _ask(self, work: Callable[[Connection], Coroutine[Any, Any, T]]) -> T:
+        """Run ``work`` with a connection to the set's database on the primary, and count its time towards the pause."""
         dsn, began = (await self._until_ready()).dsn, self._clock.monotonic()
         try:
             return await on_primary(dsn, self._rows.database, self._clock, work)
@@ -167,29 +180,33 @@ class RowLookup:
             self._work_s += self._clock.monotonic() - began
 
     async def _until_ready(self) -> Ready:
+        """Wait until the agent is connected and has stored its first scan and its backlog."""
         while (ready := self._ready()) is None:
             await self._clock.sleep(self._pace.poll_s)
         return ready
 
 
 class _Paths(Scratch):
-    """The paths that may be missing. ``named``: the last run of the query has returned it."""
+    """The paths that may be missing, in a temporary table. ``named`` marks those that are due to be looked up."""
 
     def __init__(self) -> None:
         super().__init__("CREATE TABLE paths (path BLOB PRIMARY KEY, named) WITHOUT ROWID;")
 
     def add(self, paths: list[bytes]) -> None:
+        """Enter paths from the first run of the query, to be looked up."""
         self.write("INSERT OR IGNORE INTO paths VALUES (?, 1)", zip(paths))
 
     def confirm(self, paths: list[bytes]) -> None:
+        """Mark those suspected paths for another lookup that the second run of the query has returned again."""
         self.write("UPDATE paths SET named = 1 WHERE path = ?", zip(paths))
 
     def named_after(self, last: bytes) -> list[bytes]:
+        """Return the next page of paths to look up, in sorted order, after the path ``last``."""
         rows = self.query("SELECT path FROM paths WHERE path > ? AND named ORDER BY path LIMIT ?", last, _PAGE)
         return [path for (path,) in rows]
 
     def suspect(self, page: Sequence[bytes], absent: Iterable[bytes]) -> None:
-        """Forget the files of a page that were found."""
+        """Keep only the ``absent`` paths of a page that was looked up, as suspects for the second run of the query."""
         self.query("DELETE FROM paths WHERE path BETWEEN ? AND ?", page[0], page[-1])
         self.write("INSERT INTO paths VALUES (?, 0)", zip(absent))
 
@@ -197,9 +214,10 @@ class _Paths(Scratch):
 def find_stored(
     current: Callable[[bytes], Version | None], path: bytes, homes: Sequence[bytes]
 ) -> tuple[bytes, Version | None]:
-    """Follow the stored links as a drill does. Returns the path in the set and its version; b"" if it leads out.
+    """Find the stored version for a row's path, and follow the stored links as a drill does.
 
-    An absolute path counts only below one of ``homes``.
+    Returns the path in the set and its version from ``current``, or b"" and None if the path leads out of the set. An
+    absolute path counts only below one of ``homes``.
     """
     if b"\0" in path or (rest := _names(path, homes)) is None:
         return b"", None
@@ -221,6 +239,7 @@ def find_stored(
 
 
 def _names(path: bytes, homes: Sequence[bytes]) -> list[bytes] | None:
+    """Split a path into its names from the set's root on, or return None for an absolute one outside ``homes``."""
     names = _split(path)
     if not path.startswith(b"/"):
         return names
@@ -228,8 +247,10 @@ def _names(path: bytes, homes: Sequence[bytes]) -> list[bytes] | None:
 
 
 def _split(path: bytes) -> list[bytes]:
+    """Split a path into its names, without the empty ones and `.`."""
     return [name for name in path.split(b"/") if name not in {b"", b"."}]
 
 
 def _will_store(folder: Folder, path: bytes) -> bool:
+    """Return whether the agent is going to store a path, because the folder has it and it is not excluded."""
     return not folder.excluded(path) and folder.has(path)

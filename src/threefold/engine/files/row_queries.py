@@ -63,7 +63,10 @@ ORDER BY 1, 2
 
 
 async def on_primary(dsn: str, database: str, clock: Clock, work: Callable[[Connection], Coroutine[Any, Any, T]]) -> T:
-    """Give ``work`` a connection for a limited time, or until it holds up another session. Raises ThreefoldError."""
+    """Run ``work`` with a connection to a database on the primary, and return its result.
+
+    The work is ended after `_SESSION_S`, or as soon as it holds up another session. Raises ThreefoldError.
+    """
     async with await _connect(dsn, database) as connection, await _connect(dsn, database) as watching:
         task = asyncio.create_task(work(with_text(connection)))
         watch = asyncio.create_task(_give_way(watching, connection.info.backend_pid, clock))
@@ -87,7 +90,10 @@ async def _give_way(watching: Connection, pid: int, clock: Clock) -> str:
 
 
 async def _end(task: asyncio.Task[Any], connection: Connection) -> None:
-    """End a task. Cancelling it during a statement would wait for a primary that may be gone."""
+    """End a task that uses ``connection``, by shutting down its socket if a statement or a transaction is open.
+
+    Cancelling the task during a statement would wait for a primary that may be gone.
+    """
     if connection.info.transaction_status is TransactionStatus.IDLE:
         task.cancel()
     elif not connection.closed:
@@ -103,7 +109,10 @@ async def read_paths(connection: Connection, name: str, query: str, keep: Callab
 
 
 async def count_elsewhere(connection: Connection, application: Application, statement_s: float) -> Counter[str]:
-    """Count the rows whose files are at each other place. Raises ThreefoldError."""
+    """Count the application's rows whose files are in a bucket or at another provider, by that place.
+
+    Each query may take ``statement_s``. Raises ThreefoldError.
+    """
     found = Counter[str]()
     for query in filter(None, (each.elsewhere for each in application.files)):
         async with _limited(connection, _ELSEWHERE, query, statement_s):
@@ -114,6 +123,7 @@ async def count_elsewhere(connection: Connection, application: Application, stat
 
 
 async def _connect(dsn: str, database: str) -> Connection:
+    """Open a connection for a lookup to one database on the primary. Raises Unavailable."""
     more = {"dbname": database, "application_name": "threefold lookup", "connect_timeout": str(_CONNECT_S)}
     conninfo = checked_conninfo(await primary_dsn(dsn), **more)
     try:
@@ -125,7 +135,10 @@ async def _connect(dsn: str, database: str) -> Connection:
 
 @asynccontextmanager
 async def _limited(connection: Connection, name: QueryName, query: str, statement_s: float) -> AsyncIterator[None]:
-    """Open a read-only transaction with limits. If the role lacks a right, the error's hint has the GRANT."""
+    """Open a read-only transaction for ``query``, with time limits on its statements and on its waits for locks.
+
+    If the role lacks a right, the error's hint has the GRANT.
+    """
     lock_s = min(_LOCK_S, statement_s / 4)
     try:
         async with read_only(connection, name):
@@ -148,7 +161,7 @@ def names_in(query: str) -> list[str]:
 
 
 async def _grants(connection: Connection, query: str) -> str:
-    """Write the statements for the tables whose names occur in the query."""
+    """Write the GRANT statements that this role lacks to read the tables whose names occur in the query."""
     tables = await (await connection.execute(_NAMED_TABLES, {"words": names_in(query)})).fetchall()
     rights = [f"USAGE ON SCHEMA {identifier(each['nspname'])}" for each in tables if not each["usable"]]
     rights += [f"SELECT ON {identifier(each['nspname'])}.{identifier(each['relname'])}" for each in tables]

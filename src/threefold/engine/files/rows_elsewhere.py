@@ -20,9 +20,10 @@ from threefold.kernel.errors import ThreefoldError, Unavailable
 async def find_elsewhere(
     dsn: str, applications: Iterable[Application], clock: Clock, within_s: float
 ) -> tuple[RowsElsewhere, ...]:
-    """Ask each application's database, and return after ``within_s`` at the latest. Raises no error.
+    """Count in each application's database the rows whose files are elsewhere, within ``within_s`` for all.
 
-    One query may take half of that time, so that a large table leaves time for the other databases.
+    One query may take half of that time, so that a large table leaves time for the other databases. It raises no error:
+    a failure is part of that application's result.
     """
     found, deadline = [], clock.monotonic() + within_s
     for each in applications:

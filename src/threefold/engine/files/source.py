@@ -17,9 +17,10 @@ LATER_STAGING: Final = LATER_RECORD + b"-files"
 
 
 class Stat(NamedTuple):
-    """The fields of a `Version` that show a change. In a bucket, ``inode`` can be a hash of the object's tag.
+    """The status of a path: those fields of a `Version` that show a change without reading the content.
 
-    ``mode`` includes the flags. A folder has no ctime, and its ``inode`` is a hash of its extended attributes.
+    ``mode`` includes the flags. A folder has no ctime, and its ``inode`` is a hash of its extended attributes. In a
+    bucket, ``inode`` can be a hash of the object's tag.
     """
 
     kind: Kind
@@ -37,7 +38,10 @@ class Stat(NamedTuple):
 
 
 class Opened(NamedTuple):
-    """``content``: a file in parts of any size, or the target of a link. Reading it can raise OSError."""
+    """A path that is open for reading: its status, its content, its owner's names and its packed attributes.
+
+    ``content`` gives a file in parts of any size, or the target of a link. Reading it can raise OSError.
+    """
 
     stat: Stat
     content: Iterable[bytes] = ()
@@ -47,26 +51,35 @@ class Opened(NamedTuple):
 
 
 class Source(Protocol):
-    """Paths are relative, and b"" is the root. The methods block, and are called in threads."""
+    """The place from which the agent lists and reads a set's files.
+
+    Paths are relative, and b"" is the root. The methods block, and are called in threads.
+    """
 
     def walk(self, path: bytes, *, deep: bool = True) -> Iterator[tuple[bytes, Stat | OSError]]:
-        """The path, and with ``deep`` all below it, in the order of `sort_key`. Nothing if it does not exist.
+        """Yield the path with its status, and with ``deep`` everything below it, in the order of `sort_key`.
 
-        An OSError applies to the path and all below it, and can follow the `Stat` of a folder. Raises ThreefoldError
-        if the rest is unknown.
+        A path that does not exist yields nothing. An OSError in the place of a status applies to the path and all below
+        it, and can follow the `Stat` of a folder. Raises ThreefoldError if the rest is unknown.
         """
         ...
 
     def open(self, path: bytes) -> AbstractContextManager[Opened | None]:
-        """None if the path does not exist. Raises OSError if it is unreadable, ThreefoldError if that is unknown."""
+        """Open a path for reading, as a context that gives None if the path does not exist.
+
+        Raises OSError if the path is unreadable, and ThreefoldError if its state is unknown.
+        """
         ...
 
     def prefetch(self, path: bytes) -> None:
-        """A hint that this file will be read soon. Raises nothing."""
+        """Tell the source that this file will be read soon, so that it can fetch it early. Raises nothing."""
 
 
 def excluding(patterns: Sequence[str]) -> Callable[[bytes], bool]:
-    """Whether a path, or a folder above it, matches a pattern or belongs to a restore. The root never does."""
+    """Return a function that says whether a path is left out of a set with these patterns of `exclude`.
+
+    A path is left out if it, or a folder above it, matches a pattern or belongs to a restore. The root never is.
+    """
     if not patterns:
         return _is_of_restore
     trimmed = (each.rstrip("/") for each in patterns)
@@ -77,4 +90,5 @@ def excluding(patterns: Sequence[str]) -> Callable[[bytes], bool]:
 
 
 def _is_of_restore(path: bytes) -> bool:
+    """Return whether a path is, or is in, one of the two folders that an unfinished restore has in the set's root."""
     return path.startswith(LATER_RECORD) and path.partition(b"/")[0] in {LATER_RECORD, LATER_STAGING}

@@ -19,16 +19,21 @@ _kind_of = itemgetter(versions.KIND_AT)
 
 
 class StoredFiles:
-    """The current version of each path. Thread-safe.
+    """The agent's view of the stores: the current version of each path of a set. Thread-safe.
 
     An entry may name a chunk without its content only if a current version has that chunk, because prune keeps those.
     The table ``reusable`` has some of them: those stored since the start, and those of files that may have moved.
 
-    ``takes_attributes``: whether the stores may get files with extended attributes; None until that is needed.
+    ``takes_attributes`` says whether the stores may get files with extended attributes. It is None until that is
+    needed.
     """
 
     def __init__(self, table: VersionTable, lines: Lineage | None, run: int, *, trusted: bool = True) -> None:
-        """``lines``: None if all versions are visible. Without ``trusted``, only what this run has stored counts."""
+        """Create the view from the catalogue's ``table``, for the run with the number ``run``.
+
+        ``lines`` selects the versions of the agent's history, and is None if all are visible. Without ``trusted``, the
+        stores may have lost content, so only what this run has stored counts as present.
+        """
         self.takes_attributes: bool | None = None
         self._trusted = trusted
         self._run = run
@@ -37,26 +42,27 @@ class StoredFiles:
         table.query("CREATE TABLE reusable (name BLOB PRIMARY KEY) WITHOUT ROWID")
 
     def current(self, path: bytes) -> Version | None:
+        """Return the current version of a path, or None if the path was never stored or is deleted."""
         records = self._table.records(path)
         _, found = self._current([path] * len(records), records)
         return versions.decode(found[0]) if found else None
 
     def is_trusted(self, version: Version) -> bool:
-        """Whether the stores have its content."""
+        """Return whether the stores can be relied on to have a version's content, so that it needs no new upload."""
         return self._trusted or version.run == self._run
 
     def files(self, tree: bytes) -> Iterator[bytes]:
-        """The paths of the regular files at and below a path."""
+        """Return the paths of the stored regular files at and below a path, in tree order."""
         current = chain.from_iterable(starmap(zip, self._pages(tree)))
         return (key.replace(b"\0", b"/") for key, record in current if _kind_of(record) == Kind.FILE)
 
     def with_inode(self, inode: int) -> list[Version]:
-        """The files that were stored with this inode number: the names of a hard link."""
+        """Return the current files that were stored with this inode number: the names of one hard-linked file."""
         current = map(self.current, self._table.paths_with_inode(inode))
         return [each for each in current if each and (each.kind, each.inode) == (Kind.FILE, inode)]
 
     def totals(self) -> tuple[int, int, int]:
-        """The number of files, their bytes, and their newest ctime."""
+        """Return the number of current files, their bytes together, and their newest ctime."""
         files = size = newest = 0
         file = int(Kind.FILE)
         for _, records in self._pages(b""):
@@ -74,9 +80,11 @@ class StoredFiles:
         doubt_ns: int,
         has_attributes: Callable[[bytes], bool] = lambda _: False,
     ) -> Iterator[tuple[bytes, Stat | OSError | None]]:
-        """The paths that differ; None for one that is gone. ``found``: a walk of the tree.
+        """Compare a walk of a tree, ``found``, with the stored versions, and yield each path that differs.
 
-        A file that changed from ``doubt_ns`` on may have changed again within one tick of the clock, so it differs too.
+        A path comes with its status, its error, or None if it is gone. Nothing below an unreadable path counts as gone.
+        A file whose ctime is ``doubt_ns`` or later may have changed again within one tick of the clock, so it differs
+        too. ``has_attributes`` says whether a file has extended attributes.
         """
         stored = _Cursor(self._pages(tree))
         for path, stat in self._without_unchanged(found, stored, doubt_ns):
@@ -96,7 +104,7 @@ class StoredFiles:
     def _without_unchanged(
         self, found: Iterable[Found], stored: _Cursor, doubt_ns: int
     ) -> Iterator[tuple[bytes, Stat | OSError]]:
-        """Skip the groups of files that equal the next stored ones, and give the files of the others one by one."""
+        """Skip each group of files that equals the next stored versions, and yield all other paths one by one."""
         for each in found:
             if not isinstance(each, PlainFiles):
                 yield each
@@ -108,13 +116,17 @@ class StoredFiles:
     def _is_same(
         self, path: bytes, record: bytes, stat: Stat | OSError, has_attributes: Callable[[bytes], bool]
     ) -> bool:
+        """Decide whether a path needs no reading: its status equals the stored ``record``, whose content is trusted."""
         same = versions.stat_of(record) == stat or self._lacks_only_flag(path, record, stat, has_attributes)
         return same and (self._trusted or self.is_trusted(versions.decode(record)))
 
     def _lacks_only_flag(
         self, path: bytes, record: bytes, stat: Stat | OSError, has_attributes: Callable[[bytes], bool]
     ) -> bool:
-        """Whether a file is unchanged since it was stored without its attributes, and need not be read for them."""
+        """Decide whether a file that was stored without its extended attributes is unchanged, and need not be read.
+
+        That is so if the stores still may not get its attributes, or if an earlier build stored it and it has none.
+        """
         kind, mode, *rest = versions.stat_of(record)
         if not path or isinstance(stat, OSError) or stat.is_folder or (kind, *rest) != (stat.kind, *stat[2:]):
             return False
@@ -123,7 +135,10 @@ class StoredFiles:
         return mode == stat.mode & ~Flag.ALL and not has_attributes(path)
 
     def may_have_moved(self, path: bytes) -> None:
-        """Make the chunks of a path reusable, until its deletion is stored."""
+        """Make the chunks of a vanished path reusable until its deletion is stored.
+
+        If the file was only moved, its content then needs no upload under the new name.
+        """
         if (current := self.current(path)) and self.is_trusted(current):
             names = [(name,) for name in current.chunks]
             self._table.write("INSERT OR IGNORE INTO reusable VALUES (?)", names)
@@ -131,15 +146,20 @@ class StoredFiles:
                 self._table.write("DELETE FROM reusable WHERE name = ?", names)
 
     def is_reusable(self, name: bytes) -> bool:
+        """Return whether an entry may name this chunk without uploading it, because a current version has it."""
         return bool(self._table.query("SELECT 1 FROM reusable WHERE name = ?", name))
 
     def update(self, records: bytes, released: Collection[bytes], named: Collection[bytes]) -> None:
-        """Apply an entry. ``released``: the chunks of the versions that it replaces. ``named``: its own."""
+        """Make the encoded versions of a new entry the current ones, and update which chunks are reusable.
+
+        ``released`` has the chunks of the versions that the entry replaces, and ``named`` has the entry's own.
+        """
         self._table.replace(records)
         self._table.write("DELETE FROM reusable WHERE name = ?", [(name,) for name in released])
         self._table.write("INSERT OR IGNORE INTO reusable VALUES (?)", [(name,) for name in named])
 
     def _pages(self, tree: bytes) -> Iterator[Page]:
+        """Return the keys and records of the current versions at and below a path, in tree order, a page at a time."""
         return starmap(self._current, self._table.pages(tree))
 
     def _current(self, keys: list[bytes], records: list[bytes]) -> Page:
@@ -165,10 +185,12 @@ class _Cursor:
         self.advance(0)
 
     def advance(self, count: int) -> None:
+        """Move on by ``count`` versions, and set ``key`` and ``record`` to the version there."""
         self._at += count
         self.key, self.record = (self._keys[self._at], self._records[self._at]) if self._has(1) else _END
 
     def take_path(self) -> bytes:
+        """Return the path of the version at the cursor, and move on to the next one."""
         path = self.key.replace(b"\0", b"/")
         self.advance(1)
         return path
@@ -183,7 +205,7 @@ class _Cursor:
         return same_paths and b"".join(map(versions.stat_bytes, self._records[following])) == files.stats
 
     def _has(self, count: int) -> bool:
-        """Read pages until this many versions follow. Returns False if there are fewer."""
+        """Read pages until ``count`` versions from the cursor on are in memory. Returns False if there are fewer."""
         while len(self._keys) - self._at < count:
             if (page := next(self._pages, None)) is None:
                 return False

@@ -38,7 +38,7 @@ Excluded = Callable[[bytes], bool]
 
 
 class Entry(NamedTuple):
-    """``path`` is relative to the set. ``target``: of a link."""
+    """A file, folder or link that the copy has. ``path`` is relative to the set, and ``target`` is that of a link."""
 
     path: bytes
     kind: Kind
@@ -47,6 +47,10 @@ class Entry(NamedTuple):
     target: bytes
 
     def is_same_as(self, version: Version) -> bool:
+        """Decide whether the entry equals a stored version: a file by its size and mtime, and a link by its target.
+
+        No content is read. Any two folders are equal.
+        """
         if self.kind is not version.kind:
             return False
         if self.kind is Kind.LINK:
@@ -56,7 +60,11 @@ class Entry(NamedTuple):
 
 @dataclass(slots=True)
 class Surplus:
-    """Paths in tree order. ``stored``: folders, and files that the stores have. ``only_here``: all other files."""
+    """The entries of a copy that have to go, in tree order.
+
+    ``stored`` has the folders, and the files that the stores have, which can be deleted. ``only_here`` has all other
+    files, which must be moved aside.
+    """
 
     stored: list[Entry] = field(default_factory=list)
     only_here: list[bytes] = field(default_factory=list)
@@ -65,7 +73,11 @@ class Surplus:
 async def find_surplus(
     entries: Iterator[Entry], chosen: Iterable[Version], history: Callable[[bytes], Iterable[Version]]
 ) -> Surplus:
-    """Compare the entries with ``chosen``. Both are in tree order. ``history``: all versions of a path."""
+    """Find the entries of a copy that the ``chosen`` versions lack, and the files that the stores do not have.
+
+    Both sequences are in tree order. ``history`` returns all versions of a path. A file that equals one of those and
+    has another chosen version is not listed, because the restore overwrites it.
+    """
     surplus = Surplus()
     async for batch in paired(entries, chosen):
         for entry, wanted in batch:
@@ -81,7 +93,7 @@ async def find_surplus(
 async def paired(
     entries: Iterator[Entry], chosen: Iterable[Version]
 ) -> AsyncIterator[list[tuple[Entry, Version | None]]]:
-    """Batches of the entries, each with the chosen version of its path. Both are in tree order."""
+    """Yield the entries in batches, each with the chosen version of its path or None. Both are in tree order."""
     versions = iter(chosen)
     version = next(versions, None)
     while batch := await asyncio.to_thread(list, islice(entries, ENTRIES_AT_ONCE)):
@@ -99,7 +111,10 @@ async def paired(
 def entries_at(
     root: Path, wanted: Iterable[Version], excluded: Excluded, links: Collection[bytes] = ()
 ) -> Iterator[Entry]:
-    """The entries that writing ``wanted`` would replace. It is in tree order, and includes all parents."""
+    """Yield the entries below ``root`` that writing the ``wanted`` versions would replace or delete.
+
+    ``wanted`` is in tree order, and includes all parents.
+    """
     covered: bytes | None = None  # nothing below it is left to list
     for version in wanted:
         path, stays_folder = version.path, version.kind is Kind.FOLDER
@@ -112,7 +127,10 @@ def entries_at(
 
 
 def entries_below(root: bytes, path: bytes, excluded: Excluded, links: Collection[bytes] = ()) -> Iterator[Entry]:
-    """The entry at ``path`` and all below it, in tree order. ``links``: those that count as folders."""
+    """Yield the entry at ``path`` and all below it on the disk, in tree order. ``links`` count as folders.
+
+    Excluded paths, special files, partial files and lost+found are left out.
+    """
     where = os.path.join(root, path) if path else root  # noqa: PTH118 - names are bytes
     try:
         found = os.stat(where, follow_symlinks=path in links)  # noqa: PTH116
@@ -130,11 +148,12 @@ def entries_below(root: bytes, path: bytes, excluded: Excluded, links: Collectio
 
 
 def remove_surplus(root: Path, surplus: Surplus, aside: Path, links: Collection[bytes] = ()) -> None:
-    """Move what exists only here below ``aside``, and delete the rest."""
+    """Clear the surplus from the copy at ``root``: move what exists only here below ``aside``, and delete the rest."""
     name = os.fsencode(root.name)
     with opened_parent(root) as top, Folders(top, {name + b"/" + each for each in links}) as folders:
 
         def entry(path: bytes) -> tuple[int, bytes]:
+            """Open the folder that contains a path of the set, and return its descriptor and the path's last name."""
             return folders.entry(name + b"/" + path if path else name)
 
         copied = {}
@@ -157,13 +176,19 @@ def remove_surplus(root: Path, surplus: Surplus, aside: Path, links: Collection[
 
 
 def _state(folder: int, name: bytes) -> tuple[int, int, int] | None:
-    """What changes when a file is written or replaced. Its ctime also changes when another name of it is deleted."""
+    """Return the inode, size and mtime of a file, which show whether it is written or replaced, or None if absent.
+
+    The ctime is left out, because it also changes when another name of the file is deleted.
+    """
     found = status_of(folder, name)
     return (found.st_ino, found.st_size, found.st_mtime_ns) if found else None
 
 
 def _move(folder: int, name: bytes, root: Path, path: bytes, aside: Path) -> bool:
-    """Returns False if ``aside`` is on another file system, or the file is mounted: it was copied then."""
+    """Move the file ``path`` of the set to the same path below ``aside``, and return whether it was moved.
+
+    If ``aside`` is on another file system, or the file is mounted, it is copied instead, and the result is False.
+    """
     aside.mkdir(mode=0o700, parents=True, exist_ok=True)
     target = aside / os.fsdecode(path or name)
     target.parent.mkdir(parents=True, exist_ok=True)
@@ -191,7 +216,7 @@ def _copy(folder: int, name: bytes, source: Path, target: Path) -> None:
 
 
 def _delete(folder: int, name: bytes, path: Path) -> None:
-    """A mounted file cannot be deleted, and is emptied."""
+    """Delete a file or a link. A mounted file cannot be deleted, and is emptied instead."""
     try:
         os.unlink(name, dir_fd=folder)
     except OSError:

@@ -8,7 +8,7 @@ from threefold.storage.files.version import sort_key
 
 
 def with_parents(paths: Iterable[bytes]) -> list[bytes]:
-    """The paths, the folders above them and the root, in tree order."""
+    """Return the paths together with all folders above them and the root, in tree order."""
     found = {b""}
     for path in paths:
         above = path

@@ -8,7 +8,7 @@ from typing import Final
 from threefold.storage.files.objects import Unstored
 from threefold.storage.files.version import shown
 
-MAX_NAMED: Final = 20  # of those that count as pending, and of the others; each entry has the list
+MAX_NAMED: Final = 20  # pending paths, and as many others; the limit is low because each entry has the list
 SPECIAL: Final = "a socket, a pipe or a device"
 WITHHELD: Final = "it has Threefold's own secrets"
 HAS_KEY: Final = "it contains the secret key of store"
@@ -24,7 +24,11 @@ def unstored_paths(
     still_open: Iterable[bytes],
     left_out: Mapping[bytes, str],
 ) -> tuple[Unstored, ...]:
-    """``location``: names the root. ``waiting``: in the backlog. The mappings have the reasons."""
+    """List the first paths whose current state the stores lack, each with the reason, for an entry of the journal.
+
+    The ``unreadable`` paths and those ``waiting`` in the backlog count as pending. The two mappings have the reasons.
+    ``location`` is the name that the set's root gets.
+    """
     pending = [*sorted(unreadable.items()), *((path, _WAITING) for path in sorted(waiting))]
     others = [*((path, _OPEN) for path in sorted(still_open)), *sorted(left_out.items())]
     named: dict[bytes, Unstored] = {}

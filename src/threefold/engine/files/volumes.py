@@ -26,12 +26,15 @@ _IMAGE_VARIABLE: Final = "THREEFOLD_IMAGE"  # set by the Containerfile
 
 
 def is_volume_path(path: str) -> bool:
-    """Whether a container engine keeps its volumes at this path. Pure."""
+    """Return whether a container engine keeps its volumes at this path. Pure."""
     return _VOLUME_PATH.search(path) is not None
 
 
 def is_volume(path: Path) -> bool:
-    """Judges by the path, and by what this process and the running containers have mounted. Blocks."""
+    """Decide whether a path is a container's volume, whose owners have to keep their numbers.
+
+    It judges by the path, and by what this process and the running containers have mounted. Blocks.
+    """
     real, own = Path(os.path.realpath(path)), own_mounts()
     mount = mount_with(real, own)
     if is_volume_path(str(real)) or _IMAGE_VARIABLE in os.environ:  # our image has no account of the application
@@ -44,7 +47,7 @@ def is_volume(path: Path) -> bool:
 
 
 def ends_with_container(path: Path) -> bool:
-    """Whether this process runs in a container, and the path is in none of its volumes."""
+    """Decide whether files at this path are lost with this process's container, as they are in none of its volumes."""
     mount = mount_with(Path(os.path.realpath(path)), own_mounts())
     if mount is None or mount.place != Path("/"):
         return False
@@ -52,7 +55,10 @@ def ends_with_container(path: Path) -> bool:
 
 
 def is_shared(path: Path, own: Sequence[Mount], other: Sequence[Mount]) -> bool:
-    """Whether the mounts ``other`` are a container's, and let it write the path or a part of it. Pure."""
+    """Decide whether the mounts ``other`` are a container's, and let it write the path or a part of it. Pure.
+
+    ``own`` has the mounts of this process.
+    """
     mount, own_root, other_root = mount_with(path, own), mount_with(Path("/"), own), mount_with(Path("/"), other)
     if mount is None or own_root is None or other_root is None or other_root.kind in _SANDBOX_ROOTS:
         return False
@@ -70,12 +76,15 @@ def is_shared(path: Path, own: Sequence[Mount], other: Sequence[Mount]) -> bool:
 
 
 def _runs_in_container() -> bool:
-    """Whether this is a container without systemd. One with systemd has the accounts of its applications."""
+    """Return whether this process runs in a container without systemd.
+
+    A container with systemd has the accounts of its applications.
+    """
     return any(map(os.path.exists, _CONTAINER_MARKS)) and not os.path.exists(_SYSTEMD_MARK)  # noqa: PTH110 - never raises
 
 
 def _other_namespaces(device: bytes) -> Iterator[list[Mount]]:
-    """Of each namespace with a visible process, the root and the mounts of ``device``."""
+    """Yield for each mount namespace with a visible process its root mount and its mounts of ``device``."""
     seen = set()
     relevant = re.compile(rb"^\d+ \d+ (?:%b |\S+ \S+ / ).*" % device, re.MULTILINE)
     with suppress(OSError):

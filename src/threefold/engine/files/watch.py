@@ -35,13 +35,15 @@ _ITSELF: Final = int(flags.DELETE_SELF | flags.MOVE_SELF)
 _MASK: Final = _CLOSED | _ITSELF | flags.CREATE | flags.MODIFY | flags.ATTRIB | flags.DONT_FOLLOW | flags.EXCL_UNLINK
 _IS_FOLDER: Final = int(flags.ISDIR)
 _RENAMED: Final = int(flags.MOVED_TO | flags.MOVED_FROM | flags.DELETE)
-_FANOTIFY_FROM: Final = 0.5  # of the limit
+_FANOTIFY_FROM: Final = 0.5  # fanotify is tried when the set uses this share of the limit of watches
 _SHORT_SCAN: Final = 200  # files and folders: a few milliseconds
-_MAX_SPARED: Final = 1000  # watches, and a tenth of the set's
+_MAX_SPARED: Final = 1000  # watches that `spare_watches` ends, and at most a tenth of the set's
 _DRAIN_EVERY: Final = 1000  # each watch that is ended queues an event
 
 
 class Happened(Enum):
+    """What an event of the kernel says about a path, reduced to the cases that the observer tells apart."""
+
     TREE = auto()  # anything at or below the path may have changed
     CLOSED = auto()  # also moved or deleted
     CREATED = auto()
@@ -58,9 +60,10 @@ _OF_FILES: Final = (
 
 
 class Usage(NamedTuple):
-    """``folders``: those that need an inotify watch. ``has_fanotify``: it watches the others.
+    """How a set uses the kernel's watches, for the status.
 
-    ``advice``: a sentence if the limit is near. ``remedy``: how to raise it.
+    ``folders`` counts those that need an inotify watch, and ``has_fanotify`` says that fanotify watches the others.
+    ``advice`` is a sentence if the limit is near or reached, and ``remedy`` says how to raise it.
     """
 
     folders: int = 0
@@ -70,7 +73,10 @@ class Usage(NamedTuple):
 
 
 class Watch:
-    """Watches each folder that is listed from now on. Raises ThreefoldError."""
+    """The kernel's events for one set. Each folder that ``folder`` lists from now on is watched first.
+
+    The constructor raises ThreefoldError if the user has no inotify instance left.
+    """
 
     def __init__(self, folder: Folder) -> None:
         try:
@@ -97,9 +103,11 @@ class Watch:
 
     @property
     def has_blind(self) -> bool:
+        """Return whether some folders or files have no watch, so that only a scan finds their changes."""
         return bool(self._folders.blind)
 
     def fileno(self) -> int:
+        """Return the descriptor that becomes readable when the kernel has events for `read`."""
         return self._poller.fileno()
 
     def close(self) -> None:
@@ -113,7 +121,10 @@ class Watch:
         _OF_THIS_PROCESS.discard(self)
 
     def read(self) -> list[tuple[bytes, Happened]]:
-        """Empty the queues."""
+        """Empty the kernel's queues, and return each changed path with what has happened to it.
+
+        After an overflow, a changed mount or a replaced root, the result names the whole set as a tree to compare.
+        """
         with self._lock:
             self._drain()
             found, self._found = self._found, []
@@ -127,7 +138,10 @@ class Watch:
         return found
 
     def few_blind(self) -> list[bytes] | None:
-        """The blind folders, or None if their scan is too long for each commit. A scan tries to watch them again."""
+        """Return the folders without a watch if they are small enough to scan for each commit, and otherwise None.
+
+        The limit is `_SHORT_SCAN` files and folders together. A scan tries to watch them again.
+        """
         with self._lock:
             if len(self._folders.blind) > _SHORT_SCAN:
                 return None
@@ -141,7 +155,7 @@ class Watch:
         return blind if left >= 0 else None
 
     def forget_gone(self) -> None:
-        """Remove the folders that no longer exist from the blind ones. Blocks."""
+        """Remove the folders that no longer exist from the list of those without a watch. Blocks."""
         with self._lock:
             blind = list(self._folders.blind)
         for path in [each for each in blind if not self._folder.has(each)]:
@@ -150,13 +164,16 @@ class Watch:
                     self._folders.blind.discard(path)
 
     def spare_watches(self) -> None:
-        """Leave some watches to the user's other programs. It is for a set that has many blind folders anyway."""
+        """End the watches of some of the deepest folders, to leave watches to the user's other programs.
+
+        It is for a set that has many folders without a watch anyway.
+        """
         with self._lock:
             for _ in range(min(len(self._folders.paths) // 10, _MAX_SPARED)):
                 self._folders.end_deepest()
 
     def usage(self) -> Usage:
-        """Compare the folders of all sets of this process with the present limit."""
+        """Describe this set's use of watches, with advice if the sets of this process together are near the limit."""
         self._limit = watch_limit()
         limit, needed = self._limit or WatchLimit(0), sum(each._needed() for each in _OF_THIS_PROCESS)  # noqa: SLF001
         remedy = f"as root: {limit.command(needed)}, and the same value in /etc/sysctl.d"
@@ -168,10 +185,16 @@ class Watch:
         return Usage(self._needed(), bool(self._marks), advice, remedy)
 
     def _needed(self) -> int:
+        """Return how many inotify watches the set's folders need, including the folders that have got none."""
         known = len(self._folders.paths) + len(self._folders.blind)
         return max(known, self._folder.folders) if self.has_blind else known
 
     def _add(self, path: bytes, real: bytes) -> None:
+        """Start watching a folder, which is about to be listed. ``real`` is its path in the file system.
+
+        From half of the limit on, fanotify is tried. Without a watch left, the folder takes a less important one, or is
+        blind.
+        """
         if self._marks is None and self._limit and len(self._folders.paths) >= _FANOTIFY_FROM * self._limit.watches:
             self._begin_fanotify()
         if not self._try_to_add(path, real):
@@ -179,7 +202,11 @@ class Watch:
             self._try_to_add(path, real, displace=True)
 
     def _try_to_add(self, path: bytes, real: bytes, *, displace: bool = False) -> bool:
-        """The root and the mount points prefer inotify, which reports an unmount. Returns False if no watch is left."""
+        """Watch a folder with fanotify or inotify, and return False if no watch is left.
+
+        The root and the mount points prefer inotify, which reports an unmount. With ``displace``, the folder takes
+        another's watch or is noted as blind, and the result is always True.
+        """
         with self._lock:
             if self._inotify.closed:
                 return True
@@ -194,6 +221,7 @@ class Watch:
             return displace
 
     def _mark(self, path: bytes, real: bytes) -> bool:
+        """Try to watch a folder through fanotify, and return whether that has worked. The caller holds the lock."""
         if is_marked := self._marks is not None and self._marks.add(path, real):
             self._folders.watched(path)
         return is_marked
@@ -214,20 +242,30 @@ class Watch:
                     self._folders.end(watch)
 
     def _add_file(self, path: bytes, real: bytes, lasting: bool) -> None:
+        """Give a file a watch of its own, because a write to it may not reach the watch of its folder.
+
+        ``lasting`` says that it needs the watch permanently, and not only while it is new.
+        """
         with self._lock:
             if path and not self._inotify.closed:
                 self._files.add(path, real, lasting=lasting, taken=self._folders.paths)
 
     def _drain_regularly(self) -> None:
+        """Empty the inotify queue once in `_DRAIN_EVERY` calls, so that changing many watches cannot overflow it."""
         self._additions += 1
         if not self._additions % _DRAIN_EVERY:
             self._drain()
 
     def _drain(self) -> None:
+        """Move the events of the inotify queue to the list that the next `read` returns."""
         for watch, mask, _, name in self._inotify.read(timeout=0):
             self._found += self._meanings(watch, mask, os.fsencode(name))
 
     def _meanings(self, watch: int, mask: int, name: bytes) -> list[tuple[bytes, Happened]]:
+        """Translate one inotify event into the paths that it concerns, each with what has happened to it.
+
+        An overflow concerns the whole set, and the watch of a file concerns all its names.
+        """
         if mask & flags.Q_OVERFLOW:
             return [(b"", Happened.TREE)]
         if mask & flags.IGNORED:
@@ -240,7 +278,11 @@ class Watch:
         return self._meaning(b"/".join(filter(None, (folder, name))), mask)
 
     def _meaning(self, path: bytes, mask: int) -> list[tuple[bytes, Happened]]:
-        """Interpret the events of a path. Of several, a close counts: the file is read after all of them."""
+        """Translate the event bits of one path into what has happened to it. An excluded path gives nothing.
+
+        A folder that was created, moved or deleted has to be compared as a tree. Of several events of a file, a close
+        counts, because the file is read after all of them.
+        """
         if self._folder.excluded(path):
             return []
         if mask & _RENAMED:  # a deleted folder was empty
@@ -252,4 +294,4 @@ class Watch:
         return [(path, happened) for bits, happened in _OF_FILES if mask & bits][:1]
 
 
-_OF_THIS_PROCESS: Final[WeakSet[Watch]] = WeakSet()  # they share the user's limit
+_OF_THIS_PROCESS: Final[WeakSet[Watch]] = WeakSet()  # the watches of all sets share the user's limit

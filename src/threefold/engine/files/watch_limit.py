@@ -13,27 +13,30 @@ _MIN_ADVISED: Final = 16_384
 
 
 class WatchLimit(NamedTuple):
-    """``setting``: the sysctl that has this limit."""
+    """The number of inotify ``watches`` that a user may have, and the sysctl ``setting`` that sets this limit."""
 
     watches: int
     setting: str = HOST_SETTING
 
     def suffices(self, folders: int) -> bool:
-        """Whether these folders leave a reserve."""
+        """Return whether the limit allows a watch for this many folders, and still leaves a reserve."""
         return folders * _RESERVE <= self.watches
 
     def command(self, folders: int) -> str:
-        """The command that raises the limit for these folders. It never lowers it."""
+        """Return the sysctl command that raises the limit for this many folders. It never lowers the limit."""
         return f"sysctl -w {self.setting}={advised_watches(max(folders, self.watches // 2 + 1))}"
 
 
 def advised_watches(folders: int) -> int:
-    """A power of two that lets the folders at least double. Only a watch in use takes memory, about 1 kB."""
+    """Return the limit of watches to recommend: a power of two that lets this many folders at least double.
+
+    Only a watch in use takes memory, about 1 kB.
+    """
     return max(1 << (2 * folders - 1).bit_length(), _MIN_ADVISED)
 
 
 def watch_limit() -> WatchLimit | None:
-    """The lower one of the host's limit and that of this user namespace. None: unknown."""
+    """Read this user's limit of inotify watches, the lower of the host's and the namespace's, or None if unknown."""
     limits = []
     for setting in (HOST_SETTING, _NAMESPACE_SETTING):
         with suppress(OSError, ValueError):

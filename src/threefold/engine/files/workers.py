@@ -95,5 +95,6 @@ def serve(begin: Callable[[Any], Callable[[Any], object]]) -> None:
 
 
 def _write(pipe: IO[bytes], message: object) -> None:
+    """Send one message to the other process, as a pickle, and flush the pipe."""
     pickle.dump(message, pipe, pickle.HIGHEST_PROTOCOL)
     pipe.flush()

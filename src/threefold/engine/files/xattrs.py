@@ -14,7 +14,10 @@ SUPPORTED: Final = hasattr(os, "listxattr")  # only on Linux
 
 
 def names_of(entry: int | bytes) -> list[bytes]:
-    """Raises OSError."""
+    """Return the sorted names of an entry's extended attributes, as far as they are of a kind that is stored.
+
+    A file system that lacks or refuses them gives none. Raises OSError.
+    """
     try:
         names = os.listxattr(entry, follow_symlinks=isinstance(entry, int)) if SUPPORTED else None
     except OSError as error:
@@ -27,7 +30,10 @@ def names_of(entry: int | bytes) -> list[bytes]:
 
 
 def read(entry: int | bytes) -> dict[bytes, bytes]:
-    """The attributes by name. Those that are unreadable or too large are listed under `LEFT_OUT`. Raises OSError."""
+    """Read an entry's extended attributes, and return their values by name.
+
+    Those that are unreadable or too large are listed under `LEFT_OUT`. Raises OSError.
+    """
     items, left_out, room = {}, [], attributes.MAX_BYTES
     for name in names_of(entry):
         try:
