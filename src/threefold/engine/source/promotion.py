@@ -5,15 +5,18 @@ It needs no answer from the source and leaves the slot, so it works after the lo
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass, field, replace
 from typing import Final
+
+from psycopg import pq
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.engine.health.protection import Protection
 from threefold.engine.source import catalog, sequences, state
 from threefold.engine.source.assessment import INTERRUPTED, RESTARTED, assess_copy
 from threefold.engine.source.config import SourceConfig
 from threefold.engine.source.databases import CopyDatabases
-from threefold.engine.source.liveness import source_answers
 from threefold.engine.source.observation import observe
 from threefold.engine.source.publication import wants
 from threefold.engine.source.schema import roles
@@ -25,6 +28,8 @@ from threefold.kernel.errors import NotFound, Refused
 from threefold.kernel.sql_text import identifier
 
 _OBSERVE_TIMEOUT_S: Final = 30.0
+_PING_TIMEOUT_S: Final = 5
+_ADDRESS: Final = ("host", "hostaddr", "port", "service")
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +60,7 @@ async def promote(config: SourceConfig, clock: Clock, *, planned: bool, force: b
             return Promotion(config.database, found.complete_at, already=True)
         if planned:
             found = replace(found, complete_at=await _take_last_changes(config, clock, found))
-        elif not (force or found.recovered) and await source_answers(config):
+        elif not (force or found.recovered) and await _source_answers(config):
             raise Refused(
                 "the source answers, and a promotion ends its protection",
                 hint="stop the application and add --planned; --force does not wait for the last changes",
@@ -65,6 +70,20 @@ async def promote(config: SourceConfig, clock: Clock, *, planned: bool, force: b
             done = await _open_for_writes(copy, config, found)
         await databases.end_sessions(config.database)  # they would stay read-only
         return done
+
+
+async def _source_answers(config: SourceConfig) -> bool:
+    """A refused login, a full server and one that is starting all answer. So does one with an invalid certificate.
+
+    The server is not verified, so it receives neither the role's name nor its password.
+    """
+    address = {name: value for name, value in conninfo_to_dict(config.source_dsn).items() if name in _ADDRESS}
+    conninfo = make_conninfo(
+        "user=threefold_ping password=none dbname=postgres sslmode=prefer gssencmode=disable",
+        connect_timeout=_PING_TIMEOUT_S,
+        **address,
+    )
+    return await asyncio.to_thread(pq.PGconn.ping, conninfo.encode()) != pq.Ping.NO_RESPONSE
 
 
 async def _take_last_changes(config: SourceConfig, clock: Clock, found: CopyState) -> float | None:
