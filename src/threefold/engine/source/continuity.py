@@ -19,7 +19,7 @@ anything, a transaction has stopped it, and the slot still has that transaction.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from threefold.engine.source import state
 from threefold.engine.source.config import SourceConfig
@@ -45,6 +45,16 @@ class Received:
     position: int = 0
 
 
+class _Trial(NamedTuple):
+    """A start of the worker that has to show whether a transaction explains why the slot is ahead of the copy.
+
+    ``position`` is the copy's position at that start, and ``wal_end`` is the end of the source's WAL then.
+    """
+
+    position: str
+    wal_end: int
+
+
 class Continuity:
     """For one pair of sessions, which a restart of either server ends. ``status``: from `Subscription.status`."""
 
@@ -57,7 +67,7 @@ class Continuity:
         self._received = received
         self._report = report
         self._watched = False  # the worker has run during these sessions
-        self._trial: tuple[str, int] | None = None  # the copy's position, and the end of the source's WAL
+        self._trial: _Trial | None = None
 
     def watch(self, status: Any) -> None:
         if status.streaming:
@@ -90,11 +100,11 @@ class Continuity:
         """Before each start of the worker. ``failed``: it has stopped with an error."""
         position = Lsn.parse(status.position)
         if self._trial:
-            stuck = status.position == self._trial[0] and slot.confirmed < self._trial[1]
+            stuck = status.position == self._trial.position and slot.confirmed < self._trial.wal_end
             await self._end_trial(explained=failed and stuck)
         elif self._watched and self._is_ahead(position, slot):
             await state.record_source(self._copy, SourceRecord(await identify(self._source), interrupted=True))
-            self._trial = (status.position, slot.flushed)
+            self._trial = _Trial(status.position, slot.flushed)
         else:
             await self._check_slot(position, slot)
         self._received.position, self._watched = slot.confirmed, True
@@ -103,7 +113,7 @@ class Continuity:
         """If the worker gets further, no transaction explains its last stop."""
         if not (self._trial and status.streaming):
             return
-        if status.position != self._trial[0] or status.received >= self._trial[1]:
+        if status.position != self._trial.position or status.received >= self._trial.wal_end:
             await self._end_trial(explained=False)
 
     @property

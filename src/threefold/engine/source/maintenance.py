@@ -10,7 +10,7 @@ from threefold.engine.source.rows.snapshot import create_slot
 from threefold.engine.source.rows.table_check import TableCheck
 from threefold.engine.source.schema import roles
 from threefold.engine.source.schema.objects import SourceSchema
-from threefold.engine.source.schema.sync import SchemaSync
+from threefold.engine.source.schema.sync import SchemaFailure, SchemaSync
 from threefold.engine.source.stream import StreamKeeper
 from threefold.engine.source.subscription import Subscription, catch_up, drop_slot
 from threefold.kernel.errors import Refused, Unavailable
@@ -43,7 +43,7 @@ class Maintenance:
         self._publication = Publication(self._source, self._config)
         self._subscription = Subscription(self._copy, self._config, self._slot, self._clock)
         self._applied: tuple[str, int] | None = None  # the source's fingerprint and the runs of the bridge
-        self._failure = ("", "")  # the statement and the message
+        self._failure = SchemaFailure()
         self._retry = False
 
     async def subscribe(self) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from threefold.engine.source import catalog, state
 from threefold.engine.source.catalog import Table
@@ -27,6 +27,13 @@ _MAX_LOGGED: Final = 5
 _EXPRESSIONS: Final = """
 SELECT adrelid, json_object_agg(attname, pg_get_expr(adbin, adrelid)) FROM pg_attrdef
 JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum) WHERE attgenerated <> '' GROUP BY adrelid"""
+
+
+class SchemaFailure(NamedTuple):
+    """A statement of a schema change that fails on the copy, and the reason. Both are empty if none fails."""
+
+    statement: str = ""
+    message: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +62,7 @@ class SchemaSync:
         )
         return schema if fingerprint == await catalog.fingerprint(source, config) else None
 
-    async def apply(self, schema: SourceSchema, copied: set[int]) -> tuple[str, str]:
+    async def apply(self, schema: SourceSchema, copied: set[int]) -> SchemaFailure:
         """Returns the first statement that still fails and the server's message, or two empty strings.
 
         ``copied``: the source's OIDs of the tables whose rows belong in the copy.
@@ -72,7 +79,7 @@ class SchemaSync:
             first = [" ".join(each.split())[:100] for each in applied[:_MAX_LOGGED]]
             self.report("schema change applied", statements=len(applied), first=first)
         failed = last.failed or dict.fromkeys(last.applied, "the result differs from the source")
-        return next(iter(failed.items()), ("", ""))
+        return SchemaFailure(*next(iter(failed.items()), ("", "")))
 
     async def _pass(self, schema: SourceSchema, copied: set[int]) -> SchemaPass:
         have = await dump_copy(self.pg_dump, self.config, self.copy.info.dbname)
