@@ -32,29 +32,39 @@ _COMPARISON_GRACE_S: Final = 3600.0
 
 @dataclass(frozen=True, slots=True)
 class CopyCondition:
-    """``faults``: the most severe first. A lag within ``max_lag`` is no fault."""
+    """The measured facts about a copy, together with the faults that follow from them.
+
+    ``faults`` has the most severe first. A lag within ``max_lag`` is no fault.
+    """
 
     facts: CopyFacts
     faults: tuple[Reason, ...]
 
     @property
     def promoted(self) -> bool:
+        """Return whether the copy was promoted, so that it accepts writes and does not follow the source."""
         return self.facts.state is not None and self.facts.state.promoted
 
     @property
     def faults_of_copy(self) -> tuple[Reason, ...]:
-        """The faults that concern the copy's own data, whatever the stores have."""
+        """Return the faults that concern the copy's own data, whether or not its server waits for the stores."""
         return tuple(each for each in self.faults if each != WITHOUT_STORES)
 
     @property
     def rpo_s(self) -> float | None:
-        """None: unknown, or the copy is incomplete."""
+        """Return how many seconds of changes the loss of the source would lose: 0 if its commits wait for the copy.
+
+        Returns None if that is unknown, or if the copy is incomplete.
+        """
         if any(each.protection is not Protection.DEGRADED for each in self.faults):
             return None
         return 0.0 if self.facts.synchronous else self.facts.lag_s
 
     def added_to(self, of_copy: Assessment) -> Assessment:
-        """The protection through both steps: from the source to the copy, and from the copy to the stores."""
+        """Return the protection through both steps: from the source to the copy, and from the copy to the stores.
+
+        ``of_copy`` is the assessment of the second step, and is the whole result for a promoted copy.
+        """
         if self.promoted:
             return of_copy
         reasons = [*of_copy.reasons, *self.faults]
@@ -67,6 +77,7 @@ class CopyCondition:
 
 
 def promoted_refusal(config: SourceConfig) -> Refused:
+    """Build the error which refuses to replace a promoted copy, because it may have data of its own."""
     return Refused(
         f"database {config.database} was promoted, and may have data that the source lacks",
         hint="rename or drop it, or set another `database` in [source]",
@@ -74,11 +85,13 @@ def promoted_refusal(config: SourceConfig) -> Refused:
 
 
 def unknown(reason: str) -> CopyCondition:
+    """Return the condition of a copy that could not be measured, with the reason as its only fault."""
     fault = Reason(Protection.UNKNOWN, f"the state of the copy is unknown: {reason}", "threefold source check")
     return CopyCondition(CopyFacts(error=reason), (fault,))
 
 
 def assess_copy(facts: CopyFacts, config: SourceConfig) -> CopyCondition:
+    """Judge the measured facts: find each reason why the copy does not protect the source, or may not."""
     losses = [Reason(Protection.UNPROTECTED, *each) for each in _losses(facts, config)] if facts.copy_answered else []
     follows = facts.copy_answered and facts.state is not None and not (facts.state.promoted or facts.state.recovered)
     faults = [*losses, WITHOUT_STORES] if follows and not facts.waits_for_stores else [*losses]
@@ -92,7 +105,7 @@ def assess_copy(facts: CopyFacts, config: SourceConfig) -> CopyCondition:
 
 
 def _breaks(facts: CopyFacts, config: SourceConfig) -> Iterator[tuple[str, str]]:
-    """Why the source may not continue where the copy has stopped."""
+    """Yield a text and a hint if the source may not continue where the copy has stopped, as after its restart."""
     record, now = facts.state.source if facts.state else None, facts.identity
     if record is None:
         return
@@ -111,7 +124,7 @@ def _breaks(facts: CopyFacts, config: SourceConfig) -> Iterator[tuple[str, str]]
 
 
 def _losses(facts: CopyFacts, config: SourceConfig) -> Iterator[tuple[str, str]]:
-    """Why the copy lacks data, or soon will, with hints."""
+    """Yield a text and a hint for each reason why the copy lacks data of the source, or soon will."""
     if facts.state is None:
         yield "the source has no copy yet", "threefold source init"
         return
@@ -140,7 +153,10 @@ def _losses(facts: CopyFacts, config: SourceConfig) -> Iterator[tuple[str, str]]
 
 
 def _delays(facts: CopyFacts, problem: str, config: SourceConfig) -> Iterator[tuple[str, str]]:
-    """Why a complete copy does not keep up with the source."""
+    """Yield a text and a hint for each reason why a complete copy does not keep up with the source.
+
+    ``problem`` is a failure that is reported already, and that explains an outdated schema.
+    """
     if not facts.error and facts.slot is None:
         yield "the source has lost the copy's replication slot", f"`{_RUN}` makes a new copy; see its log"
     elif not facts.streaming:

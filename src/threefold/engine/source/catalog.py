@@ -12,6 +12,8 @@ from threefold.kernel.sql_text import literal
 
 @dataclass(frozen=True, slots=True)
 class Column:
+    """A column of a table as the catalog describes it. ``number`` is its attnum, and ``type`` its type as SQL."""
+
     number: int
     name: str
     type: str
@@ -23,6 +25,8 @@ class Column:
 
 @dataclass(frozen=True, slots=True)
 class Table:
+    """A table of the source or of the copy, with the facts that decide whether and how its rows can be copied."""
+
     oid: int
     schema: str
     bare_name: str
@@ -46,11 +50,15 @@ class Table:
 
     @property
     def sent_columns(self) -> list[str]:
-        """The columns that logical replication sends."""
+        """Return the names of the columns that logical replication sends: all but the generated ones."""
         return [each.name for each in self.columns if not each.generated]
 
     def migrated_since(self, shape: str, storage: list[str]) -> bool:
-        """Whether rows may have changed in a way that logical replication does not send."""
+        """Decide whether a migration may have changed the table's rows in a way that logical replication does not send.
+
+        ``shape`` and ``storage`` are the table's earlier values. Of ``storage``, both parts must differ: ALTER TYPE ...
+        USING changes the file and the columns, but a TRUNCATE only the file.
+        """
         return self.shape != shape or all(new != old for new, old in zip(self.storage, storage, strict=True))
 
 
@@ -165,14 +173,17 @@ _BY_CONTENT: Final = (
 
 
 async def tables(session: Session, config: SourceConfig) -> list[Table]:
+    """Return the tables in the copied schemas of the session's database, by name, except those of extensions."""
     return await _tables(session, config, "true")
 
 
 async def table(session: Session, config: SourceConfig, oid: int) -> Table | None:
+    """Return the table with this OID, or None if it is not among those that `tables` returns."""
     return next(iter(await _tables(session, config, f"c.oid = {oid}")), None)
 
 
 async def _tables(session: Session, config: SourceConfig, condition: str) -> list[Table]:
+    """Read the tables in the copied schemas that meet an SQL ``condition`` on pg_class, which is named ``c``."""
     query = _TABLES.format(
         publication=literal(config.publication),
         schemas=config.schemas,
@@ -185,7 +196,10 @@ async def _tables(session: Session, config: SourceConfig, condition: str) -> lis
 
 
 async def lacks_identity(source: Session, config: SourceConfig) -> bool:
-    """Whether a published table has no usable replica identity. Cheap enough to ask twice a second."""
+    """Check whether a published table has no usable replica identity, and so rejects the application's updates.
+
+    The query is cheap enough to run twice a second.
+    """
     query = (
         "SELECT true FROM pg_publication p JOIN pg_publication_rel r ON r.prpubid = p.oid "
         f"JOIN pg_class c ON c.oid = r.prrelid WHERE p.pubname = {literal(config.publication)} "
@@ -195,7 +209,7 @@ async def lacks_identity(source: Session, config: SourceConfig) -> bool:
 
 
 async def fingerprint(source: Session, config: SourceConfig) -> str:
-    """A value that changes with the schema, the roles, the privileges and the publication."""
+    """Return a value that changes whenever the source's schema, roles, privileges or publication change."""
     catalogs = [
         *(f"{name} WHERE {key} IN (SELECT oid FROM relations)" for name, key in _BY_RELATION.items()),
         *(f"{name} WHERE {key} IN (TABLE schemas)" for name, key in _BY_SCHEMA.items()),

@@ -37,34 +37,43 @@ class SourceConfig:
 
     @property
     def publication(self) -> str:
+        """Return the name of this system's publication on the source. The names of its slots begin with it."""
         return f"threefold_{_stem(self.system.replace('-', '_'))}"
 
     @property
     def standby_name(self) -> str:
-        """For synchronous_standby_names of the source. That setting is shared by the copies of all its databases."""
+        """Return the name under which the copy connects, for synchronous_standby_names of the source.
+
+        It includes the system's name, because that setting is shared by the copies of all databases of the source.
+        """
         return f"threefold_source_{_stem(self.system.replace('-', '_'))}"
 
     @property
     def new_database(self) -> str:
-        """The database in which a copy is built. It gets the name `database` when it is complete."""
+        """Return the name of the database in which a copy is built. It is renamed to ``database`` when complete."""
         return f"{_stem(self.database)}_threefold_new"
 
     @property
     def old_database(self) -> str:
-        """The name of a replaced copy until it is dropped."""
+        """Return the name that a replaced copy has until it is dropped."""
         return f"{_stem(self.database)}_threefold_old"
 
     @property
     def schemas(self) -> str:
-        """A subquery for the OIDs of the schemas that are copied."""
+        """Return an SQL subquery for the OIDs of the schemas that are copied."""
         excluded = ", ".join(map(literal, ("information_schema", STATE_SCHEMA, *self.exclude_schemas)))
         return f"(SELECT oid FROM pg_namespace WHERE nspname !~ '^pg_' AND nspname NOT IN ({excluded}))"
 
     def excludes(self, schema: str, table: str) -> bool:
+        """Return whether a pattern of `exclude_tables`, such as ``auth.*``, keeps this table's rows out of the copy."""
         return any(fnmatchcase(f"{schema}.{table}", each.replace("[", "[[]")) for each in self.exclude_tables)
 
 
 def _stem(name: str) -> str:
+    """Shorten a name so that it fits into a name of PostgreSQL together with a prefix or a suffix.
+
+    A shortened name ends with a hash, so that two long names stay different.
+    """
     encoded = name.encode()
     if len(encoded) <= _MAX_STEM_BYTES:
         return name

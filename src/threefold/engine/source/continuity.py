@@ -56,7 +56,11 @@ class _Trial(NamedTuple):
 
 
 class Continuity:
-    """For one pair of sessions, which a restart of either server ends. ``status``: from `Subscription.status`."""
+    """Checks around each start of the worker that no change was skipped, and otherwise has all tables compared.
+
+    It serves one pair of sessions, which a restart of either server ends. In its methods, ``status`` is a result of
+    `Subscription.status`, and ``slot`` one of `slot_status`.
+    """
 
     def __init__(
         self, source: Session, copy: Session, config: SourceConfig, received: Received, report: Report
@@ -70,15 +74,24 @@ class Continuity:
         self._trial: _Trial | None = None
 
     def watch(self, status: Any) -> None:
+        """Note how far a streaming worker has received, because a slot up to there has skipped nothing."""
         if status.streaming:
             self._received.position, self._watched = max(self._received.position, status.received), True
 
     async def is_settled(self, found: CopyState) -> bool:
-        """Whether a worker that is running may continue without `check_servers`."""
+        """Decide whether a worker that is running may continue without `check_servers`.
+
+        It may if neither server has restarted since the last check, and no interruption is recorded.
+        """
         return not found.restarted and found.source == SourceRecord(await identify(self._source))
 
     async def check_servers(self, found: CopyState, status: Any, slot: Any, *, was_streaming: bool) -> None:
-        """Once, with a stopped worker. Raises CannotContinue."""
+        """Check what may have happened to both servers before these sessions, once and with a stopped worker.
+
+        All tables become pending if a restart of either server, or a slot that is ahead, may have skipped changes.
+        ``found`` is the copy's state, and ``was_streaming`` says that the worker ran until this check. Raises
+        CannotContinue if the source lacks the copy's last transaction.
+        """
         position, now, record = Lsn.parse(status.position), await identify(self._source), found.source
         if (record and record.went_back) or not await self._source_has(position, found.slot, slot):
             await state.record_source(self._copy, SourceRecord(now, went_back=True))
@@ -97,7 +110,11 @@ class Continuity:
         self._received.position = slot.confirmed
 
     async def check_start(self, status: Any, slot: Any, *, failed: bool) -> None:
-        """Before each start of the worker. ``failed``: it has stopped with an error."""
+        """Check before each start of the worker whether the slot is ahead of what the copy has received.
+
+        If so, all tables become pending, unless the worker has run during these sessions: the start is then a trial. A
+        start during a trial ends that trial. ``failed`` says that the worker has stopped with an error.
+        """
         position = Lsn.parse(status.position)
         if self._trial:
             stuck = status.position == self._trial.position and slot.confirmed < self._trial.wal_end
@@ -110,7 +127,7 @@ class Continuity:
         self._received.position, self._watched = slot.confirmed, True
 
     async def check_trial(self, status: Any) -> None:
-        """If the worker gets further, no transaction explains its last stop."""
+        """End a trial and have all tables compared if the worker gets further: no transaction explains its stop."""
         if not (self._trial and status.streaming):
             return
         if status.position != self._trial.position or status.received >= self._trial.wal_end:
@@ -118,26 +135,36 @@ class Continuity:
 
     @property
     def in_trial(self) -> bool:
+        """Return whether the worker runs on trial, because it is still open whether the slot has skipped changes."""
         return self._trial is not None
 
     async def _end_trial(self, *, explained: bool) -> None:
+        """End the trial and its recorded interruption. Unless the stop is ``explained``, all tables become pending."""
         if not explained:
             await self._compare_all(_SLOT_AHEAD)
         await state.record_source(self._copy, SourceRecord(await identify(self._source)))
         self._trial = None
 
     async def _source_has(self, position: Lsn, name: str, slot: Any) -> bool:
+        """Decide whether the source has the copy's last transaction, which ends at ``position``.
+
+        It counts as present if the slot ``name`` has confirmed that position, or still has a commit that ends exactly
+        there.
+        """
         if slot.confirmed >= position:
             return True
         return slot.flushed >= position and await has_commit(self._source, name, self._config.publication, position)
 
     def _is_ahead(self, position: Lsn, slot: Any) -> bool:
+        """Return whether the slot has confirmed more than the copy has applied, or was seen to receive."""
         return bool(slot.confirmed > max(position, self._received.position))
 
     async def _check_slot(self, position: Lsn, slot: Any) -> None:
+        """Have all tables compared if the slot is ahead of the copy, because it may then have skipped changes."""
         if self._is_ahead(position, slot):
             await self._compare_all(_SLOT_AHEAD)
 
     async def _compare_all(self, reason: str) -> None:
+        """Mark all tables as pending, so that they are compared, and log the reason unless all were pending."""
         if await state.mark_unverified(self._copy):
             self._report(f"{reason}: comparing all tables")

@@ -40,7 +40,7 @@ from threefold.kernel.report import Level, Report
 _RETRY_S: Final = 2.0
 _HAND_OVER_S: Final = 20.0
 _IDENTITY_POLL_S: Final = 0.5
-_REFUSED_INTERVALS: Final = 6  # between attempts at something that needs a person
+_REFUSED_INTERVALS: Final = 6  # times `interval`, between attempts at something that needs a person
 _LOG_AGAIN_S: Final = 300.0
 _FAILURES: Final = (Unavailable, Refused, Damaged, psycopg.Error)
 _CONCURRENT_MIGRATION: Final = (psycopg.errors.LockNotAvailable, psycopg.errors.UndefinedTable)
@@ -51,7 +51,11 @@ class CopyPromoted(Fenced, kind="Fenced"):
 
 
 class Follower:
-    """``find_pg_dump``: returns the program for the major version of the copy's server."""
+    """Builds the copy of one source, and keeps it equal to the source.
+
+    ``find_pg_dump`` returns the program for the major version of the copy's server. ``measurement`` has the copy's
+    latest condition for the metrics.
+    """
 
     def __init__(
         self,
@@ -74,7 +78,11 @@ class Follower:
         self._received: defaultdict[str, Received] = defaultdict(Received)  # by slot
 
     async def initialise(self, *, again: bool) -> None:
-        """Make a copy, or continue an unfinished one. ``again``: replace an existing one."""
+        """Make a copy, or continue an unfinished one, and return when it is complete and its worker runs.
+
+        With ``again``, a new copy replaces an existing one. Raises Refused for what needs a person, such as a promoted
+        copy.
+        """
         config = self._config
         async with on_copy(config) as control, on_source(config) as source:
             databases = CopyDatabases(control, config, self._clock)
@@ -89,7 +97,11 @@ class Follower:
         await self.run()
 
     async def run(self) -> None:
-        """Raises Fenced when the copy was promoted or recovered."""
+        """Follow the source until the task is cancelled, and retry after failures.
+
+        When it is cancelled or refused, a worker that has used the relay gets a direct connection. Raises Fenced when
+        the copy was promoted or recovered.
+        """
         async with self._relay.listening():
             try:
                 await until_first(self._follow_with_retries(), self._keep_tables_writable())
@@ -113,6 +125,7 @@ class Follower:
             self._report(text, level="warning", reason=message_of(error))
 
     async def _follow_with_retries(self) -> None:
+        """Take the copy's lock and follow the source, again after each failure. Only `initialise` lets it return."""
         while True:
             async with self._retrying(), on_copy(self._config) as control:
                 databases = CopyDatabases(control, self._config, self._clock)
@@ -124,6 +137,7 @@ class Follower:
 
     @asynccontextmanager
     async def _retrying(self) -> AsyncIterator[None]:
+        """Catch a failure of the block, show it in the measurement, and pause, so that the caller's loop can retry."""
         try:
             yield
         except _FAILURES as error:
@@ -131,7 +145,10 @@ class Follower:
             await self._pause_after(error)
 
     async def _follow(self, databases: CopyDatabases) -> bool:
-        """Returns when the copy's database changes. True: `initialise` is done."""
+        """Work on the present copy until its database changes, and return True only if `initialise` is done.
+
+        The database changes when a new copy is complete and gets its name, or when a new one has to be begun.
+        """
         config = self._config
         name, chosen = await self._choose(databases)
         try:
@@ -150,6 +167,7 @@ class Follower:
         return False
 
     async def _begin_again(self, databases: CopyDatabases, chosen: CopyState, reason: str) -> None:
+        """Begin a new copy because the ``chosen`` one cannot continue, and log how to recover the previous one."""
         async with on_source(self._config) as source:
             await self._check_source(source, chosen)
             await databases.begin(source)
@@ -158,7 +176,11 @@ class Follower:
         self._report(f"{reason}: making a new copy", level="warning", slot=chosen.slot, hint=hint)
 
     async def _choose(self, databases: CopyDatabases) -> tuple[str, CopyState]:
-        """The database to work on, and its state."""
+        """Return the name and the state of the database to work on: an unfinished new copy, or else the complete one.
+
+        It also drops a replaced copy, and disconnects the complete one while a new one is built. Raises Fenced for a
+        promoted or recovered copy, and Refused if there is none or the source is another database.
+        """
         config = self._config
         current, new = await databases.state(config.database), await databases.state(config.new_database)
         if current and current.promoted:
@@ -177,7 +199,10 @@ class Follower:
         return config.new_database if new else config.database, chosen
 
     async def _check_source(self, source: Session, chosen: CopyState) -> None:
-        """A copy must not be replaced by that of an empty or another database."""
+        """Raise Refused unless the source is the database from which the ``chosen`` copy was made.
+
+        A copy must not be replaced by that of an empty or another database.
+        """
         if not await Publication(source, self._config).exists():
             raise Refused(
                 f"the source has no publication {self._config.publication}, so it may be another database",
@@ -187,23 +212,31 @@ class Follower:
             raise Refused(OTHER_SYSTEM, hint=OTHER_SYSTEM_HINT)
 
     def _keeper(self, source: Session, copy: Session, slot: str, relay: Relay | None = None) -> StreamKeeper:
+        """Create the `StreamKeeper` for a slot's worker. Without ``relay``, the worker connects directly."""
         return StreamKeeper(
             source, copy, self._config, slot, self._received[slot], relay=relay, clock=self._clock, report=self._report
         )
 
     async def _reachable_relay(self, copy: Session) -> Relay | None:
+        """Return the relay if the copy's server can connect to it, and otherwise log a warning and return None."""
         if reason := await self._relay.probe(copy):
             text = "the copy's server cannot connect to this process, so each transaction waits for the stores"
             self._report(text, level="warning", reason=reason, hint="run `threefold source` on the copy's host")
         return None if reason else self._relay
 
     async def _work(self, databases: CopyDatabases, name: str, slot: str) -> None:
+        """Run the four loops for the copy in the database ``name``: stream, maintenance, measurement and sequences.
+
+        Raises CopyComplete, CannotContinue, or the error that has closed a session. It returns only for `initialise` on
+        a complete copy, after it has started a worker that connects directly.
+        """
         config, clock, report = self._config, self._clock, self._report
         pg_dump = self._find_pg_dump(databases.control.info.server_version // 10000)
         async with AsyncExitStack() as stack:
             self._sessions = [databases.control]
 
             async def connect() -> tuple[Session, Session]:
+                """Open a session on the source and one on the copy, which stay open as long as the loops run."""
                 pair = (
                     await stack.enter_async_context(on_source(config)),
                     await stack.enter_async_context(on_copy(config, name)),
@@ -211,7 +244,7 @@ class Follower:
                 self._sessions += pair
                 return pair
 
-            ends = self._once and name != config.new_database  # the worker has to outlast this process
+            ends = self._once and name != config.new_database  # `init` ends here, so its worker cannot use the relay
             relay = None if ends else await self._reachable_relay(databases.control)
             keeper = self._keeper(*await connect(), slot, relay)
             both = await connect()
@@ -231,17 +264,25 @@ class Follower:
             )
 
     async def _measure(self, databases: CopyDatabases, source: Session, copy: Session) -> float:
+        """Measure the copy's condition once, and return the seconds until the next measurement."""
         await self.measurement.take(databases, source, copy)
         return self._config.interval_s
 
     async def _save(self, keeper: StreamKeeper, slot: str, source: Session, copy: Session) -> float:
+        """Copy the values of the sequences, record up to when the copy is complete, and return the next pause.
+
+        The sequences wait until ``keeper`` has checked that the source continues the copy.
+        """
         if keeper.checked:
             await sequences.copy_values(source, copy, self._config)
         await self.measurement.save(copy, await Subscription(copy, self._config, slot, self._clock).position())
         return self._config.interval_s
 
     async def _keep_tables_writable(self) -> None:
-        """A published table that loses its key rejects updates. This loop does not depend on the copy's server."""
+        """Keep watching for a published table that has lost its key, and give it an identity or unpublish it.
+
+        Such a table rejects the application's updates. So this loop does not depend on the copy's server.
+        """
         while True:
             await self._clock.sleep(min(self._config.interval_s, _RETRY_S))
             with suppress(*_FAILURES):  # the other loops meet and log the same errors
@@ -252,6 +293,10 @@ class Follower:
                         await self._clock.sleep(min(self._config.interval_s, _IDENTITY_POLL_S))
 
     async def _repeat(self, step: Callable[[], Awaitable[float]]) -> None:
+        """Run ``step`` forever, each time after the pause that it has returned, and retry after a failure.
+
+        A failure is raised if any session of the loops is closed, so that all work begins again with new ones.
+        """
         while True:
             try:
                 await self._clock.sleep(await step())
@@ -261,6 +306,10 @@ class Follower:
                 await self._pause_after(error)
 
     async def _pause_after(self, error: Exception) -> None:
+        """Log a failure unless it was logged recently, and wait before the next attempt.
+
+        A refusal needs a person, so its pause is longer, and during `initialise` it is raised instead.
+        """
         refused, reason, now = isinstance(error, Refused), message_of(error), self._clock.monotonic()
         if refused and self._once:
             raise error

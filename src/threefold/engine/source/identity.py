@@ -1,4 +1,4 @@
-"""Which database answers at the source's address. Its name, its publication and its slot do not tell."""
+"""Identifies the database that answers at the source's address. Its name, publication and slot do not suffice."""
 
 from __future__ import annotations
 
@@ -13,18 +13,25 @@ OTHER_SYSTEM_HINT: Final = "check dsn in [source]; `threefold source init --agai
 
 @dataclass(frozen=True, slots=True)
 class SourceIdentity:
+    """What tells one source database from another, and one start of its server from the next."""
+
     system: str  # the system identifier; "" if the provider hides it
     database: int  # the OID
     major: int
     started: str  # of the postmaster: it changes with each restart, restore and fail-over
 
     def continues(self, earlier: SourceIdentity) -> bool:
-        """Whether this is the same database, at any point of its history. pg_upgrade keeps only its OID."""
+        """Decide whether this is the same database as ``earlier``, at any point of its history.
+
+        The system identifier may differ only with a newer major version, because pg_upgrade keeps only the database's
+        OID.
+        """
         same_system = self.system == earlier.system or not (self.system and earlier.system)
         return self.database == earlier.database and (same_system or self.major > earlier.major)
 
 
 async def identify(source: Session) -> SourceIdentity:
+    """Ask the source for its identity: its system identifier, database OID, major version and start time."""
     database, started, may_read = await source.row(
         "SELECT oid, extract(epoch FROM pg_postmaster_start_time())::text, "
         "has_function_privilege('pg_control_system()', 'EXECUTE') FROM pg_database WHERE datname = current_database()"

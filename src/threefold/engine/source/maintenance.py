@@ -24,6 +24,7 @@ class CopyComplete(Exception):
 
 
 def problem_hint(statement: str, database: str) -> str:
+    """Return the hint for a problem of the copy. If a ``statement`` has failed, it says how to run that by hand."""
     again = "`threefold source init --again`"
     if not statement:
         return f"remove the cause on the copy's server, or run {again}"
@@ -34,6 +35,8 @@ def problem_hint(statement: str, database: str) -> str:
 
 
 class Maintenance:
+    """Keeps the schema, the publication and the rows of one copy equal to the source's, one step at a time."""
+
     def __init__(self, schema: SchemaSync, tables: TableCheck, keeper: StreamKeeper) -> None:
         self._schema = schema
         self._tables = tables
@@ -42,12 +45,12 @@ class Maintenance:
         self._clock, self._slot = tables.clock, tables.slot
         self._publication = Publication(self._source, self._config)
         self._subscription = Subscription(self._copy, self._config, self._slot, self._clock)
-        self._applied: tuple[str, int] | None = None  # the source's fingerprint and the runs of the bridge
+        self._applied: tuple[str, int] | None = None  # the fingerprint and the bridge's runs when last applied
         self._failure = SchemaFailure()
         self._retry = False
 
     async def subscribe(self) -> None:
-        """Create the schema, the slot and the subscription of a new copy."""
+        """Create the roles, the schema, the slot and the subscription of a new copy, unless it has a subscription."""
         if await self._subscription.status() is not None:
             return
         self._tables.progress.step("schema", "copying the roles and the schema", unit="objects")
@@ -61,7 +64,10 @@ class Maintenance:
         await self._subscription.create()
 
     async def step(self) -> float:
-        """Returns the pause before the next step. Raises CopyComplete, and Refused for what needs a person."""
+        """Apply a change of the source's schema, then load or compare some tables, and return the next pause.
+
+        Raises CopyComplete when a new copy has everything, and Refused for what needs a person.
+        """
         settled = (not self._retry and await self._is_applied()) or await self._update_schema()
         if await self._tables.step():
             self._retry = any(self._failure)  # a constraint may have failed for want of these rows
@@ -80,12 +86,14 @@ class Maintenance:
         return self._config.interval_s
 
     async def _is_applied(self) -> bool:
+        """Return whether the source's schema is still the one last applied, and the bridge has not run since."""
         return self._applied == (await catalog.fingerprint(self._source, self._config), self._keeper.bridged)
 
     async def _update_schema(self) -> bool:
-        """False: the source is still changing.
+        """Give the copy the source's present schema and tables, and return False if that has to be repeated.
 
-        The schema is applied only when the subscription has passed the last migration and reached no newer one.
+        It has to be while the source is still changing, or a table could not be published or subscribed yet. The schema
+        is applied only when the subscription has passed the last migration and reached no newer one.
         """
         bridged = self._keeper.bridged
         if (schema := await self._schema.read()) is None:
@@ -105,16 +113,22 @@ class Maintenance:
         return await self._is_applied()
 
     async def _apply(self, schema: SourceSchema) -> None:
+        """Give the copy the source's roles and this schema, and remember the first statement that fails."""
         await roles.update(self._source, self._copy, self._config)
         copied = {each.oid for each in schema.tables if self._publication.copies(each)}
         self._failure = await self._schema.apply(schema, copied)
 
     async def _publish(self) -> bool:
+        """Publish the tables whose rows the copy is ready to take, and return False if a table was locked."""
         copied = frozenset(each.source_oid for each in await state.tables(self._copy) if each.copied)
         return await self._publication.update(self._schema.report, add=copied)
 
     async def _refresh_subscription(self) -> bool:
-        """The worker skips the changes of a table that is not subscribed, so such a table needs all its rows."""
+        """Add the copied tables that the subscription lacks to it, and return whether it has all of them.
+
+        The worker skips the changes of a table that is not subscribed, so such a table is first marked as needing all
+        its rows.
+        """
         copied = {each.local_oid for each in await state.tables(self._copy) if each.copied}
         if missing := copied - await self._subscription.tables():
             async with self._copy.transaction():
@@ -125,6 +139,7 @@ class Maintenance:
         return copied <= await self._subscription.tables()
 
     async def _record_problem(self) -> None:
+        """Save a failure of the schema or of a load in the copy's state and raise it as Refused, or else clear it."""
         statement, message = self._failure
         problem = (
             f"cannot apply a schema change: {message}" if message else next(iter(self._tables.errors.values()), "")

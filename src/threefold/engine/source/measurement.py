@@ -28,6 +28,8 @@ _GRACE_S: Final = 10.0
 
 
 class Measurement:
+    """Keeps the latest condition of the copy for the metrics, and works out up to when the copy is complete."""
+
     def __init__(self, config: SourceConfig, clock: Clock) -> None:
         self._config = config
         self._clock = clock
@@ -39,16 +41,24 @@ class Measurement:
 
     @property
     def condition(self) -> CopyCondition:
+        """Return the copy's condition at the last measurement, or an unknown one if that measurement is too old."""
         outdated = self._clock.monotonic() - self._measured_at > 2 * self._config.interval_s + _GRACE_S
         return unknown("the last measurement is outdated") if outdated else self._condition
 
     def failed(self, reason: str) -> None:
+        """Note that the work on the copy has failed, so that its condition is unknown, with this reason."""
         self._condition, self._measured_at = unknown(reason), self._clock.monotonic()
 
     def count_difference(self) -> None:
+        """Count for the metrics a table that has differed from the source without a migration."""
         self._differences += 1
 
     async def take(self, databases: CopyDatabases, source: Session, copy: Session) -> None:
+        """Measure the copy on both servers, update its condition, and publish up to when it is complete.
+
+        On a busy source, the slot is always a little behind. So each measurement remembers the source's WAL position
+        with its time, and the copy is complete up to that time once the slot has confirmed that position.
+        """
         facts = CopyFacts()
         await read_copy(facts, databases, copy)
         await read_source(facts, source, self._config, self._clock)
@@ -62,16 +72,24 @@ class Measurement:
         self._condition, self._measured_at = assess_copy(facts, self._config), self._clock.monotonic()
 
     async def save(self, copy: Session, position: int) -> None:
-        """Record for a recovery up to when the copy is complete, unless the subscription's position is the same."""
+        """Record in the copy, for a recovery, up to which time it is complete.
+
+        Nothing is written while that is unknown, or while the subscription's ``position`` is the same as at the last
+        write.
+        """
         if self._condition.rpo_s is not None and position != self._saved_position:
             await state.update(copy, complete_at=self._condition.facts.complete_at)
             self._saved_position = position
 
     def not_ready(self) -> str:
-        """Whether the copy's server waits for the stores is in the metrics of the DRaaS server."""
+        """Return the text of the copy's most severe fault, or "" if it has none.
+
+        Whether the copy's server waits for the stores does not count: that is in the metrics of the DRaaS server.
+        """
         return next((each.text for each in self.condition.faults_of_copy), "")
 
     def samples(self) -> Iterator[Sample]:
+        """Yield the copy's metrics from the last measurement, without the figures if that has failed."""
         facts = self.condition.facts
         yield UP.of(not self.not_ready())
         yield DIFFERENCES.of(self._differences)

@@ -36,17 +36,21 @@ SELECT (SELECT reset_val FROM pg_settings WHERE name = 'synchronous_commit') IN 
 
 @dataclass(slots=True)
 class CopyFacts:
-    """What is known. ``error``: why the rest is not."""
+    """What a measurement has found out about a copy, on its server and on the source.
+
+    ``error`` says why the measurement is incomplete, and is "" after a complete one. ``complete_at`` is the time, by
+    the source's clock, up to which the copy has confirmed all commits.
+    """
 
     error: str = "the copy's server did not answer in time"
     copy_answered: bool = False
     state: CopyState | None = None
-    building: bool = False  # the other fields describe the new copy
+    building: bool = False  # a new copy is being made, and the other fields describe that one
     has_complete_copy: bool = False
-    maintained: bool = False  # by `threefold source run` or `init`
+    maintained: bool = False  # `threefold source run` or `init` is working on the copy
     streaming: bool = False
-    waits_for_stores: bool = False  # the copy's server; otherwise it confirms changes that only its disk has
-    tables: list[TrackedTable] = field(default_factory=list)  # whose rows are copied
+    waits_for_stores: bool = False  # if False, the copy's server confirms changes that only its disk has
+    tables: list[TrackedTable] = field(default_factory=list)  # the tables whose rows are copied
     complete_at: float | None = None
     identity: SourceIdentity | None = None  # of the database that answers now
     slot: Any = None  # from `slot_status`
@@ -56,29 +60,37 @@ class CopyFacts:
 
     @property
     def lag_s(self) -> float | None:
-        """An upper bound of the age of the oldest commit that the stores lack."""
+        """Return an upper bound of the age of the oldest commit that the stores lack, or None if it is unknown."""
         known = self.slot is not None and self.complete_at is not None and not self.building
         return max(self.slot.clock - self.complete_at, 0.0) if known else None
 
     @property
     def lag_bytes(self) -> int | None:
+        """Return how many bytes of the source's WAL the copy has not confirmed, or None without a slot."""
         return None if self.slot is None else max(self.slot.flushed - self.slot.confirmed, 0)
 
     @property
     def retained_bytes(self) -> int | None:
+        """Return how many bytes of WAL the source keeps for the copy's slot, or None without a slot."""
         return None if self.slot is None else self.slot.retained
 
     @property
     def pending(self) -> dict[str, str]:
+        """Return the tables whose rows may differ from the source's, each with the reason as people read it."""
         return {each.name: each.pending_text for each in self.tables if each.pending}
 
     @property
     def compared_s(self) -> float | None:
-        """The age of the oldest comparison."""
+        """Return the age in seconds of the oldest comparison of a table, or None if none was compared."""
         return max((each.compared_s for each in self.tables if each.compared_s is not None), default=None)
 
 
 async def observe(config: SourceConfig, clock: Clock, timeout_s: float) -> CopyFacts:
+    """Connect to both servers and measure the copy once, within ``timeout_s``.
+
+    A new copy that is being built is measured instead of the complete one. A failure or a timeout is not raised: the
+    result has the facts so far, and the reason in ``error``.
+    """
     facts = CopyFacts()
     try:
         async with asyncio.timeout(timeout_s), on_copy(config) as control:
@@ -99,6 +111,10 @@ async def observe(config: SourceConfig, clock: Clock, timeout_s: float) -> CopyF
 
 
 async def read_copy(facts: CopyFacts, databases: CopyDatabases, copy: Session) -> None:
+    """Fill in the facts that the copy's server knows: the copy's state, its worker and its tables.
+
+    Afterwards ``facts.error`` is empty only if the source need not be asked, because the database does not follow it.
+    """
     config = databases.config
     found = facts.state = await state.read(copy)
     if found is None or found.promoted or found.recovered:
@@ -119,6 +135,11 @@ async def read_copy(facts: CopyFacts, databases: CopyDatabases, copy: Session) -
 
 
 async def read_source(facts: CopyFacts, source: Session, config: SourceConfig, clock: Clock) -> None:
+    """Fill in the facts that the source knows: its identity, the slot, the schema, and what cannot be copied.
+
+    Call it after `read_copy`. It briefly waits for the slot to confirm the source's present position, which proves that
+    the copy is complete up to now.
+    """
     if facts.state is None:
         return
     facts.identity = await identify(source)
@@ -142,4 +163,8 @@ async def read_source(facts: CopyFacts, source: Session, config: SourceConfig, c
 
 
 async def publish_complete_at(control: Session, at: float) -> None:
+    """Show other processes up to which time the copy is complete, as the name of the session that holds its lock.
+
+    A write to the database would cost requests to the stores.
+    """
     await control.rows(f"SET application_name = {literal(f'{_COMPLETE_AT}{at:.3f}')}")

@@ -1,4 +1,4 @@
-"""`threefold source compare` and `remove`."""
+"""`threefold source compare` and `remove`: compares all tables on request, and ends the replication."""
 
 from __future__ import annotations
 
@@ -26,7 +26,11 @@ _RELEASE_POLLS: Final = 20
 async def compare_all(
     config: SourceConfig, clock: Clock, progress: Progress
 ) -> tuple[list[TableComparison], list[str]]:
-    """Returns the results, and the tables of the source that could not be compared."""
+    """Compare the row counts and checksums of all copied tables with the source, and record the results in the copy.
+
+    Returns the results, and the names of the source's tables that could not be compared. Raises NotFound if no complete
+    copy follows the source.
+    """
     async with on_copy(config) as control:
         found = await CopyDatabases(control, config, clock).state(config.database)
     if found is None or found.promoted or found.recovered:
@@ -44,11 +48,16 @@ async def compare_all(
 
 
 def _is_left(table: state.TrackedTable, results: dict[str, TableComparison]) -> bool:
+    """Return whether a table still has to be compared: it is copied and loaded, and has no result yet."""
     return table.copied and table.pending != state.NOT_LOADED and table.name not in results
 
 
 async def remove(config: SourceConfig, clock: Clock, *, dry_run: bool) -> list[str]:
-    """Drop the subscription, the slots and the publication. Returns what the source had. The copy's data stays."""
+    """End the replication: drop the subscription, the slots and the publication. The copy's data stays.
+
+    Returns the slots and the publication that the source had; with ``dry_run``, nothing is dropped. It also works when
+    the copy's server is lost. Raises Refused while the source's commits wait for the copy.
+    """
     async with on_source(config) as source, AsyncExitStack() as stack:
         slots = await slots_of(source, config)
         removed = [f"slot {each}" for each in slots]

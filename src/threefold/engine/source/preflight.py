@@ -40,7 +40,10 @@ FROM pg_constraint WHERE contype = 'f' ORDER BY 1"""
 
 
 async def check(config: SourceConfig, find_pg_dump: Callable[[int], Path], clock: Clock) -> list[SourceFinding]:
-    """The findings that block come first. Raises Unavailable."""
+    """Examine both servers, and return what prevents a copy and what a copy will lack, the blocking findings first.
+
+    Raises Unavailable.
+    """
     async with on_source(config) as source, on_copy(config) as control:
         theirs, ours = await source.row(_SERVER), await control.row(_SERVER)
         found = list(_of_servers(source, theirs, ours))
@@ -60,6 +63,10 @@ async def check(config: SourceConfig, find_pg_dump: Callable[[int], Path], clock
 
 
 def _of_servers(source: Session, theirs: Any, ours: Any) -> Iterator[SourceFinding]:
+    """Yield the findings about the versions and settings of both servers, and about the rights of the source's role.
+
+    ``theirs`` is the source's row of `_SERVER`, and ``ours`` that of the copy's server.
+    """
     role, database = identifier(source.info.user), identifier(source.info.dbname)
     if not _MIN_MAJOR <= theirs.major <= ours.major:
         text = f"the source has PostgreSQL {theirs.major}, the copy's server {ours.major}"
@@ -90,6 +97,10 @@ def _of_servers(source: Session, theirs: Any, ours: Any) -> Iterator[SourceFindi
 
 
 async def _of_slots(source: Session, databases: CopyDatabases, server: Any) -> AsyncIterator[SourceFinding]:
+    """Yield the findings about replication: its login, the free slots, other copies' slots, and a taken database name.
+
+    ``server`` is the source's row of `_SERVER`.
+    """
     config = databases.config
     if source.pgconn.used_password and not config.source_password:
         yield SourceFinding("the subscription needs the source's password", "set password in [source]")
@@ -114,6 +125,7 @@ async def _of_slots(source: Session, databases: CopyDatabases, server: Any) -> A
 async def _of_content(
     source: Session, control: Session, config: SourceConfig, tables: list[Table]
 ) -> AsyncIterator[SourceFinding]:
+    """Yield notes about the tables, extensions and sequences that the copy leaves out or handles specially."""
     copied = list(filter(Publication(source, config).copies, tables))
     of_extensions = await source.rows("SELECT unnest(extconfig)::regclass::text FROM pg_extension")
     empty = {each.oid for each in tables if config.excludes(each.schema, each.bare_name)}
@@ -143,6 +155,11 @@ async def _of_content(
 
 
 def _of_roles(theirs: dict[str, Any], ours: dict[str, Any], config: SourceConfig, user: str) -> Iterator[SourceFinding]:
+    """Yield notes about the roles that will not log in to the copy as they do to the source.
+
+    ``theirs`` has the source's roles, ``ours`` those of the copy's server, and ``user`` is the role that makes the
+    copy.
+    """
     own = {name for name, role in ours.items() if role.privileged}
     logins = {name for name, role in theirs.items() if role.login} - {user}
     provider = [name for name, role in theirs.items() if role.provider]
@@ -154,6 +171,7 @@ def _of_roles(theirs: dict[str, Any], ours: dict[str, Any], config: SourceConfig
 
 
 def _note(text: str, names: list[str], hint: str = "") -> Iterator[SourceFinding]:
+    """Yield one finding that does not block, with the first ``names`` after its text, or none without names."""
     if names:
         more = f" and {len(names) - _MAX_NAMED} more" if len(names) > _MAX_NAMED else ""
         yield SourceFinding(f"{text}: {', '.join(names[:_MAX_NAMED])}{more}", hint, blocks=False)

@@ -34,6 +34,13 @@ _ADDRESS: Final = ("host", "hostaddr", "port", "service")
 
 @dataclass(frozen=True, slots=True)
 class Promotion:
+    """The result of a promotion, for the user.
+
+    ``complete_at`` is the time up to which the copy is known to have the source's commits. ``already`` says that it was
+    promoted before. ``sequences`` counts the sequences that were advanced, and ``roles`` names those that got a
+    password.
+    """
+
     database: str
     complete_at: float | None
     already: bool = False
@@ -43,7 +50,11 @@ class Promotion:
 
 
 async def promote(config: SourceConfig, clock: Clock, *, planned: bool, force: bool) -> Promotion:
-    """``planned``: first wait for everything that the source has. ``force``: even if the source answers."""
+    """Stop the copy from following the source, and open it for the application's writes.
+
+    With ``planned``, it first waits for everything that the source has. Otherwise it raises Refused while the source
+    answers, unless ``force`` is set or the copy was recovered. Raises NotFound if the server has no complete copy.
+    """
     async with on_copy(config) as control:
         await control.rows("SET synchronous_commit = local")
         databases = CopyDatabases(control, config, clock)
@@ -73,9 +84,10 @@ async def promote(config: SourceConfig, clock: Clock, *, planned: bool, force: b
 
 
 async def _source_answers(config: SourceConfig) -> bool:
-    """A refused login, a full server and one that is starting all answer. So does one with an invalid certificate.
+    """Check whether a PostgreSQL answers at the source's address, even if only with a refusal.
 
-    The server is not verified, so it receives neither the role's name nor its password.
+    A refused login, a full server and one that is starting all answer. So does one with an invalid certificate. The
+    server is not verified, so it receives neither the role's name nor its password.
     """
     address = {name: value for name, value in conninfo_to_dict(config.source_dsn).items() if name in _ADDRESS}
     conninfo = make_conninfo(
@@ -87,6 +99,11 @@ async def _source_answers(config: SourceConfig) -> bool:
 
 
 async def _take_last_changes(config: SourceConfig, clock: Clock, found: CopyState) -> float | None:
+    """Wait until the copy has all commits and sequence values of the source, for a planned promotion.
+
+    Returns the time by the source's clock up to which the copy is then complete. Raises Refused if the copy is not
+    ready.
+    """
     condition = assess_copy(await observe(config, clock, _OBSERVE_TIMEOUT_S), config)
     for fault in condition.faults_of_copy:
         if fault.protection is not Protection.DEGRADED:
@@ -100,6 +117,10 @@ async def _take_last_changes(config: SourceConfig, clock: Clock, found: CopyStat
 
 
 async def _stop_following(databases: CopyDatabases) -> None:
+    """Cut the copy off from the source: take the lock from the follower, and drop the subscriptions.
+
+    An unfinished new copy is dropped too. The source is not contacted, so its slots stay.
+    """
     config = databases.config
     if holder := await databases.lock_holder():
         await databases.control.rows(f"SELECT pg_terminate_backend({holder.pid})")
@@ -116,6 +137,10 @@ async def _stop_following(databases: CopyDatabases) -> None:
 
 
 async def _open_for_writes(copy: Session, config: SourceConfig, found: CopyState) -> Promotion:
+    """Make a disconnected copy ready for the application, and mark it as promoted.
+
+    It fills the materialized views. One transaction then advances the sequences, sets the passwords, and allows writes.
+    """
     await copy.rows("SET synchronous_commit = local; SET row_security = on")
     warnings = await _incomplete(copy, config, found) + await _refresh_views(copy)
     async with copy.transaction():
@@ -129,6 +154,7 @@ async def _open_for_writes(copy: Session, config: SourceConfig, found: CopyState
 
 
 async def _incomplete(copy: Session, config: SourceConfig, found: CopyState) -> list[str]:
+    """Return a warning for each reason why the copy may lack rows or schema changes of the source."""
     tables = await state.tables(copy)
     warnings = [f"table {each.name} may lack changes: {each.pending_text}" for each in tables if each.pending]
     wanted = {each.oid for each in await catalog.tables(copy, config) if wants(each, config)}
@@ -149,7 +175,10 @@ async def _incomplete(copy: Session, config: SourceConfig, found: CopyState) -> 
 
 
 async def _refresh_views(copy: Session) -> list[str]:
-    """Fill the materialized views. One that reads another fails until that one is filled."""
+    """Fill the materialized views, and return a warning for each one that cannot be filled.
+
+    A view that reads another fails until that one is filled, so the failed ones are repeated while that helps.
+    """
     left = dict(
         await copy.rows("SELECT oid::regclass::text, '' FROM pg_class WHERE relkind = 'm' ORDER BY pg_class.oid")
     )

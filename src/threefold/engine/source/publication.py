@@ -20,7 +20,7 @@ from threefold.kernel.sql_text import identifier, literal
 
 @dataclass(frozen=True, slots=True)
 class SourceFinding:
-    """Something that the copy lacks or handles specially. ``blocks``: no complete copy is possible."""
+    """Something that the copy lacks or handles specially. ``blocks`` says that no complete copy is possible."""
 
     text: str
     hint: str = ""
@@ -28,29 +28,37 @@ class SourceFinding:
 
 
 def wants(table: Table, config: SourceConfig) -> bool:
-    """Whether the table's rows belong in the copy. Partitions are published, not their parents."""
+    """Decide whether the table's rows belong in the copy, whether or not they can be copied.
+
+    Those of unlogged and excluded tables do not. Partitions are published, not their parents.
+    """
     return not (table.partitioned or table.unlogged or config.excludes(table.schema, table.bare_name))
 
 
 class Publication:
+    """The publication on the source that lists the tables whose changes the copy receives."""
+
     def __init__(self, source: Session, config: SourceConfig) -> None:
         self._source = source
         self._config = config
         self._name = identifier(config.publication)
 
     async def exists(self) -> bool:
+        """Return whether the source has this system's publication."""
         query = f"SELECT true FROM pg_publication WHERE pubname = {literal(self._config.publication)}"
         return bool(await self._source.value(query))
 
     async def create(self) -> None:
+        """Create the publication on the source, still without tables, unless it exists."""
         if not await self.exists():
             await self._source.rows(f"CREATE PUBLICATION {self._name}")
 
     def copies(self, table: Table) -> bool:
+        """Decide whether the table's rows are copied: they belong in the copy, and nothing prevents it."""
         return wants(table, self._config) and self._obstacle(table) is None
 
     async def gaps(self, tables: list[Table]) -> list[SourceFinding]:
-        """The data that cannot be copied, and that the settings do not exclude."""
+        """Return a finding for each table, and for large objects, that cannot be copied and are not excluded."""
         found = [obstacle for table in tables if wants(table, self._config) and (obstacle := self._obstacle(table))]
         large_objects = await self._source.value("SELECT EXISTS (SELECT FROM pg_largeobject_metadata)")
         if large_objects and not self._config.exclude_large_objects:
@@ -59,7 +67,11 @@ class Publication:
         return found
 
     async def update(self, report: Report, *, add: frozenset[int] = frozenset()) -> bool:
-        """Keep the published tables writable, and publish those in ``add``. False: a table was locked."""
+        """Keep the published tables writable, and publish those whose OIDs are in ``add``.
+
+        A table gets REPLICA IDENTITY FULL if it needs that, and is unpublished if it is not copied. Returns False if a
+        table was locked, so that the call has to be repeated.
+        """
         tables = [
             each for each in await catalog.tables(self._source, self._config) if each.published or each.oid in add
         ]
@@ -75,6 +87,7 @@ class Publication:
         return complete
 
     async def _in_excluded_schemas(self) -> list[str]:
+        """Return the names of the published tables in schemas that are not copied, which have to be unpublished."""
         rows = await self._source.rows(
             "SELECT c.oid::regclass::text FROM pg_publication p JOIN pg_publication_rel r ON r.prpubid = p.oid "
             f"JOIN pg_class c ON c.oid = r.prrelid WHERE p.pubname = {literal(self._config.publication)} "
@@ -83,9 +96,14 @@ class Publication:
         return [name for (name,) in rows]
 
     def _drop(self, name: str) -> str:
+        """Return the statement that removes the table ``name`` from the publication."""
         return f"ALTER PUBLICATION {self._name} DROP TABLE ONLY {name}"
 
     def _statement(self, table: Table) -> str:
+        """Return the SQL that publishes a copied table with a usable replica identity, or unpublishes any other.
+
+        Returns "" if nothing has to change.
+        """
         if not self.copies(table):
             return self._drop(table.name) if table.published else ""
         statements = []
@@ -97,6 +115,7 @@ class Publication:
         return "; ".join(statements)
 
     def _obstacle(self, table: Table) -> SourceFinding | None:
+        """Return why a table cannot be copied, with the remedy, or None if it can."""
         role = identifier(self._source.info.user)
         if not table.owned:
             reason, remedy = f"it belongs to {table.owner}", f"run GRANT {table.owner} TO {role}"

@@ -39,6 +39,10 @@ _HINT: Final = (
 
 
 async def rehearse(config: SourceConfig, find_pg_dump: Callable[[int], Path], clock: Clock) -> list[SourceFinding]:
+    """Return the reasons for which `threefold source init` would fail, by trying the schema without keeping it.
+
+    The schema is not tried if a copy without a problem exists.
+    """
     async with on_source(config) as source, on_copy(config) as control:
         databases = CopyDatabases(control, config, clock)
         current = await databases.state(config.database)
@@ -63,6 +67,7 @@ async def rehearse(config: SourceConfig, find_pg_dump: Callable[[int], Path], cl
 
 
 async def _try_schema(source: Session, config: SourceConfig, pg_dump: Path) -> list[SourceFinding]:
+    """Create the source's roles and schema in template1 of the copy's server, roll back, and return what failed."""
     async with on_copy(config, _DATABASE) as copy:
         theirs, ours = await source.row(LOCALE), await copy.row(LOCALE)
         if theirs.encoding != ours.encoding:
@@ -80,7 +85,10 @@ async def _try_schema(source: Session, config: SourceConfig, pg_dump: Path) -> l
 
 
 async def _failures(copy: Session, config: SourceConfig, want: SourceSchema, have: list[DumpEntry]) -> dict[str, str]:
-    """Repeats the statements that failed, as long as they become fewer."""
+    """Apply the source's schema, and return the statements that keep failing, each with the server's message.
+
+    The failed statements are repeated as long as they become fewer.
+    """
     equivalents, before = Equivalents({}), None
     while True:
         await (attempt := SchemaPass(copy, config, want, have, equivalents)).run()
@@ -91,7 +99,10 @@ async def _failures(copy: Session, config: SourceConfig, want: SourceSchema, hav
 
 
 def _findings(failed: dict[str, str]) -> list[SourceFinding]:
-    """Omits the owners, privileges and comments of objects that could not be created."""
+    """Turn the failed statements into findings for the user, at most `_MAX_NAMED` of them.
+
+    It omits the owners, privileges and comments of objects that could not be created.
+    """
     causes = {each: message for each, message in failed.items() if not _CONSEQUENCE.search(each)} or failed
     texts = [
         f"the copy cannot get the schema: {why}, in: {' '.join(each.split())[:200]}" for each, why in causes.items()
@@ -102,4 +113,5 @@ def _findings(failed: dict[str, str]) -> list[SourceFinding]:
 
 
 def _not_tried(reason: str) -> SourceFinding:
+    """Return the note that the schema could not be tried on the copy's server, which does not block a copy."""
     return SourceFinding(f"the schema was not tried on the copy's server: {reason}", blocks=False)

@@ -29,10 +29,12 @@ _PER_QUERY: Final = 200
 
 
 async def read(session: Session, config: SourceConfig) -> list[Any]:
+    """Return the sequences in the copied schemas, except those of extensions, each as a row of `_SEQUENCES`."""
     return await session.rows(_SEQUENCES.format(schemas=config.schemas))
 
 
 async def copy_values(source: Session, copy: Session, config: SourceConfig) -> None:
+    """Set each sequence of the copy to its present value on the source, if that is readable and within its range."""
     local = {each.name: each for each in await read(copy, config)}
     names = [each.name for each in await read(source, config) if each.readable and each.name in local]
     for start in range(0, len(names), _PER_QUERY):
@@ -50,7 +52,11 @@ async def copy_values(source: Session, copy: Session, config: SourceConfig) -> N
 
 
 async def advance(copy: Session, config: SourceConfig) -> tuple[int, list[str]]:
-    """Move each sequence past all values in use. Returns their number, and those that fill no known column."""
+    """Move each sequence of the copy past all values in use, and by a margin, before the application writes.
+
+    For example, a sequence is at 100, its column has 130, and `sequence_margin` is 1,000: it is set to 1,130. Returns
+    the number of sequences, and the names of those that cycle or fill no known column, which only the margin protects.
+    """
     sequences, unchecked = await read(copy, config), []
     for sequence in sequences:
         furthest, limit = (max, sequence.high) if sequence.step > 0 else (min, sequence.low)

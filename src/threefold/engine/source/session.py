@@ -70,20 +70,24 @@ class Session(psycopg.AsyncConnection[Any]):
     """A connection in autocommit mode. Queries have no parameters, because replication connections allow none."""
 
     async def rows(self, query: str) -> list[Any]:
+        """Run one or more statements, and return the first one's rows as named tuples, or none if it has no result."""
         cursor = await self.execute(query.encode())
         return await cursor.fetchall() if cursor.description else []
 
     async def row(self, query: str) -> Any:
-        """The first row, or None."""
+        """Run a query, and return its first row, or None."""
         return next(iter(await self.rows(query)), None)
 
     async def value(self, query: str) -> Any:
-        """The first column of the first row, or None."""
+        """Run a query, and return the first column of its first row, or None."""
         row = await self.row(query)
         return None if row is None else row[0]
 
     async def attempt(self, statement: str) -> str:
-        """Run a statement in a savepoint. Returns the server's refusal, or "". Raises transient errors."""
+        """Run a statement that may fail, in a savepoint, and return the server's refusal, or "" if it has succeeded.
+
+        Transient errors are raised.
+        """
         try:
             async with self.transaction():
                 await self.rows(statement)
@@ -104,12 +108,18 @@ class Session(psycopg.AsyncConnection[Any]):
             loop.remove_writer(descriptor)
 
     async def cancel_safe(self, *, timeout: float = 30.0) -> None:  # noqa: ASYNC109 - psycopg's signature
-        """End the connection. A cancel request would wait for a silent server, and end a commit's wait for stores."""
+        """End the connection when psycopg wants to cancel a query, instead of sending a cancel request.
+
+        A cancel request would wait for a silent server, and would end a commit's wait for the stores.
+        """
         del timeout
         shut_down(self.pgconn.socket)
 
     async def wait(self, *args: Any, **options: Any) -> Any:
-        """Keep the cancellation of a task, which psycopg may replace with the error that `cancel_safe` causes."""
+        """Wait for an operation of psycopg, and let a cancellation of the task come out as a cancellation.
+
+        psycopg may replace it with the error that `cancel_safe` causes.
+        """
         try:
             return await super().wait(*args, **options)
         except psycopg.Error as error:
@@ -119,11 +129,18 @@ class Session(psycopg.AsyncConnection[Any]):
 
 
 def on_source(config: SourceConfig, **options: str) -> AbstractAsyncContextManager[Session]:
+    """Open a session on the source, as a context. ``options`` are further parameters of the connection.
+
+    Its waits for locks are short, and its commits do not wait for a synchronous standby.
+    """
     return _session("the source", config.source_dsn, config.source_password, _SOURCE, options)
 
 
 def on_copy(config: SourceConfig, database: str = "") -> AbstractAsyncContextManager[Session]:
-    """``database``: by default the one of [system], from which databases are created and renamed."""
+    """Open a superuser's session on the copy's server, as a context.
+
+    ``database`` is by default the one of [system], from which databases are created and renamed.
+    """
     return _session("the copy", config.copy_dsn, config.copy_password, _COPY, {"dbname": database} if database else {})
 
 
@@ -131,6 +148,11 @@ def on_copy(config: SourceConfig, database: str = "") -> AbstractAsyncContextMan
 async def _session(
     server: str, dsn: str, password: str, settings: dict[str, str], options: dict[str, str]
 ) -> AsyncIterator[Session]:
+    """Connect to the source or the copy, check the server, apply the ``settings``, and close the session at the exit.
+
+    ``server`` names it in errors. It refuses an unknown newer PostgreSQL, a role on the copy that is no superuser, and
+    a source behind a pooler that shares sessions.
+    """
     conninfo = checked_conninfo(dsn, application_name=APPLICATION, client_encoding="UTF8", **options)
     if settings is _COPY and has_several(conninfo):
         conninfo = await sole_primary_dsn(checked_conninfo(conninfo, **({"password": password} if password else {})))
@@ -156,6 +178,7 @@ async def _session(
 
 
 async def _connect(server: str, conninfo: str, password: str, *, is_source: bool) -> Session:
+    """Open a connection in autocommit mode. Raises Unavailable, with a hint at the settings for this ``server``."""
     try:
         return await Session.connect(
             conninfo, password=password or None, autocommit=True, row_factory=namedtuple_row, prepare_threshold=None
@@ -168,7 +191,11 @@ async def _connect(server: str, conninfo: str, password: str, *, is_source: bool
 
 
 async def refuse_shared(*sessions: Session) -> None:
-    """Through a transaction pooler, settings would reach other clients. A proxy gives each client its own process."""
+    """Raise Refused unless each of these sessions keeps a server process of its own.
+
+    Through a transaction pooler, settings would reach other clients. A proxy gives each client its own process, and is
+    accepted.
+    """
     query = "SELECT pg_catalog.pg_backend_pid()"
     seen = {tuple([await each.value(query) for each in sessions]) for _ in range(_POOL_PROBES)}
     if len(seen) > 1 or len(set(seen.pop())) < len(sessions):
@@ -189,15 +216,20 @@ async def until_first(*work: Coroutine[Any, Any, None]) -> None:
 
 
 async def cancel_all(tasks: list[asyncio.Task[None]]) -> None:
-    """An error in a session's cleanup can replace a cancellation, so it is repeated."""
+    """Cancel the tasks, and wait until all have ended.
+
+    An error in a session's cleanup can replace a cancellation, so the cancellation is repeated.
+    """
     while running := [task for task in tasks if task.cancel()]:
         await asyncio.wait(running, timeout=1)
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
 def is_transient(error: psycopg.Error) -> bool:
+    """Return whether the same statement may succeed later, as after a lost connection, a deadlock or a timeout."""
     return error.sqlstate is None or error.sqlstate.startswith(_TRANSIENT)
 
 
 def message_of(error: BaseException) -> str:
+    """Return the first line of an error for the user. One without a text, such as a timeout, gets a general one."""
     return first_line(error) if str(error) else "no answer in time"

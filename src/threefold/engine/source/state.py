@@ -62,9 +62,11 @@ class SourceRecord:
 
 @dataclass(frozen=True, slots=True)
 class CopyState:
+    """What a copy's database records about itself: its slot, its schema, and whether it may follow the source."""
+
     slot: str  # also the name of the subscription; each new copy has another
     recovered: bool  # this is not the server on which the copy was made
-    restarted: bool  # and `record_checked` has not run since: the server may have started from an older disk
+    restarted: bool  # the server has restarted since `record_checked`, and may have started from an older disk
     promoted: bool
     fingerprint: str  # of the source's schema when the copy last had the same
     problem: str  # why `statement` of a schema change fails
@@ -90,16 +92,18 @@ class TrackedTable:
 
     @property
     def pending_text(self) -> str:
+        """Return why the table's rows may differ from the source's, as people read it, or "" if it is not pending."""
         return "not compared since a restart or an interruption" if self.pending == UNVERIFIED else self.pending
 
 
 async def create(copy: Session, slot: str, source: SourceIdentity) -> None:
+    """Create the state's tables in a new copy, with the name of its slot and the identities of both servers."""
     values = f"{literal(slot)}, {_SERVER}, {literal(json.dumps(asdict(SourceRecord(source))))}"
     await copy.rows(f"{_TABLES} INSERT INTO threefold_source.state (slot, server, source) VALUES ({values})")
 
 
 async def read(copy: Session) -> CopyState | None:
-    """None: the database is not a copy."""
+    """Return the state of the copy in the session's database, or None if that database is not a copy."""
     if not await copy.value(_EXISTS):
         return await _read_promoted(copy)
     row = await copy.row(
@@ -114,6 +118,7 @@ async def read(copy: Session) -> CopyState | None:
 
 
 async def _read_promoted(copy: Session) -> CopyState | None:
+    """Return the state of a promoted copy from the comment on its database, or None without such a comment."""
     query = "SELECT shobj_description(oid, 'pg_database') FROM pg_database WHERE datname = current_database()"
     if not (found := _PROMOTED.search(await copy.value(query) or "")):
         return None
@@ -121,7 +126,10 @@ async def _read_promoted(copy: Session) -> CopyState | None:
 
 
 async def replace_by_comment(copy: Session, found: CopyState) -> None:
-    """Mark the database as promoted, within the caller's transaction. Only unapplied changes stay, if there are any."""
+    """Mark the database as promoted: replace the state's tables by a comment, within the caller's transaction.
+
+    Only the unapplied changes stay, if there are any. The roles that may read all tables may then read them too.
+    """
     if not await copy.value(_EXISTS):
         return
     comment = f"promoted by threefold source (slot {found.slot}, complete at {found.complete_at})"
@@ -137,7 +145,10 @@ async def replace_by_comment(copy: Session, found: CopyState) -> None:
 
 
 async def update(copy: Session, **values: Any) -> None:
-    """Writes only if a value changes, so that an idle copy sends nothing to the stores."""
+    """Set columns of the copy's state to the given values.
+
+    It writes only if a value changes, so that an idle copy sends nothing to the stores.
+    """
     texts = {name: literal(value if isinstance(value, str) else json.dumps(value)) for name, value in values.items()}
     changes = ", ".join(f"{name} = {text}" for name, text in texts.items())
     differs = " OR ".join(f"{name} IS DISTINCT FROM {text}" for name, text in texts.items())
@@ -145,6 +156,7 @@ async def update(copy: Session, **values: Any) -> None:
 
 
 async def tables(copy: Session) -> list[TrackedTable]:
+    """Return the records of all tables that the copy tracks, by name, whether or not their rows are copied."""
     rows = await copy.rows(
         "SELECT source_oid, local_oid, local_oid::regclass::text AS name, columns, shape, storage, copied, pending, "
         "version, extract(epoch FROM now() - compared_at)::float8 AS compared_s "
@@ -154,7 +166,11 @@ async def tables(copy: Session) -> list[TrackedTable]:
 
 
 async def mark_pending(copy: Session, local_oid: int, reason: str) -> None:
-    """Mark a table and its partitions."""
+    """Record that the rows of a copied table and of its partitions may differ from the source's, and why.
+
+    A table that is not loaded yet keeps that reason. A comparison or load that is running no longer counts
+    (`mark_equal`).
+    """
     await copy.rows(
         "UPDATE threefold_source.tables SET version = version + 1, "
         f"pending = CASE pending WHEN {literal(NOT_LOADED)} THEN pending ELSE {literal(reason)} END "
@@ -163,7 +179,7 @@ async def mark_pending(copy: Session, local_oid: int, reason: str) -> None:
 
 
 async def mark_unverified(copy: Session) -> bool:
-    """Make every table pending. Returns whether one was not."""
+    """Make every copied table pending, so that it is compared, and return whether any was not pending before."""
     had_equal = await copy.value("SELECT true FROM threefold_source.tables WHERE copied AND pending = ''")
     await copy.rows(
         "UPDATE threefold_source.tables SET version = version + 1, "
@@ -173,24 +189,32 @@ async def mark_unverified(copy: Session) -> bool:
 
 
 async def record_source(copy: Session, record: SourceRecord) -> None:
+    """Save what is known about the source's continuity, and add the column for that to an earlier release's copy."""
     if not await copy.value("SELECT to_jsonb(s) ? 'source' FROM threefold_source.state s"):
         await copy.rows("ALTER TABLE threefold_source.state ADD source jsonb")
     await update(copy, source=asdict(record))
 
 
 async def record_checked(copy: Session, record: SourceRecord) -> None:
-    """The tables that a restart of either server may have affected are pending."""
+    """Record that the present starts of both servers are checked, so that neither counts as restarted.
+
+    The caller has made the tables pending that a restart of either server may have affected.
+    """
     await record_source(copy, record)
     await update(copy, started_at=await copy.value("SELECT pg_postmaster_start_time()::text"))
 
 
 async def is_unchanged(copy: Session, table: TrackedTable) -> bool:
+    """Return whether a table's record still has the version of ``table``, and so was not marked or changed since."""
     query = f"SELECT version FROM threefold_source.tables WHERE source_oid = {table.source_oid}"
     return bool(await copy.value(query) == table.version)
 
 
 async def mark_equal(copy: Session, table: TrackedTable) -> None:
-    """Has no effect if the table became pending again after ``table`` was read."""
+    """Record that a table's rows equal the source's, and delete its unapplied changes.
+
+    It has no effect if the table became pending again after ``table`` was read.
+    """
     await copy.rows(
         "WITH equal AS (UPDATE threefold_source.tables SET pending = '', compared_at = now() "
         f"WHERE source_oid = {table.source_oid} AND version = {table.version} RETURNING source_oid) "
@@ -199,10 +223,15 @@ async def mark_equal(copy: Session, table: TrackedTable) -> None:
 
 
 async def wait_for_stores(copy: Session) -> None:
-    """Commit a write. When it returns, two stores have everything that the copy's server committed before."""
+    """Wait until two stores have everything that the copy's server has committed so far, by committing a write.
+
+    This relies on that server's commits waiting for the DRaaS server; assessment.py reports it if they do not. Raises
+    Unavailable if the wait was cancelled.
+    """
     origins: list[str | None] = []
 
     def note(warning: Diagnostic) -> None:
+        """Remember which function of the server has sent a warning, which is the only sign of a cancelled wait."""
         origins.append(warning.source_function)
 
     copy.add_notice_handler(note)

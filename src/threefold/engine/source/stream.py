@@ -20,15 +20,16 @@ from threefold.kernel.report import Report
 
 _QUICK_POLL_S: Final = 0.25
 _POLL_S: Final = 1.0  # the application's commits may wait while the worker is stopped
-_QUICK_FOR_S: Final = 10.0  # after a stop, because migrations come in series
+_QUICK_FOR_S: Final = 10.0  # quick polls last this long after a restart, because migrations come in series
 _RELEASE_POLLS: Final = 20
 _SLOT_LOST: Final = "the replication slot is lost"
 
 
 class StreamKeeper:
-    """``lock``: held while the copy's schema or its subscription changes. ``bridged``: counts the bridge's runs.
+    """Watches the worker of one subscription, and starts it again whenever it has stopped.
 
-    ``relay``: None lets the worker connect directly.
+    ``lock`` is held while the copy's schema or its subscription changes. ``bridged`` counts the bridge's runs. With
+    None as ``relay``, the worker connects to the source directly.
     """
 
     def __init__(
@@ -46,7 +47,7 @@ class StreamKeeper:
         self.lock = asyncio.Lock()
         self.relay = relay
         self.bridged = 0
-        self.checked = False  # the source continues the copy; a restart of either server ends the sessions
+        self.checked = False  # the source is known to continue the copy, for as long as these sessions last
         self._source = source
         self._copy = copy
         self._config = config
@@ -61,7 +62,11 @@ class StreamKeeper:
         self._started_at = clock.monotonic()
 
     async def step(self) -> float:
-        """Returns the pause before the next step. Raises CannotContinue."""
+        """Look at the worker once, start it again if necessary, and return the pause before the next step.
+
+        A worker is restarted if it has stopped, has waited too long for the stores, or uses the wrong connection.
+        Raises CannotContinue.
+        """
         status = await self._subscription.status()
         if status is None:
             raise CannotContinue(_SLOT_LOST)
@@ -85,11 +90,16 @@ class StreamKeeper:
         return min(_POLL_S, self._config.interval_s)
 
     async def pause(self) -> None:
-        """Stop a worker that was running, so that the next start needs no comparison."""
+        """Stop a running worker, and note the slot's position as received, so the next start needs no comparison."""
         await self._subscription.stop()
         self._received.position = (await self._wait_for_slot()).confirmed
 
     async def _check_servers(self, before: Any) -> None:
+        """Check once for these sessions that the source continues the copy, and stop the worker if that is necessary.
+
+        ``before`` is the subscription's status. Raises CannotContinue, and Unavailable if the copy was promoted or
+        removed.
+        """
         found = await state.read(self._copy)
         if found is None or found.promoted:
             raise Unavailable("the copy was promoted or removed")
@@ -100,11 +110,17 @@ class StreamKeeper:
         self.checked = True
 
     async def _change_route(self) -> None:
+        """Restart the worker so that it connects through the relay, or directly, as ``relay`` requires."""
         if (await self._subscription.status()).streaming:
             await self.pause()
         await self._restart(failed=False)
 
     async def _restart(self, *, failed: bool) -> None:
+        """Stop the worker, check that the slot has skipped nothing, and start the worker again.
+
+        If it has applied nothing since its last start, the bridge first applies the next transactions, except during a
+        trial. ``failed`` says that the worker has stopped with an error.
+        """
         await self._subscription.stop()
         slot, status = await self._wait_for_slot(), await self._subscription.status()
         await self._continuity.check_start(status, slot, failed=failed)
@@ -120,13 +136,17 @@ class StreamKeeper:
         self._report("subscription started", position=self._started_position)
 
     async def _enable_failover(self) -> None:
+        """Try to make the slot survive a fail-over of the source, and only log a warning if that fails."""
         try:
             await enable_failover(self._config, self._slot)
         except (Unavailable, psycopg.Error) as error:
             self._report("cannot make the slot a fail-over slot", level="warning", reason=message_of(error))
 
     async def _wait_for_slot(self) -> Any:
-        """Returns its status when no process uses it."""
+        """Wait until no process of the source uses the slot, and return the slot's status.
+
+        Raises CannotContinue if the slot is lost, and Unavailable if it stays in use.
+        """
         for _ in range(_RELEASE_POLLS):
             slot = await slot_status(self._source, self._slot)
             if slot is None:

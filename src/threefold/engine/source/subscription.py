@@ -43,6 +43,8 @@ _HERE: Final = "subdbid = (SELECT oid FROM pg_database WHERE datname = current_d
 
 
 class Subscription:
+    """Controls one copy's subscription and its worker. The subscription has the same name as its ``slot``."""
+
     def __init__(self, copy: Session, config: SourceConfig, slot: str, clock: Clock) -> None:
         self._copy = copy
         self._config = config
@@ -51,7 +53,16 @@ class Subscription:
         self._name = identifier(slot)
 
     async def status(self) -> Any:
-        """None if it does not exist. ``position``: the end of the last transaction that it committed, on the source."""
+        """Return the state of the subscription and its worker as a row, or None if the subscription does not exist.
+
+        - ``enabled``, ``pid`` and ``streaming`` say whether it is enabled, has a worker, and receives changes.
+        - ``relayed`` says that it connects through the relay.
+        - ``waits`` says that its confirmations wait for the stores, in the relay or in each commit.
+        - ``blocked`` says that the worker waits for the stores, and has received nothing for `_MAX_WAIT_S`.
+        - ``received`` is the position that the worker has received, as an integer.
+        - ``position`` is the end, on the source, of the last transaction that it committed, as text.
+        - ``origin`` names its replication origin.
+        """
         return await self._copy.row(
             "SELECT 'pg_' || s.oid AS origin, s.subenabled AS enabled, w.pid, "
             "s.subenabled AND w.received_lsn IS NOT NULL AS streaming, relayed, "
@@ -67,9 +78,11 @@ class Subscription:
         )
 
     async def position(self) -> Lsn:
+        """Return the position in the source's WAL at which the last transaction that the copy has applied ends."""
         return Lsn.parse((await self.status()).position)
 
     async def create(self) -> None:
+        """Create the subscription disabled, without connecting to the source and without any table."""
         # Since version 16 the worker changes to each table's owner, and then rejects forced row-level security.
         as_owner = ", run_as_owner = true" if self._copy.info.server_version >= 160000 else ""
         await self._copy.rows(
@@ -79,12 +92,13 @@ class Subscription:
         )
 
     async def end_worker(self) -> None:
+        """Terminate the worker. The password file is removed first, so that no new worker can connect."""
         await self._remove_password()
         query = f"SELECT pg_terminate_backend(pid) FROM pg_stat_subscription WHERE subname = {literal(self._slot)}"
         await self._copy.rows(query)
 
     async def stop(self) -> None:
-        """Returns when the worker has ended and two stores have what it applied."""
+        """Disable the subscription, and wait until its worker has ended and two stores have what it applied."""
         await self._remove_password()
         if (await self.status()).enabled:
             await self._copy.rows(f"ALTER SUBSCRIPTION {self._name} DISABLE")
@@ -93,7 +107,11 @@ class Subscription:
         await state.wait_for_stores(self._copy)
 
     async def start(self, relay: Relay | None) -> None:
-        """Call it after `stop`. Returns when the worker streams or has stopped with an error."""
+        """Enable the subscription, and wait until its worker streams or has stopped with an error.
+
+        Call it after `stop`. The worker connects through ``relay``, or directly if that is None. Raises Unavailable if
+        it does not connect within `_START_TIMEOUT_S`.
+        """
         waits = "off" if relay else "on"
         changes = (f"CONNECTION {self._connection(relay)}", f"SET (synchronous_commit = {waits})", "ENABLE")
         async with self._password(relay):
@@ -108,7 +126,7 @@ class Subscription:
                 await self._clock.sleep(_POLL_S)
 
     async def tables(self) -> set[int]:
-        """The OIDs of the copy's tables to which the worker applies changes."""
+        """Return the OIDs of the copy's tables to which the worker applies changes."""
         rows = await self._copy.rows(
             "SELECT srrelid FROM pg_subscription_rel JOIN pg_subscription s ON s.oid = srsubid "
             f"WHERE subname = {literal(self._slot)}"
@@ -129,7 +147,7 @@ class Subscription:
                     await self._copy.rows("SET synchronous_commit = on; SET statement_timeout = 0")
 
     async def drop(self) -> None:
-        """Does not connect to the source, and leaves the slot."""
+        """Drop the subscription if it exists, without connecting to the source. Its slot there stays."""
         if await self.status() is not None:
             await self._copy.rows(f"ALTER SUBSCRIPTION {self._name} DISABLE")
             await self._copy.rows(f"ALTER SUBSCRIPTION {self._name} SET (slot_name = NONE)")
@@ -138,17 +156,27 @@ class Subscription:
 
     @property
     def _password_file(self) -> str:
-        """Relative to the data folder. It is used in shell commands, so it has only letters, digits and ``_./``."""
+        """Return the path of the subscription's password file, relative to the data folder of the copy's server.
+
+        It is used in shell commands, so it has only letters, digits and ``_./``.
+        """
         return f"{_TEMPORARY}/pgsql_tmp.{''.join(filter(str.isalnum, self._slot))}"
 
     def _connection(self, relay: Relay | None) -> str:
-        """The empty password overrides PGPASSWORD of the server's environment."""
+        """Return the subscription's connection string as an SQL literal: to the relay, or else to the source.
+
+        It names the password file. Its empty password overrides PGPASSWORD of the server's environment.
+        """
         options = {"application_name": self._config.standby_name, "passfile": self._password_file, "password": ""}
         return literal(make_conninfo(relay.dsn if relay else checked_conninfo(self._config.source_dsn), **options))
 
     @asynccontextmanager
     async def _password(self, relay: Relay | None) -> AsyncIterator[None]:
-        """The password is sent as COPY data, which no log and no WAL record contains."""
+        """Create the password file on the copy's server for the length of the block, so that a worker can connect.
+
+        It has the password of ``relay``, or else that of the source. The password is sent as COPY data, which no log
+        and no WAL record contains.
+        """
         password = relay.password if relay else self._config.source_password
         escaped = password.replace("\\", "\\\\").replace(":", "\\:")
         program = f"umask 077 && mkdir -p {_TEMPORARY} && cat > {self._password_file}"
@@ -165,11 +193,17 @@ class Subscription:
                 await self._remove_password()
 
     async def _remove_password(self) -> None:
+        """Delete the password file on the copy's server, so that no worker can connect by itself."""
         await self._copy.rows(f"COPY (SELECT WHERE false) TO PROGRAM {literal(f'rm -f {self._password_file}')}")
 
 
 async def slot_status(source: Session, slot: str) -> Any:
-    """None if the source has dropped or invalidated the slot. Positions are integers. ``failover``: None before 17."""
+    """Return the state of a slot on the source as a row, or None if the source has dropped or invalidated the slot.
+
+    ``confirmed`` is the slot's position and ``flushed`` the end of the source's WAL, both as integers. ``retained`` is
+    the bytes of WAL that the slot keeps, and ``clock`` is the source's time. ``active_pid``, ``sync_state`` and
+    ``application_name`` describe the process that uses the slot. ``failover`` is None before PostgreSQL 17.
+    """
     return await source.row(
         "SELECT s.active_pid, (s.confirmed_flush_lsn - '0/0')::bigint AS confirmed, "
         "(pg_current_wal_flush_lsn() - '0/0')::bigint AS flushed, "
@@ -188,7 +222,10 @@ async def enable_failover(config: SourceConfig, slot: str) -> None:
 
 
 async def refuse_if_synchronous(source: Session, config: SourceConfig) -> None:
-    """Without the slot, commits would wait forever; and the creation of a new slot waits for those commits."""
+    """Raise Refused if the source lists the copy as a synchronous standby, so that its slot must stay.
+
+    Without the slot, commits would wait forever; and the creation of a new slot waits for those commits.
+    """
     if await standbys.is_listed(source, config.standby_name):
         raise Refused(
             "the source's commits wait for the copy, so its slot cannot be replaced or removed",
@@ -197,7 +234,7 @@ async def refuse_if_synchronous(source: Session, config: SourceConfig) -> None:
 
 
 async def slots_of(source: Session, config: SourceConfig) -> list[str]:
-    """The slots of all copies of this system."""
+    """Return the names of the source's slots that belong to any copy of this system."""
     rows = await source.rows(
         "SELECT slot_name FROM pg_replication_slots WHERE database = current_database() "
         f"AND slot_name ~ {literal(f'^{config.publication}_[0-9a-f]{{8}}$')}"
@@ -206,7 +243,7 @@ async def slots_of(source: Session, config: SourceConfig) -> list[str]:
 
 
 async def drop_slot(source: Session, slot: str) -> None:
-    """Fails while a subscriber uses the slot."""
+    """Drop a slot on the source, if it exists. That fails while a subscriber uses the slot."""
     await source.rows(
         f"SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = {literal(slot)}"
     )

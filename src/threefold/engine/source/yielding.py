@@ -14,7 +14,11 @@ _POLL_S: Final = 0.3  # less than deadlock_timeout, after which PostgreSQL could
 
 @asynccontextmanager
 async def yielding(source: Session, reader: str) -> AsyncIterator[None]:
-    """``reader``: a condition on pg_stat_activity. ``source``: another session, which is idle during the block."""
+    """While the block runs, cancel a reader's query on the source as soon as another session waits for its locks.
+
+    ``reader`` is a condition on pg_stat_activity that selects the reader. ``source`` is another session, which is idle
+    during the block.
+    """
     cancel = (
         f"SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE {reader} AND usename = current_user "
         "AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_locks WHERE NOT granted)"
@@ -22,6 +26,7 @@ async def yielding(source: Session, reader: str) -> AsyncIterator[None]:
     done = asyncio.Event()
 
     async def watch() -> None:
+        """Every `_POLL_S` until the block ends, cancel the reader's query if it blocks another session."""
         while not done.is_set():
             try:
                 await asyncio.wait_for(done.wait(), _POLL_S)

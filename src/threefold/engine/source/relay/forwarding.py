@@ -30,7 +30,11 @@ _GATHER_S: Final = 0.001
 
 
 class Forwarding:
-    """``source``: has begun to stream. ``copy``: a session on the worker's server."""
+    """Carries one replication stream to the worker, and delays its confirmations until two stores have the changes.
+
+    ``source`` has begun to stream. ``copy`` is a session on the worker's server. ``reader`` and ``writer`` are the
+    worker's connection.
+    """
 
     def __init__(
         self, source: Session, copy: Session, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, clock: Clock
@@ -40,16 +44,19 @@ class Forwarding:
         self._copy = copy
         self._reader = reader
         self._writer = writer
-        self._last_commit = 1  # where the last forwarded transaction ends; at first, any of an earlier worker
-        self._report = (0, 0)  # the newest one: applied, clock
+        # Where the last forwarded transaction ends. It begins at 1, so that the first confirmation waits for the
+        # stores too: an earlier worker may have applied transactions that they lack.
+        self._last_commit = 1
+        self._report = (0, 0)  # the applied position and the clock of the worker's newest report
         self._wants_reply = False
         self._reported = asyncio.Event()
 
     async def run(self) -> None:
-        """Raises an error when one of the three connections ends."""
+        """Forward changes and confirmations until one of the three connections ends, and then raise an error."""
         await until_first(self._forward_changes(), self._read_reports(), self._confirm())
 
     async def _forward_changes(self) -> None:
+        """Pass everything that the source sends on to the worker, without waiting for the stores."""
         descriptor = os.dup(self._source.pgconn.socket)  # libpq closes its own at an error
         try:
             while True:
@@ -65,6 +72,10 @@ class Forwarding:
             os.close(descriptor)
 
     def _take_changes(self) -> bytearray:
+        """Return the messages that have arrived from the source, framed for the worker, and note their last commit.
+
+        Raises Unavailable if the source has ended the stream.
+        """
         take, header = self._source.pgconn.get_copy_data, protocol.HEADER.pack
         messages, commit = bytearray(), None
         size, data = take(1)
@@ -83,6 +94,7 @@ class Forwarding:
         return messages
 
     async def _read_reports(self) -> None:
+        """Read the worker's status reports, keep only the newest applied position, and wake `_confirm`."""
         while True:
             _, _, _, applied, clock, wants_reply = _REPORT.unpack(await protocol.read(self._reader, b"d"))
             self._report = applied, clock
@@ -90,6 +102,12 @@ class Forwarding:
             self._reported.set()
 
     async def _confirm(self) -> None:
+        """Tell the source each position that the worker has applied, but only after two stores have its transactions.
+
+        For example, the source was told 100, a forwarded transaction ends at 150, and the worker reports 200. The relay
+        waits for the stores, and then confirms 200. If the worker next reports 300 without a further transaction, that
+        is confirmed directly.
+        """
         stored = 0
         while await self._reported.wait():
             self._reported.clear()
@@ -104,6 +122,7 @@ class Forwarding:
 
 
 async def _readable(descriptor: int) -> None:
+    """Wait until a socket has data to read."""
     loop, ready = asyncio.get_running_loop(), asyncio.Event()
     loop.add_reader(descriptor, ready.set)
     try:

@@ -36,6 +36,11 @@ _STARTED: Final = "SELECT pg_postmaster_start_time()"
 
 
 class Relay:
+    """Accepts the connections of the copy's subscription, and connects each one to the source.
+
+    The subscription connects with ``dsn`` and ``password``. ``dsn`` is empty until `listening` has opened the socket.
+    """
+
     def __init__(self, config: SourceConfig, clock: Clock) -> None:
         self.dsn = ""
         self.password = secrets.token_hex()
@@ -48,6 +53,10 @@ class Relay:
 
     @asynccontextmanager
     async def listening(self) -> AsyncIterator[None]:
+        """Accept connections on a new socket while the block runs, and end all of them afterwards.
+
+        If no socket can be opened, the block runs without one, and `probe` gives the reason.
+        """
         host = HOST_PREFIX + secrets.token_hex(8)
         with socket.socket(socket.AF_UNIX) as listener:
             try:
@@ -66,7 +75,11 @@ class Relay:
                 await cancel_all(list(self._connections))
 
     async def probe(self, copy: Session) -> str:
-        """Why the copy's server cannot connect, or "". The statement always fails, at best for its password."""
+        """Test whether the copy's server can connect to the relay, and return why not, or "" if it can.
+
+        The test is a CREATE SUBSCRIPTION that always fails, at best for its wrong password. The relay also remembers
+        this server, and serves no worker after it has restarted or failed over.
+        """
         if not self.dsn:
             return self._error
         self._server_started = await copy.value(_STARTED)
@@ -85,12 +98,16 @@ class Relay:
         return ""
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Start a task that serves a new connection, and keep it so that `listening` can cancel it."""
         task = asyncio.create_task(self._serve(reader, writer))
         self._connections.add(task)
         task.add_done_callback(self._connections.discard)
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """An error goes to the subscription, and so into the log of the copy's server."""
+        """Serve one connection of the subscription: check its password, and relay its queries and then its stream.
+
+        An error goes to the subscription, and so into the log of the copy's server.
+        """
         with closing(writer), suppress(EOFError, OSError):
             try:
                 encoding = await self._log_in(reader, writer)
@@ -106,7 +123,10 @@ class Relay:
                 protocol.write(writer, protocol.fatal(message_of(error)))
 
     async def _log_in(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> str:
-        """Returns the encoding that the subscription expects."""
+        """Check the password of a connecting subscription, and return the encoding that it expects.
+
+        Raises Unavailable for a wrong password.
+        """
         async with asyncio.timeout(_LOGIN_TIMEOUT_S):
             parameters = await protocol.read_startup(reader)
             protocol.write(writer, protocol.PASSWORD_REQUEST)
@@ -117,7 +137,10 @@ class Relay:
 
 
 async def _execute(source: Session, query: bytes) -> pq.abc.PGresult:
-    """A cursor would refuse a stream, and an encoding that Python lacks."""
+    """Run a query on the source directly through libpq, and return its raw result. Raises Unavailable.
+
+    A cursor would refuse a stream, and an encoding that Python lacks.
+    """
     source.pgconn.send_query(query)
     result: pq.abc.PGresult = (await source.wait(generators.execute(source.pgconn)))[-1]
     if result.status == pq.ExecStatus.FATAL_ERROR:
@@ -126,7 +149,7 @@ async def _execute(source: Session, query: bytes) -> pq.abc.PGresult:
 
 
 async def _forward_queries(source: Session, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Returns when a query has started the stream."""
+    """Complete the subscription's login, and pass its queries to the source until one of them starts the stream."""
     reply = protocol.accepted({name: source.pgconn.parameter_status(name) or b"" for name in _PARAMETERS})
     while reply != protocol.COPY_BOTH:
         protocol.write(writer, reply)

@@ -30,7 +30,12 @@ _MIN_MESSAGES: Final = 5000  # a restart of the worker costs more than this many
 
 
 async def apply_next(config: SourceConfig, database: str, slot: str, origin: str) -> None:
-    """The subscription must be stopped."""
+    """Apply the slot's next transactions to the copy in the place of the worker, which has failed at them.
+
+    The subscription must be stopped. ``origin`` names its replication origin, whose position commits with the changes.
+    The call takes whole transactions until it has `_MIN_MESSAGES` messages or the slot has no more, and returns when
+    two stores have them.
+    """
     async with on_source(config) as stream, on_source(config) as source, on_copy(config, database) as copy:
         await enums.update(copy, config, await enums.read(source, config))
         await copy.rows(f"SELECT pg_replication_origin_session_setup({literal(origin)})")
@@ -54,6 +59,7 @@ async def apply_next(config: SourceConfig, database: str, slot: str, origin: str
 
 
 async def _confirm(source: Session, slot: str, position: Lsn) -> None:
+    """Advance the source's slot to ``position``, unless it is there already. Two stores must have the changes."""
     await source.rows(
         f"SELECT pg_replication_slot_advance(slot_name, '{position}') FROM pg_replication_slots "
         f"WHERE slot_name = {literal(slot)} AND confirmed_flush_lsn < '{position}'"
@@ -61,6 +67,11 @@ async def _confirm(source: Session, slot: str, position: Lsn) -> None:
 
 
 class _Bridge:
+    """Applies decoded changes to the copy, in the caller's transaction, and alters the tables that reject them.
+
+    ``tracked`` has the copy's tables by their OIDs on the source.
+    """
+
     def __init__(
         self, source: Session, copy: Session, config: SourceConfig, tracked: dict[int, state.TrackedTable]
     ) -> None:
@@ -73,6 +84,7 @@ class _Bridge:
         self._batch = Batch()
 
     async def add(self, message: SentTable | RowChange) -> None:
+        """Take the stream's next message: queue a row's change, or alter a table to fit its new description."""
         if isinstance(message, RowChange):
             if self._batch.add(message):
                 await self.flush()
@@ -83,12 +95,18 @@ class _Bridge:
                 self._targets.clear()  # another table may have given up its name
 
     async def flush(self) -> None:
+        """Apply the queued changes in one query, or one by one if that query fails."""
         changes = self._batch.take()
         if changes and await self._copy.attempt(";".join([await self._statement(each) for each in changes])):
             for change in changes:
                 await self._apply(change)
 
     async def _statement(self, change: RowChange) -> str:
+        """Return the SQL that applies a change to its table on the copy.
+
+        If the table is unknown or has rejected an earlier change, the SQL keeps the change in
+        ``threefold_source.unapplied`` instead.
+        """
         oid = change.table.oid
         if oid in self._failed or oid not in self._tracked:
             content = json.dumps({"action": change.action, "key": change.key, "new": change.new}, ensure_ascii=False)
@@ -99,6 +117,10 @@ class _Bridge:
         return self._targets[oid].statement(change)
 
     async def _apply(self, change: RowChange) -> None:
+        """Apply a single change, and remove the constraints that reject it, or else keep it as unapplied.
+
+        A table that rejects the change becomes pending.
+        """
         while True:
             try:
                 async with self._copy.transaction():
@@ -113,7 +135,10 @@ class _Bridge:
                     self._failed.add(table.source_oid)
 
     async def _remove_constraint(self, oid: int, error: psycopg.errors.Diagnostic) -> bool:
-        """The source accepted the row, so it no longer had the constraint."""
+        """Drop the constraint or the unique index that has rejected a row, and return whether that was possible.
+
+        The source accepted the row, so it no longer had the constraint. A primary key is never dropped.
+        """
         root = await self._copy.value(f"SELECT coalesce(pg_partition_root({oid}), {oid}::regclass)::text")
         name, column = error.constraint_name, error.column_name
         if error.sqlstate == psycopg.errors.NotNullViolation.sqlstate and column:
@@ -131,9 +156,11 @@ class _Bridge:
         return False
 
     async def _is_primary_key(self, oid: int, name: str) -> bool:
+        """Return whether the constraint ``name`` is the primary key of the copy's table with this OID."""
         query = f"SELECT contype = 'p' FROM pg_constraint WHERE conrelid = {oid} AND conname = {literal(name)}"
         return bool(await self._copy.value(query))
 
     async def _mark(self, table: state.TrackedTable) -> None:
+        """Mark a table as changed by a migration, so that its rows are compared, and the schema as outdated."""
         await state.mark_pending(self._copy, table.local_oid, state.MIGRATED)
         await state.update(self._copy, fingerprint="")

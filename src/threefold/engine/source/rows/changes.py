@@ -14,9 +14,10 @@ from threefold.kernel.sql_text import identifier, literal
 async def peek(
     source: Session, slot: str, publication: str, *, up_to: Lsn | None = None, limit: int = 0, table_oid: int = 0
 ) -> AsyncIterator[Message]:
-    """Whole transactions: up to a position, or until there are ``limit`` messages. The caller reads them all.
+    """Yield the decoded messages of a slot's next transactions, without consuming them.
 
-    With ``table_oid``, the server omits the rows of other tables.
+    It gives whole transactions: up to the position ``up_to``, or until there are ``limit`` messages. With
+    ``table_oid``, the server omits the rows of other tables. The caller has to read all messages.
     """
     query = f"SELECT data FROM {_messages(slot, publication, up_to, limit)}"
     if table_oid:
@@ -30,12 +31,13 @@ async def peek(
 
 
 async def has_commit(source: Session, slot: str, publication: str, end: Lsn) -> bool:
-    """Whether the slot has a published transaction that ends at this position."""
+    """Check whether the slot has a published transaction that ends exactly at the position ``end``."""
     query = f"SELECT true FROM {_messages(slot, publication, end, 0)} WHERE lsn = '{end}' AND substr(data, 1, 1) = 'C'"
     return bool(await source.value(query))
 
 
 def _messages(slot: str, publication: str, up_to: Lsn | None, limit: int) -> str:
+    """Return the SQL function call that reads a slot's pgoutput messages without consuming them."""
     options = f"'proto_version', '1', 'publication_names', {literal(publication)}"
     bounds = f"{'NULL' if up_to is None else literal(str(up_to))}, {limit or 'NULL'}"
     return f"pg_logical_slot_peek_binary_changes({literal(slot)}, {bounds}, {options})"
@@ -50,6 +52,10 @@ class ChangeTarget:
     unassignable: Sequence[str] = ()  # GENERATED ALWAYS AS IDENTITY
 
     def statement(self, change: RowChange) -> str:
+        """Return the SQL that applies one change of the stream to this table.
+
+        It is empty for an update that has nothing to assign or check.
+        """
         if change.action == "truncate":
             return f"DELETE FROM ONLY {self.name}"
         if change.action == "insert":
@@ -73,7 +79,11 @@ class ChangeTarget:
         return checks + (f"UPDATE ONLY {self.name} SET {assignments} {where}" if assignments else "")
 
     def _where(self, change: RowChange) -> str:
-        """Makes the statement fail unless the key identifies the row. The stream omits generated columns of a key."""
+        """Return the WHERE clause that selects the one row which an update or a deletion changes.
+
+        The statement fails if a key matches several rows, which can happen because the stream omits the generated
+        columns of a key. If the change has the whole old row, any one of several identical rows is chosen.
+        """
         matches = [self._matches(*each) for each in change.key.items()]
         if not change.has_old_row:  # a subquery fails if it has two rows
             condition = " AND ".join(matches) or "1 / 0 = 0"
@@ -83,12 +93,14 @@ class ChangeTarget:
         return f"WHERE ctid = (SELECT ctid FROM ONLY {self.name} WHERE {' AND '.join(matches) or 'true'} LIMIT 1)"
 
     def _matches(self, column: str, value: str | None) -> str:
+        """Return the condition that a column has a value: by its unique index's operator, or else by its text."""
         if value is not None and column in self.equality:
             return f"{identifier(column)} {self.equality[column]} {literal(value)}"
         return _same_text(column, value)  # json has no equality
 
 
 def _same_text(column: str, value: str | None) -> str:
+    """Return the condition that a column prints exactly as ``value``, or is NULL if ``value`` is None."""
     name = identifier(column)
     if value is None:
         return f"num_nulls({name}) = 1"
@@ -96,6 +108,7 @@ def _same_text(column: str, value: str | None) -> str:
 
 
 async def target_of(copy: Session, oid: int) -> ChangeTarget:
+    """Read from the copy's catalog what is needed to apply changes to the table with this OID."""
     keys = await copy.rows(
         "SELECT attname, format('OPERATOR(%s.=)', opcnamespace::regnamespace) FROM pg_index, "
         "unnest(indkey::int2[], indclass::oid[]) WITH ORDINALITY k(number, class, place), pg_opclass o, pg_attribute "
@@ -115,15 +128,17 @@ class Batch:
         self._size = 0
 
     def add(self, change: RowChange) -> bool:
-        """True: the batch is full."""
+        """Add a change, and return whether the batch is full and should be sent."""
         self._changes.append(change)
         self._size += sum(len(value or "") for value in (*change.key.values(), *change.new.values()))
         return len(self._changes) >= 500 or self._size >= 2**22
 
     def take(self) -> list[RowChange]:
+        """Return the collected changes in their order, and empty the batch."""
         taken, self._changes, self._size = self._changes, [], 0
         return taken
 
 
 def _value(text: str | None) -> str:
+    """Return a column's value from the stream as an SQL literal, or NULL."""
     return "NULL" if text is None else literal(text)

@@ -25,7 +25,10 @@ _MAX_TOUCHED_ROWS: Final = 200_000
 
 @dataclass(frozen=True, slots=True)
 class TableComparison:
-    """The counts omit the rows that were inserted or deleted during the comparison."""
+    """The result of comparing one table on both servers.
+
+    The counts omit the rows that were inserted or deleted during the comparison.
+    """
 
     table: str
     source_rows: int
@@ -35,7 +38,10 @@ class TableComparison:
 
 @dataclass(slots=True)
 class _Touched:
-    """The hashes of the keys that changed between the two snapshots."""
+    """The rows of one table that changed between the two snapshots, as hashes of their keys.
+
+    ``comparable`` is False after a truncation, a change of the table's description, or too many changes.
+    """
 
     table: SentTable | None = None
     updated: set[int] = field(default_factory=set)
@@ -43,6 +49,7 @@ class _Touched:
     comparable: bool = True
 
     def add(self, change: RowChange) -> None:
+        """Note the row of a change as updated, or as moved if it was inserted, deleted or got another key."""
         self.table = self.table or change.table
         too_many = len(self.updated) + len(self.moved) > _MAX_TOUCHED_ROWS
         if too_many or change.action == "truncate" or change.table != self.table:
@@ -52,6 +59,7 @@ class _Touched:
         (self.updated if change.action == "update" and len(keys) == 1 else self.moved).update(keys)
 
     def none_of(self, hashes: set[int]) -> str:
+        """Return an SQL condition that leaves out the rows whose keys have one of these hashes."""
         if self.table is None or not hashes:
             return "true"
         names = [identifier(each.name) for each in self.table.columns if each.is_key]
@@ -62,12 +70,17 @@ class _Touched:
 
 @dataclass(frozen=True, slots=True)
 class Comparer:
+    """Compares tables between a snapshot of the source and one of the copy. `comparing` creates it."""
+
     snapshot: SourceSnapshot
     copy: Session
     touched: defaultdict[int, _Touched]
 
     async def compare(self, table: TrackedTable) -> TableComparison:
-        """Raises TableChanging."""
+        """Compare a table's row count and checksum on both servers, without the rows that changed in between.
+
+        Raises TableChanging if these snapshots cannot be used for the table.
+        """
         touched = self.touched[table.source_oid]
         if not touched.comparable:
             raise TableChanging
@@ -85,7 +98,10 @@ class Comparer:
 
 @asynccontextmanager
 async def comparing(snapshot: SourceSnapshot, copy: Session, subscription: Subscription) -> AsyncIterator[Comparer]:
-    """The subscription must have passed the snapshot."""
+    """Take a snapshot of the copy, find the rows that changed since the source's, and provide a `Comparer` for both.
+
+    The subscription must have passed the source's snapshot.
+    """
     async with copy.transaction():
         await copy.rows("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT 1")
         touched: defaultdict[int, _Touched] = defaultdict(_Touched)
@@ -95,9 +111,11 @@ async def comparing(snapshot: SourceSnapshot, copy: Session, subscription: Subsc
 
 
 def _hash(key: Values) -> int:
+    """Hash the key of a changed row to the same 64-bit number that `_Touched.none_of` computes in SQL."""
     text = "|".join(value for value in key.values() if value is not None)
     return int.from_bytes(sha256(text.encode()).digest()[:8], signed=True)
 
 
 def _hash_sql(text: str) -> str:
+    """Return SQL that hashes the expression ``text`` to a bigint: the first eight bytes of its SHA-256."""
     return f"('x' || encode(substr(sha256(convert_to({text}, 'UTF8')), 1, 8), 'hex'))::bit(64)::bigint"

@@ -41,7 +41,11 @@ async def load(
     table: TrackedTable,
     advance: Callable[[int], None],
 ) -> None:
-    """The subscription must have passed the snapshot. Raises TableChanging."""
+    """Make the rows of the copy's table equal to the source's, in one transaction, and mark the table as equal.
+
+    The subscription must have passed the snapshot. ``advance`` gets the number of bytes as they are transferred. Raises
+    TableChanging if this snapshot cannot be used for the table.
+    """
     async with copy.transaction():
         domains = await copy.rows(_UNVALIDATED_DOMAINS)
         await copy.rows(";".join(each.remove for each in domains))
@@ -66,6 +70,7 @@ async def load(
 
 
 async def _transfer(source: Session, query: str, copy: Session, advance: Callable[[int], None]) -> None:
+    """Copy the rows of a query on the source into the temporary table on the copy, and report the bytes."""
     async with (
         copy.cursor().copy(f"COPY {_STAGE} FROM STDIN".encode()) as writer,
         source.cursor().copy(f"COPY ({query}) TO STDOUT".encode()) as reader,
@@ -90,6 +95,10 @@ async def _replay(
     stage: ChangeTarget,
     columns: list[str],
 ) -> None:
+    """Apply the table's changes from the snapshot up to the subscription's position to the temporary table.
+
+    Raises TableChanging if a change has other ``columns``, or cannot be applied.
+    """
     batch, failed = Batch(), False
     async for change in snapshot.changes(await subscription.position(), table.source_oid):
         failed = failed or change.table.column_names != columns
@@ -100,6 +109,10 @@ async def _replay(
 
 
 async def _replace_rows(copy: Session, name: str, columns: str) -> None:
+    """Give the table ``name`` exactly the rows of the temporary table.
+
+    Only the rows that differ are deleted and inserted, unless the table has less than half the size: then all are.
+    """
     listed = f"({columns})" if columns else ""
     insert = f"INSERT INTO {name} {listed} OVERRIDING SYSTEM VALUE SELECT * FROM {_STAGE}"
     few = f"SELECT pg_relation_size({literal(name)}) * 2 < pg_relation_size('{_STAGE}')"
@@ -108,7 +121,7 @@ async def _replace_rows(copy: Session, name: str, columns: str) -> None:
         return
 
     def numbered(table: str) -> str:
-        """Equal rows get different numbers."""
+        """Return a subquery with the address and the hash of each row, and a number that tells equal rows apart."""
         hashes = f"SELECT ctid AS address, sha256(textsend(ROW({columns})::text)) AS hash FROM ONLY {table}"
         return f"(SELECT *, row_number() OVER (PARTITION BY hash) AS number FROM ({hashes}) hashes)"
 

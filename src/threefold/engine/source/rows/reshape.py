@@ -16,7 +16,10 @@ from threefold.kernel.sql_text import identifier, literal
 
 
 async def reshape(source: Session, copy: Session, config: SourceConfig, table: TrackedTable, sent: SentTable) -> bool:
-    """Returns whether the table differed from the description."""
+    """Give the copy's table the name and the columns that the stream describes, and return whether it differed.
+
+    A statement that fails is skipped.
+    """
     local = await catalog.table(copy, config, table.local_oid)
     if local is None:
         return False
@@ -32,7 +35,10 @@ async def reshape(source: Session, copy: Session, config: SourceConfig, table: T
 
 
 async def _type_name(source: Session, copy: Session, column: SentColumn) -> str:
-    """``text`` for a type that the copy lacks, or that the source's catalog does not show."""
+    """Return the name of the type that a column of the stream gets on the copy.
+
+    That is ``text`` for a type that the copy lacks, or that the source's catalog does not show.
+    """
     name = await source.value(
         f"SELECT format_type(oid, {column.type_modifier}) FROM pg_type WHERE oid = {column.type_oid}"
     )
@@ -42,6 +48,12 @@ async def _type_name(source: Session, copy: Session, column: SentColumn) -> str:
 def _statements(
     root: str, local: Table, types: dict[str, str], known: dict[str, Column], source_numbers: dict[str, int]
 ) -> Iterator[str]:
+    """Yield the statements that add, rename and convert columns of the copy's table ``local`` to fit the stream.
+
+    ``types`` has the stream's columns with their types, and ``known`` the columns that the source's catalog shows.
+    ``source_numbers`` maps the copy's column numbers to the source's, which tells a rename from a new column. ``root``
+    is the table to alter: the root of a partition, or else the table itself.
+    """
     by_name = {each.name: each for each in local.columns}
     unsent = [each for each in local.columns if each.name not in types and not each.generated]
     for position, (name, type_name) in enumerate(types.items()):

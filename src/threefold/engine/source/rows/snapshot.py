@@ -38,6 +38,8 @@ class TableChanging(Exception):
 
 @dataclass(frozen=True, slots=True)
 class SourceSnapshot:
+    """An open snapshot of the source, with the temporary ``slot`` that has every change after it."""
+
     session: Session  # sees the snapshot
     current: Session  # sees the present
     config: SourceConfig
@@ -45,7 +47,10 @@ class SourceSnapshot:
     clock: Clock
 
     async def changes(self, up_to: Lsn, table_oid: int = 0) -> AsyncIterator[RowChange]:
-        """The changes that the snapshot lacks, up to the end of a transaction."""
+        """Yield the changes of rows that the snapshot lacks, up to the transaction that ends at ``up_to``.
+
+        With ``table_oid``, it yields only those of that table.
+        """
         if up_to:
             publication = self.config.publication
             async for message in peek(self.session, self.slot, publication, up_to=up_to, table_oid=table_oid):
@@ -54,7 +59,11 @@ class SourceSnapshot:
 
     @asynccontextmanager
     async def reading(self, table: TrackedTable) -> AsyncIterator[catalog.Table]:
-        """Lock a table of the source. Raises TableChanging unless it is still the table that the copy knows."""
+        """Lock a table of the source for reading it in the snapshot, and provide its description.
+
+        Raises TableChanging unless it is still the table that the copy knows, and if a migration cancels the read by
+        waiting for the lock.
+        """
         async with locked(self.session, table.name, table.source_oid):
             then = await catalog.table(self.session, self.config, table.source_oid)
             now = await catalog.table(self.current, self.config, table.source_oid)
@@ -67,7 +76,11 @@ class SourceSnapshot:
 
 @asynccontextmanager
 async def locked(session: Session, name: str, oid: int) -> AsyncIterator[None]:
-    """Lock a table within a snapshot. A table that was truncated or rewritten since would appear empty."""
+    """Lock a table for reading it within a snapshot, and release the lock at the end of the block.
+
+    Raises TableChanging if a migration interferes, or if the table was truncated or rewritten since the snapshot, in
+    which it would appear empty.
+    """
     try:
         async with session.transaction(force_rollback=True):
             await session.rows(f"LOCK ONLY {name} IN ACCESS SHARE MODE")
@@ -82,6 +95,10 @@ async def locked(session: Session, name: str, oid: int) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def source_snapshot(current: Session, config: SourceConfig, clock: Clock) -> AsyncIterator[SourceSnapshot]:
+    """Open a snapshot of the source together with a temporary slot that begins exactly there.
+
+    Both end with the block. ``current`` is another session on the source, which sees the present.
+    """
     slot = f"threefold_read_{clock.new_id()}"
     async with on_source(config, replication="database") as session:
         await session.rows("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
@@ -90,7 +107,11 @@ async def source_snapshot(current: Session, config: SourceConfig, clock: Clock) 
 
 
 async def create_slot(source: Session, statement: str) -> None:
-    """The creation of a slot waits for the transactions that are writing, and blocks none."""
+    """Run a statement that creates a slot on the source, with a longer lock_timeout than other statements have.
+
+    The creation waits for the transactions that are writing, and blocks none. Raises Unavailable if a wait exceeds 30
+    s.
+    """
     (before,) = await source.row("SHOW lock_timeout")
     await source.rows("SET lock_timeout = '30s'")
     try:

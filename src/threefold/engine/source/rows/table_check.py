@@ -26,7 +26,11 @@ _SNAPSHOT_USE_S: Final = 10.0  # after this time, no further table begins
 
 @dataclass(slots=True)
 class TableCheck:
-    """``on_difference``: called for a difference that no migration explains. ``errors``: why tables do not load."""
+    """Brings the rows of the copy's tables up to date, by comparing them and loading those that differ.
+
+    ``on_difference`` is called for a difference that no migration explains. ``errors`` says why tables do not load, by
+    their OIDs on the copy.
+    """
 
     source: Session
     copy: Session
@@ -40,7 +44,10 @@ class TableCheck:
     _tried_at: dict[int, float] = field(default_factory=dict)
 
     async def step(self) -> bool:
-        """Returns whether a table was compared or loaded."""
+        """Work on the most urgent tables, and return whether any was loaded or compared.
+
+        Tables that need a load come first, then the other pending ones, and then those whose regular comparison is due.
+        """
         tables = [each for each in await state.tables(self.copy) if each.copied]
         self.errors = {
             e.local_oid: self.errors[e.local_oid] for e in tables if e.pending and e.local_oid in self.errors
@@ -55,7 +62,10 @@ class TableCheck:
         )
 
     async def compare(self, tables: list[TrackedTable]) -> list[TableComparison]:
-        """Compare some of the tables, and record the results."""
+        """Compare as many of the tables as one snapshot's time allows, and record and return the results.
+
+        A table that a migration changes during the comparison has no result.
+        """
         if not tables:
             return []
         results: list[tuple[TrackedTable, TableComparison]] = []
@@ -68,6 +78,10 @@ class TableCheck:
         return [result for table, result in results if await self._record(table, result)]
 
     async def _record(self, table: TrackedTable, result: TableComparison) -> bool:
+        """Save a comparison's result in the copy's state: the table is equal, or has to be loaded again.
+
+        Returns False, and saves nothing, if the table has become pending again since it was read.
+        """
         if not await state.is_unchanged(self.copy, table):
             return False
         if result.equal:
@@ -83,6 +97,7 @@ class TableCheck:
         return True
 
     async def _load(self, tables: list[TrackedTable]) -> bool:
+        """Load as many of the tables as one snapshot's time allows, and return whether any was loaded."""
         if not tables:
             return False
         async with source_snapshot(self.source, self.config, self.clock) as snapshot:
@@ -96,6 +111,10 @@ class TableCheck:
             return loaded
 
     async def _load_table(self, snapshot: SourceSnapshot, table: TrackedTable) -> bool:
+        """Load one table from the snapshot, and return whether that has succeeded.
+
+        A lasting error is kept in ``errors``, and a transient one is raised.
+        """
         self.progress.step("load", f"loading {table.name}")
         self.errors.pop(table.local_oid, None)
         try:
@@ -111,6 +130,10 @@ class TableCheck:
         return True
 
     def _in_time(self, tables: list[TrackedTable]) -> Iterator[TrackedTable]:
+        """Yield the tables until one snapshot has been used for `_SNAPSHOT_USE_S`.
+
+        Each is noted as tried, so that the next `step` begins with other tables.
+        """
         deadline = self.clock.monotonic() + _SNAPSHOT_USE_S
         for table in tables:
             self._tried_at[table.local_oid] = self.clock.monotonic()
@@ -119,8 +142,10 @@ class TableCheck:
                 return
 
     def _is_due(self, table: TrackedTable) -> bool:
+        """Return whether a table's regular comparison is due, or it was never compared."""
         return table.compared_s is None or table.compared_s >= self.config.compare_every_s
 
     @property
     def _subscription(self) -> Subscription:
+        """Return the copy's subscription, on this object's session."""
         return Subscription(self.copy, self.config, self.slot, self.clock)

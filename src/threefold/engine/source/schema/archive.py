@@ -16,6 +16,11 @@ _VERSIONS: Final = ((1, 14), (1, 15), (1, 16))
 
 @dataclass(frozen=True, slots=True)
 class DumpEntry:
+    """One object of a dump, with the statements that ``create`` and ``drop`` it.
+
+    ``tag`` is its name in the dump, and ``needs`` has the ``id`` of each entry that it depends on.
+    """
+
     id: int
     catalog: int  # the OID of the object's catalog; 0 for a part of another object
     oid: int
@@ -28,26 +33,33 @@ class DumpEntry:
 
     @property
     def key(self) -> str:
-        """Identifies the object on both servers."""
+        """Return a text that identifies the object on both servers, whose OIDs differ."""
         return f"{self.kind} {self.schema}.{self.tag} {self.drop}"
 
     @property
     def name(self) -> str:
-        """The kind and the quoted name, as ALTER needs them."""
+        """Return the object's kind and quoted name as ALTER needs them, such as ``TYPE public.mood``."""
         return self.drop.strip().removeprefix("DROP ").removesuffix(";")
 
 
 class _Reader(BytesIO):
+    """Reads the numbers and texts of an archive, as pg_dump encodes them."""
+
     def number(self) -> int:
+        """Read an integer: a byte for its sign, and four little-endian bytes."""
         negative, value = self.read(1) != b"\0", int.from_bytes(self.read(4), "little")
         return -value if negative else value
 
     def text(self) -> str:
+        """Read a text that follows its length. An absent one, whose length is negative, gives ""."""
         return self.read(max(self.number(), 0)).decode(errors="replace")
 
 
 def entries(archive: bytes) -> list[DumpEntry]:
-    """The objects, in an order in which they can be created."""
+    """Return the objects of an archive, in an order in which they can be created.
+
+    Raises Refused for an unknown version of the format.
+    """
     reader = _Reader(archive)
     magic = reader.read(5)
     major, minor, _revision, int_size, offset_size, _format = reader.read(6)
@@ -60,6 +72,7 @@ def entries(archive: bytes) -> list[DumpEntry]:
 
 
 def _entry(reader: _Reader, minor: int, offset_size: int) -> DumpEntry:
+    """Read one entry of the table of contents. ``minor`` is the format's minor version, which decides its fields."""
     number, _has_data = reader.number(), reader.number()
     catalog, oid, tag, kind = (reader.text() for _ in range(4))
     _section = reader.number()

@@ -12,7 +12,11 @@ from threefold.kernel.sql_text import identifier, literal
 
 
 def add_column(table: str, name: str, type_name: str, missing: str | None, collation: str = "") -> str:
-    """Existing rows get the same value as on the source, even if the default has changed or was ``now()``."""
+    """Return the SQL that adds a column to a table of the copy.
+
+    ``missing`` is the value that the source shows in rows that are older than the column, as an array of one element.
+    Existing rows get that same value, even if the default has changed or was ``now()``.
+    """
     add = f"ALTER TABLE {table} ADD {identifier(name)} {type_name}{collation}"
     if missing is None:
         return add
@@ -21,7 +25,10 @@ def add_column(table: str, name: str, type_name: str, missing: str | None, colla
 
 
 def column_changes(have: Table, want: Table, expressions: Mapping[str, str]) -> Iterator[list[str]]:
-    """Each item lists alternatives, the best first. ``expressions``: those of the generated columns."""
+    """Yield the steps that give the copy's table ``have`` the columns of the source's table ``want``, in their order.
+
+    Each step is a list of alternative statements, the best first. ``expressions`` has those of the generated columns.
+    """
     alter = f"ALTER TABLE {want.name}"
     wanted = {each.name: each for each in want.columns}
     kept: dict[str, Column] = {}
@@ -48,7 +55,10 @@ def column_changes(have: Table, want: Table, expressions: Mapping[str, str]) -> 
 
 
 def _append(table: str, column: Column, expressions: Mapping[str, str], *, exists: bool) -> str:
-    """Add a column, or move it to the end: ``SELECT *`` and INSERT without names depend on the order."""
+    """Return the SQL that adds a column at the end of a table, or moves it there if it ``exists``.
+
+    ``SELECT *`` and an INSERT without names depend on the order of the columns.
+    """
     alter, name = f"ALTER TABLE {table}", identifier(column.name)
     if column.generated:
         generated = f"GENERATED ALWAYS AS ({expressions[column.name]}) {'STORED' if column.generated == 's' else ''}"
@@ -64,7 +74,11 @@ def _append(table: str, column: Column, expressions: Mapping[str, str], *, exist
 
 
 def _conversions(table: str, column: Column) -> list[str]:
-    """The source's USING expression is unknown. Values without a cast are removed until the table is loaded."""
+    """Return alternative statements that change a column's type, from the one that keeps most to the last resort.
+
+    The source's USING expression is unknown. Values without a cast are removed until the table is loaded; the last
+    statement even deletes all rows.
+    """
     name = identifier(column.name)
     alter = f"ALTER TABLE {table} ALTER {name}"
     change = f"{alter} TYPE {column.type}{column.collation}"

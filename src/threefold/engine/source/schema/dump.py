@@ -32,7 +32,7 @@ _OPTIONS: Final = (
     "--no-security-labels",
 )
 _NOT_OBJECTS: Final = {"ENCODING", "STDSTRINGS", "SEARCHPATH", "DATABASE", "DATABASE PROPERTIES", "USER MAPPING"}
-# properties.sql has these.
+# These entries of a dump are left out, because properties.sql reads them as properties.
 _PROPERTIES: Final = {
     "DEFAULT",
     "CHECK CONSTRAINT",
@@ -53,16 +53,25 @@ _COLUMN_OPTIONS: Final = re.compile(
 async def dump_source(
     source: Session, pg_dump: Path, config: SourceConfig, unreadable: Iterable[str]
 ) -> list[DumpEntry]:
+    """Return the objects of the source's schema, without the ``unreadable`` tables. Raises Unavailable.
+
+    The session ``source`` cancels the dump when a migration waits for its locks.
+    """
     options = ["--lock-wait-timeout=500", *(f"--exclude-table={name}" for name in unreadable)]
     async with yielding(source, f"application_name = '{_APPLICATION}'"):
         return await _dump(pg_dump, config, config.source_dsn, config.source_password, options)
 
 
 async def dump_copy(pg_dump: Path, config: SourceConfig, database: str) -> list[DumpEntry]:
+    """Return the objects of the schema of a database on the copy's server. Raises Unavailable."""
     return await _dump(pg_dump, config, checked_conninfo(config.copy_dsn, dbname=database), config.copy_password, [])
 
 
 async def _dump(pg_dump: Path, config: SourceConfig, dsn: str, password: str, options: list[str]) -> list[DumpEntry]:
+    """Run pg_dump on one database, and return the objects of its schema that a `SchemaPass` compares.
+
+    Excluded schemas and the provider's event triggers are left out. Raises Unavailable.
+    """
     process = await asyncio.create_subprocess_exec(
         pg_dump,
         *_OPTIONS,
@@ -103,6 +112,7 @@ def without_column_versions(create: str) -> str:
     """
 
     def rewritten(found: re.Match[str]) -> str:
+        """Return a matched statement without pg_attver, or "" if that was its only option. Quoted text stays."""
         if found["alter"] is None:
             return found[0]
         options = [each for each in found["options"].split(", ") if not each.startswith("pg_attver=")]
@@ -112,7 +122,11 @@ def without_column_versions(create: str) -> str:
 
 
 def _is_object(entry: DumpEntry) -> bool:
-    """Identity columns, the schema ``public`` and attached indexes of partitions have no DROP statement."""
+    """Decide whether a dump's entry is an object that is created and dropped by itself, and not a mere property.
+
+    Identity columns, the schema ``public`` and attached indexes of partitions have no DROP statement. Of these, only
+    the indexes count.
+    """
     droppable = entry.kind == "INDEX" or entry.drop.startswith(("DROP", "ALTER", "CREATE OR REPLACE"))
     is_identity = entry.kind == "SEQUENCE" and entry.create.startswith("ALTER")
     return droppable and not is_identity and entry.kind not in _NOT_OBJECTS | _PROPERTIES

@@ -10,6 +10,7 @@ from threefold.kernel.sql_text import literal
 
 
 async def read(session: Session, config: SourceConfig) -> dict[str, list[str]]:
+    """Return the labels of each enum in the copied schemas, in their order, by the name of the type."""
     return dict(
         await session.rows(
             "SELECT t.oid::regtype::text, array_agg(enumlabel::text ORDER BY enumsortorder) FROM pg_type t "
@@ -19,13 +20,20 @@ async def read(session: Session, config: SourceConfig) -> dict[str, list[str]]:
 
 
 async def update(copy: Session, config: SourceConfig, wanted: dict[str, list[str]]) -> None:
-    """Call it outside a transaction: a new label can be used only after its commit."""
+    """Add and rename labels of the copy's enums, so that they have the ``wanted`` ones where that suffices.
+
+    Call it outside a transaction: a new label can be used only after its commit.
+    """
     for name, labels in (await read(copy, config)).items():
         for change in _changes(labels, wanted.get(name, labels)):
             await copy.rows(f"ALTER TYPE {name} {change}")
 
 
 def _changes(have: list[str], want: list[str]) -> Iterator[str]:
+    """Yield the clauses of ALTER TYPE that turn one enum's labels ``have`` into ``want``.
+
+    It yields nothing unless labels were only added or only renamed.
+    """
     if [each for each in want if each in have] == have:
         for position, label in enumerate(want):
             if label not in have:

@@ -10,11 +10,15 @@ from threefold.kernel.sql_text import identifier, literal
 
 
 def spare_name(number: int) -> str:
-    """The name of an object that has to give up its own, until it is renamed or dropped."""
+    """Return the temporary name for an object that has to give up its own, until it is renamed or dropped."""
     return f"threefold_replaced_{number}"
 
 
 async def rename_all(copy: Session, config: SourceConfig, source_tables: list[Table]) -> None:
+    """Give the copy's tables and columns the names that they have on the source, in one transaction.
+
+    A table that the source has dropped gets a spare name if another table has taken its own.
+    """
     by_oid = {each.oid: each for each in source_tables}
     names = {each.name for each in source_tables}
     local = {each.oid: each for each in await catalog.tables(copy, config)}
@@ -30,7 +34,10 @@ async def rename_all(copy: Session, config: SourceConfig, source_tables: list[Ta
 
 
 async def rename_table(copy: Session, oid: int, schema: str, name: str) -> bool:
-    """Returns whether the table had another name."""
+    """Give the copy's table with this OID a schema and a name, and return whether it had another name.
+
+    A table that has that name already gets a spare one.
+    """
     target = f"{identifier(schema)}.{identifier(name)}"
     holder = await copy.value(f"SELECT to_regclass({literal(target)})::oid")
     if holder == oid:
@@ -44,7 +51,11 @@ async def rename_table(copy: Session, oid: int, schema: str, name: str) -> bool:
 
 
 async def _rename_columns(copy: Session, have: Table, want: Table, source_numbers: dict[str, int]) -> None:
-    """Two steps, because columns may have exchanged their names."""
+    """Give the columns of the copy's table ``have`` their names in the source's table ``want``.
+
+    ``source_numbers`` maps the copy's column numbers to the source's. It takes two steps, because columns may have
+    exchanged their names.
+    """
     names = {each.number: each.name for each in want.columns}
     new = {each: names.get(source_numbers.get(str(each.number), 0)) for each in have.columns if not each.inherited}
     moving = [each for each, name in new.items() if name != each.name and (name or each.name in new.values())]

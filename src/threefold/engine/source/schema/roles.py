@@ -42,10 +42,15 @@ ORDER BY setdatabase"""
 
 
 async def read(session: Session) -> dict[str, Any]:
+    """Return a server's roles by name, each as a row of `_ROLES`, without PostgreSQL's predefined ones."""
     return {row.name: row for row in await session.rows(_ROLES)}
 
 
 async def update(source: Session, copy: Session, config: SourceConfig) -> None:
+    """Give the copy's server the source's roles with their options, memberships and settings, in one transaction.
+
+    A copied role that the source has dropped stays, but loses its login.
+    """
     want, have = await read(source), await read(copy)
     own = {name for name, role in have.items() if role.privileged}
     managed = set(want) - own
@@ -67,7 +72,10 @@ async def update(source: Session, copy: Session, config: SourceConfig) -> None:
 
 
 async def set_passwords(copy: Session, config: SourceConfig) -> list[str]:
-    """Only a SCRAM verifier is sent. Returns the roles that got a password."""
+    """Give the roles on the copy's server their passwords from the settings, and return the names of those roles.
+
+    Only a SCRAM verifier is sent. A role that is a superuser or may replicate keeps its password.
+    """
     roles = await read(copy)
     names = [name for name in config.passwords if name in roles and not roles[name].privileged]
     for name in names:
@@ -77,6 +85,7 @@ async def set_passwords(copy: Session, config: SourceConfig) -> list[str]:
 
 
 async def _update_memberships(source: Session, copy: Session, managed: set[str], withheld: set[str]) -> None:
+    """Grant and revoke roles so that the ``managed`` ones have the source's memberships, except in ``withheld``."""
     want, have = [
         {row for row in await session.rows(_MEMBERSHIPS) if row.member in managed and row.role not in withheld}
         for session in (source, copy)
@@ -89,6 +98,10 @@ async def _update_memberships(source: Session, copy: Session, managed: set[str],
 
 
 async def _update_settings(source: Session, copy: Session, managed: set[str]) -> None:
+    """Give the ``managed`` roles the settings that they have on the source, for the copy's database only.
+
+    The name "" selects the settings of the database itself.
+    """
     want, have = [
         {(row.role, row.name): row.value for row in await session.rows(_SETTINGS) if row.role in managed}
         for session in (source, copy)

@@ -38,6 +38,8 @@ class SchemaFailure(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class SchemaSync:
+    """Reads the source's schema, and applies it to one database of the copy's server."""
+
     source: Session
     copy: Session
     config: SourceConfig
@@ -45,7 +47,7 @@ class SchemaSync:
     report: Report
 
     async def read(self) -> SourceSchema | None:
-        """None: the schema changed during the reading."""
+        """Read the source's whole schema, or return None if it has changed during the reading."""
         source, config = self.source, self.config
         fingerprint = await catalog.fingerprint(source, config)
         tables = await catalog.tables(source, config)
@@ -63,9 +65,10 @@ class SchemaSync:
         return schema if fingerprint == await catalog.fingerprint(source, config) else None
 
     async def apply(self, schema: SourceSchema, copied: set[int]) -> SchemaFailure:
-        """Returns the first statement that still fails and the server's message, or two empty strings.
+        """Change the copy until it has this schema, and return the first statement that still fails, if any.
 
-        ``copied``: the source's OIDs of the tables whose rows belong in the copy.
+        ``copied`` has the source's OIDs of the tables whose rows belong in the copy. If `_MAX_PASSES` do not suffice, a
+        statement of the last pass counts as failing.
         """
         await enums.update(self.copy, self.config, schema.enums)
         await rename_all(self.copy, self.config, schema.tables)
@@ -82,6 +85,7 @@ class SchemaSync:
         return SchemaFailure(*next(iter(failed.items()), ("", "")))
 
     async def _pass(self, schema: SourceSchema, copied: set[int]) -> SchemaPass:
+        """Dump the copy's schema, and run one `SchemaPass` in a transaction that also updates the tables' records."""
         have = await dump_copy(self.pg_dump, self.config, self.copy.info.dbname)
         # A table that the role may no longer read is missing from the source's dump, and keeps its rows.
         unreadable = {(each.schema, each.bare_name) for each in schema.tables if not each.readable}
@@ -95,6 +99,10 @@ class SchemaSync:
         return schema_pass
 
     async def _track(self, tables: list[Table], copied: set[int]) -> None:
+        """Record in the copy's state which of its tables belongs to which of the source's ``tables``.
+
+        The records and the unapplied changes of tables that are gone are deleted.
+        """
         local = {each.name: each for each in await catalog.tables(self.copy, self.config)}
         tracked = {each.source_oid: each for each in await state.tables(self.copy)}
         present = [each for each in tables if each.name in local]
@@ -106,7 +114,10 @@ class SchemaSync:
 
 
 def _tracking(table: Table, local: Table, before: state.TrackedTable | None, *, copied: bool) -> list[str]:
-    """The statement that records a table, if its record changes."""
+    """Return the statement that records a source's table with its ``local`` one, or none if the record is unchanged.
+
+    A table that is new, or newly copied, has to be loaded. One that a migration may have changed has to be compared.
+    """
     numbers = {each.name: each.number for each in table.columns}
     columns = {str(each.number): numbers[each.name] for each in local.columns if each.name in numbers}
     record = (local.oid, columns, table.shape, table.storage, copied)
@@ -131,7 +142,7 @@ def _tracking(table: Table, local: Table, before: state.TrackedTable | None, *, 
 
 
 async def omitted_extensions(source: Session, copy: Session, config: SourceConfig) -> list[str]:
-    """The source's extensions that the copy's server lacks, or that the settings exclude."""
+    """Return the source's extensions that the copy does not get: its server lacks them, or they are excluded."""
     available = {name for (name,) in await copy.rows("SELECT name FROM pg_available_extensions")}
     available -= set(config.exclude_extensions)
     used = await source.rows("SELECT extname, nspname FROM pg_extension JOIN pg_namespace n ON n.oid = extnamespace")
