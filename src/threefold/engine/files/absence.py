@@ -77,7 +77,7 @@ class Absence:
         self.awaited.close()
 
     def review(self, walk: Walk) -> None:
-        """Decide anew which places of the set are held, because their volume is absent or is another one.
+        """Decide again which places of the set are held, because their volume is absent or is another one.
 
         It precedes each scan of the whole set. ``walk`` lists the files below a place.
         """

@@ -107,7 +107,7 @@ class Batch:
         return [each.change for path, each in self.reads.items() if is_within(path, trees)]
 
     def _prefetch(self, changes: Iterable[Change]) -> None:
-        """Tell the source that these files will be read soon, so that the disk can fetch them meanwhile."""
+        """Tell the source that these files will be read soon, so that the disk can fetch them early."""
         for change in changes:
             if change.size > 0:
                 self.reading.source.prefetch(change.path)

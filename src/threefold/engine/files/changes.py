@@ -118,5 +118,5 @@ def ancestors(path: bytes) -> Iterable[bytes]:
 
 
 def is_within(path: bytes, trees: Container[bytes]) -> bool:
-    """Return whether a path is one of ``trees``, or lies below one of them."""
+    """Return whether a path is one of ``trees``, or is below one of them."""
     return path in trees or any(each in trees for each in ancestors(path))

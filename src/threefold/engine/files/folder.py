@@ -307,7 +307,7 @@ class Folder:
     def _opened_file(self, descriptor: int, path: bytes) -> Opened | None:
         """Return the status, the content and the attributes of the file that is open as ``descriptor``.
 
-        Returns None if what was opened is no regular file, or lies outside the set.
+        Returns None if what was opened is no regular file, or is outside the set.
         """
         found, full = _stat(os.fstat(descriptor)), self.full(path)
         # A folder on the way may have become a link since.
@@ -343,7 +343,7 @@ class Folder:
         return roots
 
     def _is_inside(self, path: bytes) -> bool:
-        """Return whether a path really lies in the set: no folder above it is a link that is not followed."""
+        """Return whether a path really is in the set: no folder above it is a link that is not followed."""
         parent = self.full(path.rpartition(b"/")[0])
         return not path or os.path.realpath(parent) == parent
 

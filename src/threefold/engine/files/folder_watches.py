@@ -127,5 +127,5 @@ class FolderWatches:
 
 
 def _depth(path: bytes) -> int:
-    """Return how deep a folder lies in the set: 0 for b"a", and 2 for b"a/b/c"."""
+    """Return how deep a folder is in the set: 0 for b"a", and 2 for b"a/b/c"."""
     return path.count(b"/")

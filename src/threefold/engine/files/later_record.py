@@ -46,7 +46,7 @@ class Mark(Enum):
     UNOWNED = b"unowned"  # a folder that existed before the record, and lacks its stored owner and mode
 
     def of(self, path: bytes) -> bytes:
-        """Return the digest that stands in the record for this mark on a path."""
+        """Return the digest by which the record stores this mark for a path."""
         return _digest(self.value, path)
 
 

@@ -182,7 +182,7 @@ class _Filling:
             pass
 
     def _fitting(self, batch: Sequence[Version]) -> list[Version]:
-        """Return the files of a batch that fit on the disk beside the reserve, and list the others as failed."""
+        """Return the files of a batch that fit and leave the reserve free, and list the others as failed."""
         if (free := free_bytes(self._record.top)) is None:
             return list(batch)
         fitting = []

@@ -243,7 +243,7 @@ class Observer:
     def scanned(self, seconds: float) -> None:
         """Note that a scan of the whole set has ended after ``seconds``, and schedule the next one.
 
-        It also decides anew whether the folders without a watch are too many for commits to wait for their scan.
+        It also decides again whether the folders without a watch are too many for commits to wait for their scan.
         """
         self._scanned_to = self._scan_start
         pause = _FULL_SCAN_S if self._set.waits else self._set.scan_s

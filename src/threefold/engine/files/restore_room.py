@@ -95,7 +95,7 @@ class Room:
                 self._unfinished[path] = length
 
     def end(self, path: bytes) -> bool:
-        """Note that a large file has all its chunks, and return False if it was given up meanwhile."""
+        """Note that a large file has all its chunks, and return False if it has been given up."""
         with self._lock:
             self._unfinished.pop(path, None)
             return path not in self.given_up

@@ -45,7 +45,7 @@ class _Options:
 class Outcome(NamedTuple):
     """What a worker has done with the pieces of a read.
 
-    ``left`` has the pieces that a thread still has to write, and ``counts`` is to be added to the restore's result.
+    ``left`` has the pieces that a thread still has to write, and ``counts`` is its part of the restore's result.
     """
 
     damaged: Read
