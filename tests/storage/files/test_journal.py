@@ -14,7 +14,7 @@ from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import Horizon, Moment
 from threefold.storage.files.compaction import compact, settled_manifest, unneeded
 from threefold.storage.files.journal_writer import fence
-from threefold.storage.files.objects import check_object, is_seal
+from threefold.storage.files.objects import Entry, check_object, is_seal, joined
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.stores.store import Unknown
 
@@ -50,6 +50,19 @@ async def test_an_entry_on_one_store_is_repeated_and_survives_the_loss_of_that_s
     await fence(stores.another())
     s1.away = True
     assert await stored_contents(stores) == FILES
+
+
+async def test_an_emptied_store_does_not_make_a_damaged_entry_absent(stores):
+    s1, s2, s3 = stores.stores.values()
+    s1.objects.clear()
+    del s2.objects[LAST]
+    s3.objects[LAST] = bytes(len(s3.objects[LAST]))
+    with pytest.raises(Damaged):
+        await stores.copies(LAST, is_seal)
+
+
+def test_a_repeated_entry_keeps_the_record_of_a_healed_loss():
+    assert joined([Entry(healed=((LAST, 7),)), Entry()]).healed == ((LAST, 7),)
 
 
 async def test_a_repeated_entry_names_no_pack_that_a_manifest_may_have_replaced(stores, tmp_path):

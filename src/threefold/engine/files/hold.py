@@ -36,7 +36,7 @@ class Hold:
     """The record that the set ``name`` must not be stored from ``path`` until the recovered files are there.
 
     ``timeline`` is the replayed one, and ``data_dir`` is the recovered database's folder. ``aside`` is where the
-    recovered files are; it is empty until they are complete. ``lacked`` has some of their names that the folder at
+    recovered files are; it is empty until they are complete. ``lacked`` has some of their paths that the folder at
     ``path`` lacked. ``modified_ns`` is the mtime that a single file at ``path`` had.
 
     ``follows`` says that the path has the record of a restore. It is written only if it is true. An earlier build,
@@ -140,7 +140,7 @@ def restored_to(file: Path, hold: Hold, into: Path) -> Refused | None:
     Returns the refusal with which the agent will wait, or None if the hold has ended. Raises OSError.
     """
     path = Path(hold.path)
-    lacked = (each.name for each in (into.iterdir() if into.is_dir() else ()) if not os.path.lexists(path / each.name))
+    lacked = (str(each.relative_to(into)) for each in _lacked(into, path))
     modified_ns = path.stat().st_mtime_ns if os.path.isfile(path) else None  # noqa: PTH113 - never raises
     hold = replace(hold, aside=str(into), lacked=tuple(islice(lacked, _SAMPLE)), modified_ns=modified_ns)
     if into == path or hold.is_met():
@@ -172,6 +172,19 @@ def _exists(path: Path) -> bool:
     except (FileNotFoundError, NotADirectoryError):
         return False
     return True
+
+
+def _lacked(recovered: Path, present: Path) -> Iterator[Path]:
+    """Yield the entries below the folder ``recovered`` that ``present`` lacks, those at the top first.
+
+    An application that was installed again often has the same folders at the top, and lacks only what is in them.
+    """
+    entries = list(recovered.iterdir()) if recovered.is_dir() else []
+    missing = {each for each in entries if not os.path.lexists(present / each.name)}
+    yield from (each for each in entries if each in missing)
+    for each in entries:
+        if each not in missing and not each.is_symlink():
+            yield from _lacked(each, present / each.name)
 
 
 def _comparisons(recovered: Path, present: Path) -> Iterator[bool]:

@@ -322,7 +322,7 @@ def check_object(key: str, body: bytes, keyring: Keyring) -> None:
 def joined(entries: Sequence[Entry]) -> Entry:
     """Merge entries, in their order, into one entry, as slot 0 of a new run needs to repeat them.
 
-    The chunks stay in their containers. ``settled``, ``packs``, ``follows`` and ``healed`` are not carried over.
+    The chunks stay in their containers. ``settled``, ``packs`` and ``follows`` are not carried over.
     """
     found = Entry()
     for entry in entries:
@@ -338,6 +338,7 @@ def joined(entries: Sequence[Entry]) -> Entry:
             unstored=entry.unstored if entry.completeness else found.unstored,
             known_us=entry.known_us or found.known_us,
             stopped=entry.stopped if entry.completeness else found.stopped,
+            healed=found.healed + entry.healed,
             notices=found.notices + entry.notices,
             volumes=found.volumes if entry.volumes is None else entry.volumes,
         )

@@ -141,9 +141,10 @@ class SetStores:
     async def _is_decisive(self, found: Copies[T]) -> bool:
         """Decide whether the answers prove that no copy that counts exists: all stores have answered, or enough voters.
 
-        A store that lacks the log's ``format`` object is no voter, because it may have lost its data.
+        A store that lacks the log's ``format`` object is no voter, because it may have lost its data. Next to a damaged
+        copy, only voters count: the second copy of a confirmed object may have been on the emptied store.
         """
-        if len(found.answered) == len(self.stores):
+        if len(found.answered) == len(self.stores) and not found.damaged:
             return True
         votes = await asyncio.gather(*(self.votes(self.stores[name]) for name in found.absent))
         return len(found.valid) + sum(votes) >= self.decisive

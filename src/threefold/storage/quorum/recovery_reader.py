@@ -424,6 +424,6 @@ async def _history(reader: Reader, keyring: Keyring, timeline: int) -> bytes:
     except NotFound as error:
         # Not NotFound: callers take that for "there is no log yet", but here the log exists and is incomplete.
         raise Damaged(
-            f"the history file of timeline {timeline} is missing in the log: {error.message}",
+            f"the history file of timeline {timeline_of(timeline)} is missing in the log: {error.message}",
             hint="run `threefold verify` for a full report",
         ) from None
