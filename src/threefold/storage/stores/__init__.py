@@ -1,1 +1,24 @@
-"""The clients of S3, Google and Azure behind one interface (store.py). A new kind of store begins here."""
+"""The clients of S3, Google Cloud Storage and Azure Blob Storage, behind one interface.
+
+Begin with store.py, which defines the interface and its answers, of which "unknown" is one. opening.py opens a store
+from its settings (address.py), with clients that clients.py creates. The result is the `RemoteStore` of remote.py,
+which chooses a client for each request. failures.py decides which errors are definite answers, and hints.py has the
+advice for the user. A new kind of store begins in these files.
+
+A commit waits for the creates of storage/quorum/log_writer.py. They go to Threefold's own storage server through
+frame_stream.py, and otherwise through remote.py. On S3 with fixed credentials, remote.py sends small creates with
+s3_direct.py over the connections of http_pool.py, large creates with s3_bulk.py, and retention locks with s3_lock.py.
+The library obstore sends all other requests. transfer.py ends a large transfer if the store falls silent, and
+redirect.py finds a bucket that has another address. environment.py hides foreign environment variables from obstore,
+and google_credentials.py explains why it refuses Google's credentials.
+
+Three wrappers have the same interface as a store: observed.py measures the requests for health.py and traffic.py,
+locking.py adds retention locks, and retrying.py repeats throttled requests during a check.
+
+Callers share four helpers. confirm.py resolves an ambiguous create by reading the object back, and reads.py reads a
+verified copy from the fastest store. fan_out.py queries all stores with a deadline, and beacons.py uses that for the
+objects in which processes report their state.
+
+probe.py tests whether a store may vote, and lock_proof.py whether its retention locks hold. After an attack,
+operations/upkeep/hidden uses versions.py and object_version.py to bring back the objects that a versioned bucket hides.
+"""

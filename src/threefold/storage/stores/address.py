@@ -52,7 +52,10 @@ class StoreLocation:
 
 
 def location_of(config: StoreConfig) -> StoreLocation:
-    """Raises BadInput. Its message does not repeat the url, which may contain a password."""
+    """Validate the url and the endpoint of a store, and return its location in normalized form.
+
+    Raises BadInput if either is invalid. The message does not repeat the url, which may contain a password.
+    """
     url = split(config, "url", config.url)
     if url.scheme not in {"s3", "gs", "az"}:
         raise BadInput(f"the url of store {config.name} has an unknown scheme", hint=_URL_HINT)
@@ -68,7 +71,11 @@ def location_of(config: StoreConfig) -> StoreLocation:
 
 
 def shares_objects(a: StoreConfig, b: StoreConfig) -> bool:
-    """Whether two stores would share objects: the same bucket, and one prefix equal to or inside the other."""
+    """Return whether two stores would hold the same objects, and so would not be independent copies.
+
+    That is so if they use the same bucket, and one prefix is equal to the other or inside it. For example, the prefix
+    ``crm`` shares objects with ``crm/old``, but not with ``crm2``.
+    """
     one, other = location_of(a), location_of(b)
     if (one.scheme, one.host, one.bucket) != (other.scheme, other.host, other.bucket):
         return False
@@ -77,15 +84,20 @@ def shares_objects(a: StoreConfig, b: StoreConfig) -> bool:
 
 
 def region_of(config: StoreConfig) -> str:
+    """Return the region with which S3 requests are signed: the configured one, or us-east-1."""
     return config.region or "us-east-1"  # the region that servers other than AWS expect in signatures
 
 
 def endpoint_of(config: StoreConfig) -> str:
+    """Return the address of an S3 store: the configured endpoint, or that of AWS in the store's region."""
     return config.endpoint or f"https://s3.{region_of(config)}.amazonaws.com"
 
 
 def asks_through_proxy(config: StoreConfig) -> bool:
-    """Whether requests go through a proxy. Never for loopback addresses: the proxy would connect to its own machine."""
+    """Return whether requests to the store may go through the proxy that the environment names.
+
+    A loopback address is never reached through a proxy, because the proxy would connect to its own machine.
+    """
     if config.endpoint is None and not config.url.startswith("s3:"):
         return True  # the client library decides for each address of the provider
     url = split(config, "endpoint", endpoint_of(config))
@@ -93,6 +105,11 @@ def asks_through_proxy(config: StoreConfig) -> bool:
 
 
 def may_speak_http(config: StoreConfig) -> bool:
+    """Return whether the clients may use unencrypted HTTP for this store.
+
+    They may with ``allow_http``, or if the endpoint is an ``http://`` address of this machine. Raises BadInput for an
+    ``http://`` address of another machine without ``allow_http``.
+    """
     if config.endpoint is None or config.allow_http:
         return config.allow_http
     url = split(config, "endpoint", config.endpoint)
@@ -105,6 +122,11 @@ def may_speak_http(config: StoreConfig) -> bool:
 
 
 def _host(config: StoreConfig, scheme: str) -> str:
+    """Return a normalized name of the server that holds the bucket, so that two spellings compare as equal.
+
+    For example, ``localhost:9101`` and ``127.0.0.1:9101`` both become ``loopback:9101``. For Azure, the name includes
+    the storage account. Raises BadInput for an invalid endpoint.
+    """
     account = f"{config.access_key_id}." if scheme == "az" else ""
     if config.endpoint is None:
         return f"{account}{scheme}"
@@ -125,6 +147,7 @@ def _host(config: StoreConfig, scheme: str) -> str:
 
 
 def split(config: StoreConfig, what: str, text: str) -> SplitResult:
+    """Split the URL ``text`` into its parts, or raise BadInput that names the store and the setting ``what``."""
     try:
         return urlsplit(text.strip())
     except ValueError:
@@ -132,6 +155,7 @@ def split(config: StoreConfig, what: str, text: str) -> SplitResult:
 
 
 def is_loopback(host: str) -> bool:
+    """Return whether the host name or IP address means this machine. Names are not resolved."""
     if host == "localhost" or host.endswith(".localhost"):
         return True
     try:

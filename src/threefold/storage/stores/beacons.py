@@ -29,12 +29,15 @@ class BeaconCopies(Generic[T]):
     unknown_keys: Sequence[str]  # for each copy under a master key that the keyring lacks, the id of that key
 
     def newest(self, sequence: Callable[[T], Any]) -> T | None:
-        """The valid copy with the highest ``sequence`` number; None if there is no valid copy."""
+        """Return the valid copy for which ``sequence`` returns the highest value, or None if no copy is valid."""
         return max(self.by_store.values(), key=sequence, default=None)
 
 
 def decode_copies(answers: Mapping[str, object], decode: Callable[[bytes], T]) -> BeaconCopies[T]:
-    """Decode the stores' answers to a read. ``decode`` raises Damaged for an invalid copy."""
+    """Decode the stores' answers to the read of a beacon, and skip the damaged copies.
+
+    ``decode`` raises Damaged for an invalid copy.
+    """
     valid: dict[str, T] = {}
     unknown_keys: list[str] = []
     for store, answer in answers.items():
@@ -56,7 +59,10 @@ async def read_beacon(
     *,
     wait_for_all: bool = False,
 ) -> BeaconCopies[T]:
-    """Read a beacon from all stores. ``within``, ``wait_for_all``: as in `answers_before_deadline`."""
+    """Read a beacon from all stores, and return the decoded copies of those that answer in time.
+
+    ``within`` and ``wait_for_all`` have the same meaning as in `answers_before_deadline`.
+    """
     answers = await answers_before_deadline(stores, lambda store: store.read(key), within, wait_for_all=wait_for_all)
     return decode_copies(answers, decode)
 
@@ -69,18 +75,21 @@ async def write_beacon(
     *,
     wait_for_all: bool = False,
 ) -> dict[str, None | Unknown]:
-    """Write a beacon to all stores. Returns the answers that arrived in time: None if the store accepted it."""
+    """Write a beacon to all stores, and return the answers that arrive in time, by store.
+
+    An answer of None means that the store has accepted the beacon.
+    """
     return await answers_before_deadline(
         stores, lambda store: store.write(key, body), within, wait_for_all=wait_for_all
     )
 
 
 async def list_beacons(stores: Mapping[str, ObjectStore], prefix: str, *, wait_for_all: bool = False) -> list[str]:
-    """The keys of the beacons that start with ``prefix``, from the stores that answer in time."""
+    """Return the sorted keys of the beacons that start with ``prefix``, from the stores that answer in time."""
     pages = await answers_before_deadline(stores, lambda store: store.list(PREFIX), wait_for_all=wait_for_all)
     return sorted({key for page in pages.values() if isinstance(page, Page) for key in beacon_keys(page, prefix)})
 
 
 def beacon_keys(page: Page, prefix: str) -> list[str]:
-    """The keys in a listing that start with ``prefix``."""
+    """Return the keys in a page of a listing that start with ``prefix``."""
     return [listed.key for listed in page.objects if listed.key.startswith(prefix)]

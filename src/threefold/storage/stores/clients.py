@@ -42,11 +42,12 @@ T = TypeVar("T")
 
 @contextmanager
 def shared_clients(known: dict[Hashable, Any] | None = None) -> Iterator[None]:
-    """Within this context, stores that differ only in name and prefix share obstore's client and its connections.
+    """Let the stores that are opened within this context share their clients, to save time and memory.
 
-    All stores with the same certificates share a TLS context. Reading the certificates is most of the time and of the
-    memory that it takes to open a store. Stores in one bucket also share the direct connections, whatever their
-    credentials, because each request has its own signature. ``known`` keeps the clients for a later context.
+    Stores that differ only in name and prefix share obstore's client and its connections. All stores with the same
+    certificates share a TLS context. Reading the certificates is most of the time and of the memory that it takes to
+    open a store. Stores in one bucket also share the direct connections, whatever their credentials, because each
+    request has its own signature. ``known`` keeps the clients for a later context.
     """
     token = _shared.set({} if known is None else known)
     try:
@@ -56,6 +57,10 @@ def shared_clients(known: dict[Hashable, Any] | None = None) -> Iterator[None]:
 
 
 def _once(key: Hashable, create: Callable[[], T]) -> T:
+    """Return the object that `shared_clients` has cached under ``key``, or create it.
+
+    Outside that context, create it.
+    """
     known: dict[Hashable, T] | None = _shared.get()
     if known is None:
         return create()
@@ -65,7 +70,7 @@ def _once(key: Hashable, create: Callable[[], T]) -> T:
 
 
 def open_clients(config: StoreConfig, place: StoreLocation) -> Clients:
-    """Create the clients without connecting. Raises BadInput."""
+    """Create the network clients of a store, without connecting. Raises BadInput for invalid settings."""
     settings = repr(astuple(replace(config, name="", url=f"{place.scheme}://{place.bucket}")))
     client = _once((settings, _certificates(config)), partial(provider_client, config, place))
     arguments = _direct_arguments(config, place)
@@ -79,18 +84,22 @@ def open_clients(config: StoreConfig, place: StoreLocation) -> Clients:
 
 
 def signed_requests(config: StoreConfig, place: StoreLocation) -> S3Locks | None:
-    """Only the client that signs its own requests. None unless the store is S3 with fixed credentials and no proxy."""
+    """Create only the client that signs its own S3 requests, for requests that obstore does not support.
+
+    Returns None unless the store is S3 with fixed credentials, and without a proxy or extra headers.
+    """
     arguments = _direct_arguments(config, place)
     return None if arguments is None else S3Locks(**arguments, clock=SystemClock(), mode=config.lock_mode)
 
 
 def connection_pool(endpoint: str, tls: ssl.SSLContext | None) -> ConnectionPool:
+    """Create an empty pool of direct HTTP connections to the server at ``endpoint``."""
     url = urlsplit(endpoint)
     return ConnectionPool(url.hostname or "", url.port or PORTS[url.scheme], tls)
 
 
 def provider_client(config: StoreConfig, place: StoreLocation) -> S3Store | GCSStore | AzureStore:
-    """obstore's client for the whole bucket. Raises BadInput."""
+    """Create obstore's client for the store's whole bucket. Raises BadInput for invalid settings."""
     identity = IDENTITY[place.scheme] if config.secret_access_key is None else frozenset[str]()
     try:
         with provider_variables(identity, proxies=asks_through_proxy(config)):
@@ -103,7 +112,10 @@ def provider_client(config: StoreConfig, place: StoreLocation) -> S3Store | GCSS
 
 
 def _direct_arguments(config: StoreConfig, place: StoreLocation) -> dict[str, Any] | None:
-    """Arguments for direct S3 connections. None unless the store is S3 with fixed credentials and without a proxy."""
+    """Return the arguments that the direct S3 clients share, or None if only obstore can serve the store.
+
+    Direct connections need S3 with fixed credentials, and no proxy, no extra headers and no path in the endpoint.
+    """
     if place.scheme != "s3" or not config.access_key_id or config.secret_access_key is None or config.headers:
         return None
     endpoint = endpoint_of(config)
@@ -124,6 +136,7 @@ def _direct_arguments(config: StoreConfig, place: StoreLocation) -> dict[str, An
 
 
 def _s3(config: StoreConfig, place: StoreLocation) -> S3Store:
+    """Create obstore's client for an S3 bucket. Raises BadInput if the settings have neither endpoint nor region."""
     if config.endpoint is None and not config.region:
         raise BadInput(
             f"store {config.name} has neither endpoint nor region",
@@ -146,6 +159,7 @@ def _s3(config: StoreConfig, place: StoreLocation) -> S3Store:
 
 
 def _gs(config: StoreConfig, place: StoreLocation) -> GCSStore:
+    """Create obstore's client for a bucket in Google Cloud Storage."""
     settings: dict[str, Any] = {"base_url": config.endpoint} if config.endpoint else {}
     if config.secret_access_key is not None:
         settings["service_account_key"] = config.secret_access_key
@@ -153,6 +167,7 @@ def _gs(config: StoreConfig, place: StoreLocation) -> GCSStore:
 
 
 def _az(config: StoreConfig, place: StoreLocation) -> AzureStore:
+    """Create obstore's client for a container in Azure Blob Storage."""
     settings: dict[str, Any] = {"account_name": config.access_key_id} if config.access_key_id else {}
     if config.secret_access_key is not None:
         settings |= {"account_key": config.secret_access_key, "skip_signature": False}
@@ -162,6 +177,7 @@ def _az(config: StoreConfig, place: StoreLocation) -> AzureStore:
 
 
 def _options(config: StoreConfig) -> dict[str, Any]:
+    """Return the arguments of obstore's client that all providers share: timeouts, retries, headers and TLS."""
     client: dict[str, Any] = {
         "allow_http": may_speak_http(config),
         "connect_timeout": timedelta(seconds=config.log_timeout),
@@ -177,6 +193,10 @@ def _options(config: StoreConfig) -> dict[str, Any]:
 
 
 def _certificates(config: StoreConfig) -> bytes:
+    """Return the PEM certificates in the store's ca_file, or no bytes without one.
+
+    Raises BadInput if it is unreadable.
+    """
     try:
         return b"" if config.ca_file is None else pem_text(config.ca_file.read_bytes(), str(config.ca_file)).encode()
     except OSError as error:
@@ -187,11 +207,12 @@ def _certificates(config: StoreConfig) -> bytes:
 
 
 def trusted(config: StoreConfig) -> ssl.SSLContext:
-    """A TLS context that trusts the system's certificate authorities and those in ca_file."""
+    """Return a TLS context, shared if possible, that trusts the system's authorities and those in ca_file."""
     return _once(_certificates(config), partial(_tls_context, config))
 
 
 def _tls_context(config: StoreConfig) -> ssl.SSLContext:
+    """Create a new TLS context that trusts the system's certificate authorities and those in ca_file."""
     context = ssl.create_default_context()
     if config.ca_file is not None:
         context.load_verify_locations(cadata=_certificates(config).decode() or " ")

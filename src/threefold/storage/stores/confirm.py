@@ -28,7 +28,11 @@ class KeyTaken:
 
 
 async def create_confirmed(store: ObjectStore, key: str, body: bytes) -> Stored | KeyTaken | Unknown:
-    """Send at most two requests. After Unknown the create may still take effect: call again with the same bytes."""
+    """Create the object, and read it back if the answer does not show whose bytes the store has.
+
+    At most two requests are sent. After Unknown the create may still take effect, so the caller calls again with the
+    same bytes.
+    """
     answer = await store.create(key, body)
     if answer is CreateResult.CREATED:
         return Stored()

@@ -42,7 +42,10 @@ _lock = threading.Lock()
 
 @contextmanager
 def provider_variables(allowed: Collection[str], *, proxies: bool) -> Iterator[None]:
-    """Hide providers' variables except ``allowed`` from native libraries. Hide proxy variables unless ``proxies``."""
+    """Hide the cloud providers' environment variables from native libraries for the duration of the context.
+
+    The variables in ``allowed`` stay visible. The proxy variables stay visible only if ``proxies`` is true.
+    """
     with _lock:
         hidden = {name: value for name, value in os.environ.items() if _is_hidden(name, allowed, proxies=proxies)}
         for name in hidden:
@@ -55,12 +58,13 @@ def provider_variables(allowed: Collection[str], *, proxies: bool) -> Iterator[N
 
 
 def _is_hidden(name: str, allowed: Collection[str], *, proxies: bool) -> bool:
+    """Decide whether the environment variable ``name`` is hidden from the client library while a client is created."""
     if name.lower() in _PROXIES:
         return not proxies
     return (name.startswith(_PREFIXES) or name in _OTHERS) and name not in allowed
 
 
 def uses_proxy(scheme: str, host: str) -> bool:
-    """Whether HTTP_PROXY, HTTPS_PROXY, ALL_PROXY and NO_PROXY name a proxy for this address."""
+    """Return whether HTTP_PROXY, HTTPS_PROXY, ALL_PROXY and NO_PROXY name a proxy for this address."""
     proxies = getproxies()
     return bool(proxies.get(scheme) or proxies.get("all")) and not proxy_bypass(host)

@@ -65,49 +65,52 @@ class Failure:
 
     @property
     def absent(self) -> bool:
-        """The bucket exists, and the object definitely does not."""
+        """Return whether the response proves that the bucket exists and the object does not."""
         return self.status == 404 and self.code in {"NoSuchKey", "BlobNotFound"}
 
     @property
     def exists(self) -> bool:
-        """A create definitely found an existing object."""
+        """Return whether the response proves that a create has found an existing object."""
         return self.status == 412 or (self.status == 409 and self.code == "BlobAlreadyExists")
 
     @property
     def silent(self) -> bool:
-        """The request timed out. Another request would probably time out too."""
+        """Return whether the request timed out. Another request would then probably time out too."""
         return self.reason == SILENT
 
     @property
     def unreachable(self) -> bool:
-        """There was no connection or no response. An unintelligible response counts as a response."""
+        """Return whether there was no connection or no response. An unintelligible response is a response."""
         return self.silent or self.reason.startswith(_NOT_REACHED)
 
     @property
     def throttled(self) -> bool:
-        """The server limits the request rate. Some allow one write per second to the same key."""
+        """Return whether the server limits the request rate. Some allow one write per second to the same key."""
         return self.status in {429, 503}
 
     @property
     def damaged(self) -> bool:
-        """The server reports that its copy is damaged. Only `threefold storage serve` does (server/app.py)."""
+        """Return whether the server reports that its copy of the object is damaged.
+
+        Only `threefold storage serve` reports this (server/app.py).
+        """
         return self.status == 500 and self.code == "ObjectDamaged"
 
     @property
     def past_the_end(self) -> bool:
-        """The object exists, but ends before the requested range starts."""
+        """Return whether the object exists, but ends before the requested range starts."""
         return self.status == 416
 
 
 def of_status(status: int, text: str) -> Failure:
-    """Interpret a response whose status is not 2xx. ``text`` is its body."""
+    """Convert an HTTP response whose status is not 2xx to a Failure with a hint. ``text`` is the response's body."""
     code = _CODE.search(text)
     word = code[1] if code is not None else ""
     return Failure(f"answered {status} {word}".rstrip(), status, word, hints.of_answer(status, word, text))
 
 
 def not_connected(error: OSError) -> Failure:
-    """Interpret the error of a direct connection (http_pool.py, s3_lock.py) that could not be opened."""
+    """Convert the error of a direct connection (http_pool.py, s3_lock.py) that could not be opened to a Failure."""
     if isinstance(error, ssl.SSLCertVerificationError):
         reason, hint = hints.of_certificate(error.verify_message)
         return Failure(reason, hint=hint)
@@ -117,7 +120,7 @@ def not_connected(error: OSError) -> Failure:
 
 
 def failure_of(error: Exception) -> Failure:
-    """Interpret an exception of the client library."""
+    """Convert an exception of obstore to a Failure, by the HTTP status and the error code in its text."""
     if isinstance(error, TimeoutError):
         return Failure(SILENT)
     text, _, debug = str(error).partition("\n\nDebug source:")

@@ -24,11 +24,12 @@ async def answers_before_deadline(
     *,
     wait_for_all: bool = False,
 ) -> dict[str, T]:
-    """Run ``ask`` on all stores and return the answers that arrive ``within`` seconds, by store. Cancel the others.
+    """Run ``ask`` on all stores concurrently, and return the answers that arrive ``within`` seconds, by store.
 
-    For a store that is known to hang, wait only briefly once the others have answered. ``wait_for_all``: wait the full
-    time for these stores too, because the answer of every store matters. If ``within`` is None, the requests have only
-    the time limits of the stores.
+    Late requests are cancelled. A store that is known to hang gets only a short time once the other stores have
+    answered, and one request to it continues in the background. With ``wait_for_all``, such a store gets the full time
+    too, because the answer of every store matters. If ``within`` is None, the requests have only the time limits of the
+    stores.
     """
     if not stores:
         return {}
@@ -51,7 +52,10 @@ async def answers_before_deadline(
 
 
 def _keep_running(store: ObjectStore, task: asyncio.Task[Any]) -> bool:
-    """Let the request continue in the background. Returns False if another request to this store already does."""
+    """Let a late request to a hanging store continue in the background, so that the store's recovery is noticed.
+
+    Returns False if another request to this store is already running there.
+    """
     before = _background_requests.get(store)
     if before is not None and not before.done():
         return False

@@ -20,14 +20,18 @@ from threefold.storage.stores.failures import SILENT
 from threefold.storage.stores.s3_direct import DirectS3
 from threefold.storage.stores.store import CreateResult, StreamAnswers, StreamListener, Unknown
 
-# The pause after an attempt to connect. It doubles until a frame creates an object: a proxy may never pass one.
+# The pause after an attempt to connect. It doubles until a frame has created an object, because a proxy may accept the
+# connection and still drop every create.
 _RETRY_FIRST_S: Final = 0.25
 _RETRY_MAX_S: Final = 60.0
 _RESULTS: Final = {frames.CREATED: CreateResult.CREATED, frames.DECLINED: None}
 
 
 class FrameStream:
-    """A `CreateStream`. ``http``: the store's current HTTP client for creates. ``root``: the prefix of all keys."""
+    """A `CreateStream` that sends creates as frames over one connection to Threefold's storage server.
+
+    ``http`` returns the store's current HTTP client for creates. ``root`` is the prefix of all keys.
+    """
 
     def __init__(
         self,
@@ -52,6 +56,11 @@ class FrameStream:
         self._retry_at, self._retry_s = 0.0, _RETRY_FIRST_S
 
     def add(self, token: int, key: str, body: bytes, digest: bytes, now: float) -> bool:
+        """Queue a create as a frame for the next `flush`, and return whether the stream has taken it.
+
+        Returns False if the body is too large for a frame, or the stream is not connected. In the second case, it may
+        start to connect in the background.
+        """
         if self._transport is None or self._transport.is_closing():
             self._connect_soon(now)
             return False
@@ -65,6 +74,7 @@ class FrameStream:
         return True
 
     def flush(self) -> None:
+        """Send the queued frames in one write, and start the timer for their answers."""
         if self._unwritten and self._transport is not None:
             self._transport.write(b"".join(self._unwritten))
             self._unwritten.clear()
@@ -72,12 +82,17 @@ class FrameStream:
                 self._timer = self._loop.call_later(self._timeout_s, self._check_overdue)
 
     def close(self) -> None:
+        """End the stream for good. The listener receives Unknown for every unanswered create."""
         self._retry_at = float("inf")
         if self._connecting is not None:
             self._connecting.cancel()
         self._disconnect("closed the connection early")
 
     def _received(self, data: bytes) -> None:
+        """Decode the server's answers in ``data``, and pass them to the listener.
+
+        An incomplete answer is kept for the next call. An answer that fits no pending create ends the connection.
+        """
         data = self._rest + data
         whole = len(data) - len(data) % frames.ANSWER_BYTES
         self._rest = data[whole:]
@@ -101,7 +116,10 @@ class FrameStream:
             self._listener.measured(created, size, now - sent_at, None, now)
 
     def _check_overdue(self) -> None:
-        """One timer for the oldest create: a timer for each would cost more than sending it."""
+        """End the connection if the oldest unanswered create has timed out, or else set the timer for its deadline.
+
+        The stream has a single timer, because a timer for each create would cost more than sending the create.
+        """
         self._timer = None
         if not self._pending:
             return
@@ -114,10 +132,12 @@ class FrameStream:
         self._disconnect(SILENT)
 
     def _lost(self, transport: asyncio.Transport) -> None:
+        """Handle the loss of a connection, if it is the one that the stream currently uses."""
         if transport is self._transport:
             self._disconnect("closed the connection early")
 
     def _disconnect(self, reason: str) -> None:
+        """Abort the connection, and report every unanswered create to the listener as Unknown, with ``reason``."""
         transport, self._transport = self._transport, None
         if transport is None:
             return
@@ -132,6 +152,7 @@ class FrameStream:
         self._listener.answered([(token, unknown) for token, _, _ in pending], now)
 
     def _connect_soon(self, now: float) -> None:
+        """Start to connect in the background, if the server offers frames and the pause between attempts is over."""
         http = self._http()
         if http is not None and http.pool.offers_frames and now >= self._retry_at and not self._busy:
             self._retry_at = now + self._retry_s
@@ -140,10 +161,14 @@ class FrameStream:
 
     @property
     def _busy(self) -> bool:
+        """Return whether the stream has a connection or is opening one, so that no further attempt is needed."""
         return self._transport is not None or (self._connecting is not None and not self._connecting.done())
 
     async def _connect(self, http: DirectS3) -> None:
-        """A failure is not reported: the creates over HTTP show whether the store works."""
+        """Open a connection, upgrade it to a frame stream, and tell the listener when it is ready.
+
+        A failure is not reported, because the creates over HTTP show whether the store works.
+        """
         transport = None
         try:
             async with http.pool.opening_stream, asyncio.timeout(self._timeout_s):
@@ -162,9 +187,11 @@ class FrameStream:
 
 
 class _Protocol(asyncio.Protocol):
-    """Opens the stream, and passes later data on. ``opened``: the session key; empty if the stream cannot be used.
+    """The asyncio protocol that upgrades a new connection to a frame stream, and then passes all data to ``received``.
 
-    Frame 0 is empty, and the server declines it. So no commit waits for a proxy that passes the upgrade but no frames.
+    The future ``opened`` receives the session key, or no bytes if the stream cannot be used. After the upgrade, the
+    client sends frame 0, which is empty, and the server declines it. So no commit waits for a proxy that passes the
+    upgrade but no frames.
     """
 
     def __init__(
@@ -182,10 +209,12 @@ class _Protocol(asyncio.Protocol):
         self._step: Callable[[bytes], None] = self._read_response
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Send the HTTP request for the upgrade to a frame stream."""
         self._transport = cast("asyncio.Transport", transport)
         self._transport.write(self._request)
 
     def data_received(self, data: bytes) -> None:
+        """Pass the data to the current step: the HTTP response, the answer to frame 0, or the open stream."""
         self._step(data)
 
     def connection_lost(self, _exc: Exception | None) -> None:
@@ -193,6 +222,7 @@ class _Protocol(asyncio.Protocol):
         self._lost(self._transport)
 
     def _read_response(self, data: bytes) -> None:
+        """Parse the HTTP response to the upgrade request, and send the test frame 0 if the server has upgraded."""
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserUpgrade:
@@ -203,6 +233,7 @@ class _Protocol(asyncio.Protocol):
             self._decide(b"")
 
     def _read_first_answer(self, data: bytes) -> None:
+        """Check the server's answer to the test frame 0, which may arrive in pieces. The right one opens the stream."""
         if data == self._expected:
             self._step = self._received
             self._decide(self._session)
@@ -211,13 +242,16 @@ class _Protocol(asyncio.Protocol):
         self._expected = self._expected[len(data) :]
 
     def on_header(self, name: bytes, value: bytes) -> None:
+        """Derive the session key if this header of the HTTP response carries the server's nonce."""
         if name.lower() == frames.NONCE_HEADER.encode():
             self._session = self._session_key(value.decode("latin-1"))
 
     def on_headers_complete(self) -> None:
+        """Give up the stream unless the server has answered "101 Switching Protocols"."""
         if self._parser.get_status_code() != 101:
             self._decide(b"")
 
     def _decide(self, session: bytes) -> None:
+        """Report the result of the handshake, once: the session key, or no bytes if the stream cannot be used."""
         if not self.opened.done():
             self.opened.set_result(session)

@@ -26,7 +26,10 @@ _HINT: Final = (
 
 
 def unusable_google_credentials(config: StoreConfig) -> BadInput | None:
-    """The error for the first credentials that the library cannot use; None if they are not the cause."""
+    """Return an error that explains the first Google credentials that the client library cannot use.
+
+    Returns None if the credentials are not the reason why the library has refused the store's settings.
+    """
     if config.secret_access_key is not None:
         problem = _problem(config.secret_access_key, _KEY_TYPES)
         return _error(config, f"secret_access_key {problem}") if problem else None
@@ -41,7 +44,7 @@ def unusable_google_credentials(config: StoreConfig) -> BadInput | None:
 
 
 def _files() -> list[tuple[str, Path, tuple[str, ...]]]:
-    """The files that the library reads, each with its description and the types that it may have."""
+    """Return the credential files that the client library reads, each as description, path and accepted types."""
     variables = {"GOOGLE_SERVICE_ACCOUNT": _KEY_TYPES, "GOOGLE_SERVICE_ACCOUNT_PATH": _KEY_TYPES}
     named = {name: types for name, types in (variables | {_VARIABLE: _DEFAULT_TYPES}).items() if os.environ.get(name)}
     files = [(f"the file in {name}", Path(os.environ[name]), types) for name, types in named.items()]
@@ -52,6 +55,7 @@ def _files() -> list[tuple[str, Path, tuple[str, ...]]]:
 
 
 def _problem(text: str, types: tuple[str, ...]) -> str:
+    """Return why the JSON ``text`` is not a Google credential of one of ``types``, or "" if it is one."""
     try:
         kind = json.loads(text).get("type", types[0])
     except (ValueError, AttributeError):
@@ -63,4 +67,5 @@ def _problem(text: str, types: tuple[str, ...]) -> str:
 
 
 def _error(config: StoreConfig, problem: str, hint: str = _HINT) -> BadInput:
+    """Build the error that reports ``problem`` with the credentials of a store."""
     return BadInput(f"invalid credentials for store {config.name}: {problem}", hint=hint)

@@ -20,6 +20,8 @@ SAMPLES = 512  # maximum for each store and operation
 
 
 class StoreOperation(Enum):
+    """The kinds of request for which latency and traffic are counted separately."""
+
     __hash__ = object.__hash__  # faster than Enum's hash, a Python function that each create would call four times
 
     CREATE = "create"
@@ -56,6 +58,8 @@ class StoreHealth:
 
 @dataclass(slots=True)
 class _StoreStats:
+    """The counters and the recent latency samples of one store."""
+
     # By operation: (at, seconds) of the newest small requests.
     samples: dict[StoreOperation, _Samples] = field(default_factory=lambda: defaultdict(lambda: deque(maxlen=SAMPLES)))
     write_seconds: Histogram = field(default_factory=Histogram)
@@ -64,6 +68,7 @@ class _StoreStats:
     consecutive_failures: int = 0
 
     def took(self, operation: StoreOperation, seconds: float, now: float) -> None:
+        """Add a latency sample: a request of this operation has taken ``seconds``, and ended at ``now``."""
         self.samples[operation].append((now, seconds))
 
 
@@ -76,7 +81,10 @@ class HealthBook:
     def record(
         self, name: str, operation: StoreOperation, seconds: float, size: int, error: str | None, now: float
     ) -> None:
-        """Record a finished request. ``error``: the reason, if the answer was Unknown."""
+        """Count a finished request to the store ``name``, and keep its latency if it was small and succeeded.
+
+        ``error`` is the reason if the answer was Unknown, and otherwise None.
+        """
         stats = self._stats[name]
         stats.requests += 1
         if error is not None:
@@ -90,10 +98,11 @@ class HealthBook:
                 stats.write_seconds.observe(seconds)
 
     def failures(self, name: str) -> int:
+        """Return how many requests to the store ``name`` have ended without a definite answer."""
         return self._stats[name].failures
 
     def write_seconds(self, name: str) -> Histogram:
-        """The durations of the store's successful small writes."""
+        """Return the histogram of the durations of the store's successful small creates and overwrites."""
         return self._stats[name].write_seconds
 
     def record_cancelled(self, name: str, operation: StoreOperation, seconds: float, now: float) -> None:
@@ -106,6 +115,7 @@ class HealthBook:
         stats.took(operation, seconds, now)
 
     def snapshot(self, now: float) -> tuple[StoreHealth, ...]:
+        """Return the current counters and latency percentiles of every store."""
         return tuple(
             StoreHealth(
                 name=name,
@@ -118,17 +128,18 @@ class HealthBook:
         )
 
     def latency(self, name: str, operation: StoreOperation, now: float) -> Latency | None:
-        """One line of `snapshot`; None if there was no such request."""
+        """Return the recent latency of one operation on the store ``name``, or None if it never had a sample."""
         samples = self._stats[name].samples.get(operation)
         return None if samples is None else _latency(operation, samples, now)
 
 
 def _latency(operation: StoreOperation, samples: _Samples, now: float) -> Latency:
+    """Compute the median and the 99th percentile of the samples of the last `WINDOW` seconds."""
     newest = takewhile(lambda sample: now - sample[0] <= WINDOW, reversed(samples))
     recent = sorted(seconds for _, seconds in newest)
     return Latency(operation, _percentile(recent, 50), _percentile(recent, 99), len(recent))
 
 
 def _percentile(ascending: list[float], percent: int) -> float:
-    """The percentile by the nearest-rank method; 0 for an empty list."""
+    """Return a percentile of sorted values by the nearest-rank method, or 0 for an empty list."""
     return ascending[max(0, -(-len(ascending) * percent // 100) - 1)] if ascending else 0.0

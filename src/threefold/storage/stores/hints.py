@@ -77,7 +77,7 @@ _WRONG_SCHEME: Final = re.compile(r"HTTP request (was sent )?to (an )?HTTPS", re
 
 
 def of_answer(status: int, code: str, text: str) -> str:
-    """The hint for a response that is not 2xx, by status, error code and body; "" if there is none."""
+    """Return the advice for the user after a store's response that is not 2xx, or "" if there is none."""
     if code == "RequestTimeTooSkewed" or (code == "AuthenticationFailed" and "date header" in text):
         times = dict(_TIME.findall(text))
         return clocks(_moment(times.get("RequestTime")), _moment(times.get("ServerTime")))
@@ -93,16 +93,20 @@ def of_answer(status: int, code: str, text: str) -> str:
 
 
 def is_web_page(body: bytes) -> bool:
-    """Whether the body is a web page: then a console or a proxy answered instead of the store."""
+    """Return whether the body is a web page. Then a console or a proxy has answered instead of the store."""
     return _WEB_PAGE.match(body[:64].decode("latin-1")) is not None
 
 
 def set_region(region: str) -> str:
+    """Return the hint that tells the user to configure ``region``, where the bucket really is."""
     return f'the bucket is in another region: set region = "{region}"'
 
 
 def clocks(ours: datetime | None, theirs: datetime | None) -> str:
-    """The hint for clocks that differ. ``ours``: the time with which the request was signed."""
+    """Return the hint for a store whose clock differs from this machine's, with both times if they are known.
+
+    ``ours`` is the time with which the request was signed, and ``theirs`` is the store's.
+    """
     if ours is None or theirs is None:
         return _CLOCK
     apart = timedelta(seconds=round(abs((ours - theirs).total_seconds())))
@@ -113,6 +117,7 @@ def clocks(ours: datetime | None, theirs: datetime | None) -> str:
 
 
 def _moment(text: str | None) -> datetime | None:
+    """Parse an ISO 8601 time from an error response as UTC. Returns None if it is invalid or has no time zone."""
     try:
         moment = datetime.fromisoformat(text) if text else None
     except ValueError:
@@ -121,7 +126,7 @@ def _moment(text: str | None) -> datetime | None:
 
 
 def of_connection(debug: str) -> tuple[str, str]:
-    """Reason and hint for a failed connection, from the client library's debug text. Both may be empty."""
+    """Return the reason and the hint for a failed connection, from obstore's debug text. Both may be empty."""
     certificate = _CERTIFICATE.search(debug)
     if certificate is not None:
         return of_certificate(certificate[1])
@@ -137,7 +142,10 @@ def of_connection(debug: str) -> tuple[str, str]:
 
 
 def of_certificate(problem: str) -> tuple[str, str]:
-    """Reason and hint for an invalid certificate. ``problem``: the error name of rustls or the text of OpenSSL."""
+    """Return the reason and the hint for a store whose TLS certificate was refused.
+
+    ``problem`` is the error name of rustls or the text of OpenSSL.
+    """
     words = problem.lower()
     if "expired" in words or "notvalidyet" in words or "not yet valid" in words:
         return "has a certificate that is not valid today", "renew the certificate, and check this machine's clock"

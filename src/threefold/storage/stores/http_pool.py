@@ -42,6 +42,8 @@ NO_LENGTH: Final = Failure("sent a response without a length")
 
 @dataclass(eq=False, slots=True)
 class _Request:
+    """A request that waits for a free connection. ``seconds`` is its timeout, and ``callback`` gets its result."""
+
     head: bytes
     body: bytes
     seconds: float
@@ -50,7 +52,7 @@ class _Request:
 
 
 class ConnectionPool:
-    """``tls``: the TLS context, for https."""
+    """A pool of reusable HTTP/1.1 connections to one server. ``tls`` is the TLS context, or None for plain HTTP."""
 
     def __init__(self, host: str, port: int, tls: ssl.SSLContext | None) -> None:
         self.offers_frames = False  # the last response announced the frame stream (frame_stream.py)
@@ -59,21 +61,29 @@ class ConnectionPool:
         self._users: set[object] = set()
         self._idle: list[_Connection] = []  # the most recently used is last, and is used next
         self._open: set[_Connection] = set()
-        self._waiting: dict[_Request, bool] = {}  # oldest first; the value: a connection is being opened for it
+        # The waiting requests, oldest first, each with whether a connection is being opened for it.
+        self._waiting: dict[_Request, bool] = {}
         self._connecting: set[asyncio.Task[None]] = set()
 
     def has_idle(self) -> bool:
-        """Whether a connection is idle. Closes those that have been idle for too long."""
+        """Return whether a connection is free for a request, after closing those that were idle for too long."""
         while self._idle and self._idle[0].expired:
             self._idle[0].close()
         return bool(self._idle)
 
     def send_nowait(self, head: bytes, body: bytes, seconds: float, callback: Callable[[Outcome], None]) -> None:
-        """Send a request on an idle connection (`has_idle`). ``callback`` is called later, not from here."""
+        """Send a request on an idle connection. The caller has checked with `has_idle` that there is one.
+
+        ``callback`` receives the result after this method has returned.
+        """
         self._idle.pop().send(head, body, seconds, callback)
 
     async def send(self, head: bytes, body: bytes, seconds: float, *, urgent: bool = False) -> Outcome:
-        """Send a request on the first connection that is free. ``seconds``: the timeout, including that wait."""
+        """Send a request on the first connection that is free, and return the response's body or a Failure.
+
+        ``seconds`` is the timeout, including the wait for a connection. An ``urgent`` request gets a connection before
+        all others.
+        """
         answer: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         callback = partial(_set_result, answer)
         if self.has_idle():
@@ -91,7 +101,7 @@ class ConnectionPool:
             self._waiting.pop(request, None)
 
     async def connect(self, protocol: asyncio.Protocol) -> asyncio.Transport:
-        """Open a connection that the caller owns. Raises OSError."""
+        """Open a connection to the server that the caller owns, with ``protocol``. Raises OSError if that fails."""
         loop = asyncio.get_running_loop()
         transport, _ = await loop.create_connection(lambda: protocol, self._host, self._port, ssl=self._tls)
         return transport
@@ -101,10 +111,14 @@ class ConnectionPool:
             self._idle.pop().close()
 
     def add_user(self, user: object) -> None:
+        """Register a client that shares the pool, so that the pool stays open until `remove_user`."""
         self._users.add(user)
 
     async def remove_user(self, user: object) -> None:
-        """After the last user, all connections are closed, and requests in progress fail."""
+        """Unregister a client of the pool, and close all connections if it was the last one.
+
+        Requests in progress then fail.
+        """
         self._users.discard(user)
         if self._users:
             return
@@ -119,6 +133,7 @@ class ConnectionPool:
         await asyncio.gather(*self._connecting, return_exceptions=True)
 
     def _start_connecting(self) -> None:
+        """Start to open a connection for each waiting request that has no attempt yet, as far as the limits allow."""
         for request, started in self._waiting.items():
             limit = _MAX_CONNECTING_URGENT if request.urgent else min(MAX_CONNECTING, MAX_OPEN - len(self._open))
             if not started and len(self._connecting) < limit:
@@ -128,6 +143,10 @@ class ConnectionPool:
                 task.add_done_callback(self._attempt_ended)
 
     async def _connect_for(self, request: _Request) -> None:
+        """Open a new connection because ``request`` is waiting, and fail that request if the attempt fails.
+
+        The new connection goes to whichever waiting request is next.
+        """
         connection = _Connection(self, asyncio.get_running_loop())
         try:
             async with asyncio.timeout(request.seconds):
@@ -141,10 +160,11 @@ class ConnectionPool:
                 self._waiting[request] = False
 
     def _attempt_ended(self, task: asyncio.Task[None]) -> None:
+        """Remove a finished attempt to connect from the count, so that the next attempt can start."""
         self._connecting.discard(task)
         self._start_connecting()
 
-    # For the connections
+    # Methods that the pool's connections call
 
     def release(self, connection: _Connection) -> None:
         """Give a free connection to the oldest waiting request, an urgent one first, or keep it for a later one."""
@@ -156,9 +176,11 @@ class ConnectionPool:
             self._idle.append(connection)
 
     def opened(self, connection: _Connection) -> None:
+        """Count a newly established connection among the pool's open ones."""
         self._open.add(connection)
 
     def discard(self, connection: _Connection) -> None:
+        """Remove a closing connection from the pool, which may allow a new one for a waiting request."""
         self._open.discard(connection)
         if connection in self._idle:
             self._idle.remove(connection)
@@ -172,7 +194,7 @@ class _Connection(asyncio.Protocol):
         self._used_at = loop.time()
         self._pool = pool
         self._loop = loop  # cached: before Python 3.12, looking it up costs a system call
-        self._offers_frames = False  # the current response announces them
+        self._offers_frames = False  # the current response announces the frame stream
         self._callback: Callable[[Outcome], None] | None = None  # receives the result of the current request, once
         self._parser: Any = httptools.HttpResponseParser(self)
         self._transport: asyncio.Transport | None = None
@@ -184,10 +206,11 @@ class _Connection(asyncio.Protocol):
 
     @property
     def expired(self) -> bool:
+        """Return whether the connection has been unused for so long that the network may have dropped it."""
         return self._loop.time() - self._used_at > MAX_IDLE_S
 
     def send(self, head: bytes, body: bytes, seconds: float, callback: Callable[[Outcome], None]) -> None:
-        """Send a request. ``callback`` is called later, not from here."""
+        """Send a request with a timeout of ``seconds``. ``callback`` receives the result after this has returned."""
         self._callback = callback
         self._used_at = self._loop.time()
         self._timer = self._loop.call_at(self._used_at + seconds, self._time_out)
@@ -202,10 +225,15 @@ class _Connection(asyncio.Protocol):
             self._transport.abort()
 
     def _time_out(self) -> None:
+        """Fail the current request as unanswered, and close the pool's idle connections, which may be dead too."""
         self._pool.close_idle()
         self._end(Failure(SILENT))
 
     def _end(self, outcome: Outcome, *, reusable: bool = False) -> None:
+        """Finish the current request, if there is one, by passing ``outcome`` to its callback.
+
+        The connection returns to the pool if it is ``reusable``, and is closed otherwise.
+        """
         callback, self._callback = self._callback, None
         if self._timer is not None:
             self._timer.cancel()
@@ -224,6 +252,7 @@ class _Connection(asyncio.Protocol):
         self._pool.opened(self)
 
     def data_received(self, data: bytes) -> None:
+        """Parse the received bytes, and finish the current request when its response is complete or invalid."""
         try:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade):
@@ -238,12 +267,14 @@ class _Connection(asyncio.Protocol):
             self._end(outcome, reusable=reusable)
 
     def connection_lost(self, _exc: Exception | None) -> None:
+        """Fail the current request, if there is one, because the connection ended before its response did."""
         self._transport = None
         self._end(NO_LENGTH if self._has_length is False else Failure("closed the connection early"))
 
     # httptools
 
     def on_header(self, name: bytes, value: bytes) -> None:
+        """Note whether a response header gives the body's length, or announces the frame stream."""
         name = name.lower()
         if name in _LENGTH_HEADERS:
             self._has_length = True
@@ -251,12 +282,14 @@ class _Connection(asyncio.Protocol):
             self._offers_frames = frames.PROTOCOL in value.decode("latin-1").replace(",", " ").split()
 
     def on_headers_complete(self) -> None:
+        """Note that the response has no length if none of its headers gave one."""
         self._has_length = bool(self._has_length)
 
     def on_body(self, piece: bytes) -> None:
         self._body += piece
 
     def on_message_complete(self) -> None:
+        """Queue a complete response for `data_received`, as its body or as a Failure. Interim responses are skipped."""
         status, self._has_length = self._parser.get_status_code(), None
         if status < 200:  # interim response: the final one follows (RFC 9110, 15.2)
             return
@@ -268,5 +301,6 @@ class _Connection(asyncio.Protocol):
 
 
 def _set_result(answer: asyncio.Future[Outcome], outcome: Outcome) -> None:
+    """Pass the outcome of a request to the future on which its caller waits, unless that was cancelled."""
     if not answer.done():  # the caller may have been cancelled
         answer.set_result(outcome)

@@ -36,7 +36,10 @@ _NO_PROTECTION_HINT: Final = (
 
 @dataclass(frozen=True, slots=True)
 class LockProof:
-    """``locked``: locked objects cannot be destroyed. ``hides``: but a normal delete can hide them."""
+    """The result of testing the retention locks of one store.
+
+    ``locked`` means that locked objects cannot be destroyed. ``hides`` means that a normal delete can still hide them.
+    """
 
     store: str
     locked: bool
@@ -46,13 +49,17 @@ class LockProof:
 
 
 async def probe_lock(store: ObjectStore, clock: Clock) -> LockProof:  # noqa: C901 - the steps of the proof, in their order
-    """Run the test, with about ten requests. Store failures are reported in the result and not raised."""
+    """Test whether the store keeps a locked object when it is asked to delete, overwrite or unlock it.
+
+    The test takes about ten requests. Store failures are reported in the result and not raised.
+    """
     store = RetryingStore(store, clock)
     await _delete_old_objects(store)
     key, body = f"{_PREFIX}/{clock.new_id()}", b"may not be deleted for a minute"
     until = clock.now() + PERIOD
 
     def failed(detail: str, hint: str = _NO_PROTECTION_HINT) -> LockProof:
+        """Return the result for a store whose locks were not proven, with the reason in ``detail``."""
         return LockProof(store.name, locked=False, detail=detail, hint=hint)
 
     made = await store.create_locked(key, body, until)
@@ -97,14 +104,17 @@ async def probe_lock(store: ObjectStore, clock: Clock) -> LockProof:  # noqa: C9
 
 
 def _is_locked_until(held: datetime | Unknown | None, until: datetime) -> bool:
+    """Return whether the store's answer ``held`` shows a lock that lasts to ``until``, within the tolerance."""
     return isinstance(held, datetime) and held >= until - _TOLERANCE
 
 
 async def _overwrite(store: ObjectStore, key: str) -> None:
+    """Try to overwrite the locked test object. The caller reads the object to see the effect."""
     await store.write(key, b"overwritten")
 
 
 async def _delete(store: ObjectStore, key: str) -> None:
+    """Try to delete the locked test object normally. The caller reads the object to see the effect."""
     await store.delete([key])
 
 

@@ -35,7 +35,7 @@ from threefold.storage.stores.store import (
 
 
 class LockingStore:
-    """An ObjectStore that wraps ``store``. ``period``: the duration of new locks."""
+    """An ObjectStore that creates the objects under ``prefixes`` in ``store`` with a lock that lasts ``period``."""
 
     def __init__(self, store: ObjectStore, clock: Clock, period: timedelta, prefixes: Sequence[str]) -> None:
         self._store = store
@@ -48,6 +48,10 @@ class LockingStore:
         return self._store.name
 
     async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
+        """Create the object, with a retention lock if its key has one of the prefixes to lock.
+
+        If the store refuses the lock, the object is created without one.
+        """
         if key.startswith(self._prefixes):
             answer = await self._store.create_locked(key, body, self._clock.now() + self._period)
             if not isinstance(answer, NotLocked):
@@ -55,17 +59,18 @@ class LockingStore:
         return await self._store.create(key, body)
 
     def create_nowait(self, key: str, body: bytes, callback: Callable[[CreateResult | Unknown], None]) -> bool:
-        """As `store.create_nowait`, for keys that are not locked."""
+        """Start a create without a task, and return whether it was started. A key that needs a lock returns False."""
         return not key.startswith(self._prefixes) and create_nowait(self._store, key, body, callback)
 
     def create_stream(self, listener: StreamListener) -> CreateStream | None:
-        """As `store.create_stream`, for keys that are not locked."""
+        """Return a new stream for small creates, or None if its keys need locks or the store cannot have one."""
         return None if f"{listener.purpose}/" in self._prefixes else create_stream(self._store, listener)
 
     async def create_locked(self, key: str, body: bytes, until: datetime) -> CreateResult | Unknown:
         return await self._store.create_locked(key, body, until)
 
     async def lock(self, key: str, until: datetime) -> None | Unknown:
+        """Pass a request to set or extend an object's retention lock on to the wrapped store."""
         return await self._store.lock(key, until)
 
     async def locked_until(self, key: str) -> datetime | None | Unknown:
@@ -84,6 +89,7 @@ class LockingStore:
         return await self._store.delete(keys)
 
     async def erase(self, key: str) -> None | Locked | Unknown:
+        """Pass a permanent delete of the object's current version on to the wrapped store."""
         return await self._store.erase(key)
 
     async def close(self) -> None:

@@ -8,7 +8,7 @@ from datetime import datetime
 
 @dataclass(frozen=True, slots=True)
 class Version:
-    """One version of an object, or a delete marker. ``at``: when it was written, by the store's clock."""
+    """One version of an object, or a delete marker. ``at`` is when it was written, by the store's clock."""
 
     key: str
     id: str

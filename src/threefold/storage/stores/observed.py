@@ -37,6 +37,8 @@ _LARGE_PREFIXES: Final = ("packs", "wal", "snapshots", "files/packs")
 
 @dataclass(slots=True)
 class _Count:
+    """The running totals of one operation and purpose. The fields are those of `Traffic`."""
+
     requests: int = 0
     unknown: int = 0
     bytes_out: int = 0
@@ -47,7 +49,7 @@ class _Count:
 
 @dataclass(frozen=True, slots=True)
 class _Request:
-    """One request in progress. ``prompt``: it is small, so a response is expected soon."""
+    """One request in progress. ``prompt`` is true if it is small, so that a response is expected soon."""
 
     operation: StoreOperation
     count: _Count
@@ -57,7 +59,10 @@ class _Request:
 
 
 class ObservedStore:
-    """An ObjectStore that wraps ``store``. ``health`` must know the store's name."""
+    """An ObjectStore that passes every request to ``store``, and records its duration, size and failure.
+
+    ``health`` must know the store's name.
+    """
 
     def __init__(self, store: ObjectStore, clock: Clock, health: HealthBook) -> None:
         self._store = store
@@ -73,7 +78,7 @@ class ObservedStore:
 
     @property
     def hangs(self) -> bool:
-        """Whether the store has not answered any request for `HANGS_S`, although small requests are waiting.
+        """Return whether the store has not answered any request for `HANGS_S`, although small requests are waiting.
 
         A caller that has answers from the other two stores need not wait for this one.
         """
@@ -81,7 +86,7 @@ class ObservedStore:
         return since is not None and self._clock.monotonic() - since >= HANGS_S
 
     def traffic(self) -> tuple[Traffic, ...]:
-        """The traffic since the start of the process, by operation and purpose."""
+        """Return the requests and bytes since the start of the process, by operation and purpose."""
         return tuple(
             Traffic(
                 self.name,
@@ -100,16 +105,17 @@ class ObservedStore:
         )
 
     def requests(self, *operations: StoreOperation) -> int:
-        """The number of these requests since the start of the process."""
+        """Return the number of requests of the given operations since the start of the process."""
         return sum(count.requests for (operation, _), count in self._counts.items() if operation in operations)
 
     async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         return await self._watch(StoreOperation.CREATE, key, self._store.create(key, body), sent=len(body))
 
     def create_nowait(self, key: str, body: bytes, callback: Callable[[CreateResult | Unknown], None]) -> bool:
-        """As `store.create_nowait`."""
+        """Start a measured create without a task, and return whether it was started. ``callback`` gets the answer."""
 
         def on_answer(answer: CreateResult | Unknown) -> None:
+            """Record the finished create, and then pass its answer to the caller's callback."""
             self._answered(pending, answer)
             callback(answer)
 
@@ -119,11 +125,15 @@ class ObservedStore:
         return True
 
     def create_stream(self, listener: StreamListener) -> CreateStream | None:
-        """As `store.create_stream`. Creates that are answered together count as one sample of the latency."""
+        """Return a new stream whose creates are measured, or None if the store cannot have one.
+
+        Creates that are answered together count as one sample of the latency.
+        """
         name, operation = self.name, StoreOperation.CREATE
         count = self._counts.setdefault((operation, listener.purpose), _Count())
 
         def measured(creates: int, sent: int, took: float, error: str | None, now: float) -> None:
+            """Add a batch of the stream's finished creates, of ``sent`` bytes, to the store's traffic and health."""
             count.requests += creates
             count.bytes_out += sent
             self._health.record(name, operation, took, sent, error, now)
@@ -133,6 +143,7 @@ class ObservedStore:
                 count.unknown += creates
 
         def requested() -> None:
+            """Count the GET request that opens the stream as a read."""
             self._counts.setdefault((StoreOperation.READ, listener.purpose), _Count()).requests += 1
 
         return create_stream(self._store, replace(listener, measured=measured, requested=requested))
@@ -143,6 +154,7 @@ class ObservedStore:
         )
 
     async def lock(self, key: str, until: datetime) -> None | Unknown:
+        """Set or extend the object's retention lock, and count the request as a write."""
         return await self._watch(StoreOperation.WRITE, key, self._store.lock(key, until))
 
     async def locked_until(self, key: str) -> datetime | None | Unknown:
@@ -161,21 +173,23 @@ class ObservedStore:
         return await self._watch(StoreOperation.DELETE, keys[0] if keys else "", self._store.delete(keys))
 
     async def erase(self, key: str) -> None | Locked | Unknown:
+        """Delete the object's current version permanently, and count the request as a delete."""
         return await self._watch(StoreOperation.DELETE, key, self._store.erase(key))
 
     async def close(self) -> None:
         await self._store.close()
 
     def _asked_at(self, now: float) -> None:
+        """Note that a small request was sent at ``now``, and start to measure the store's silence for `hangs`."""
         self._in_flight += 1
         if self._unanswered_since is None:
             self._unanswered_since = now
 
     def _ended(self, now: float, *, responded: bool, early: bool) -> None:
-        """Update the silence after a small request. ``responded``: the store sent a response, or an early error.
+        """Update the measurement of the store's silence, which `hangs` uses, after a small request has ended.
 
-        A request cancelled ``early`` shows nothing about the store. If no other request is in flight, its silence is
-        not counted.
+        ``responded`` is true if the store sent a response, or an early error. A request that was cancelled ``early``
+        shows nothing about the store. If no other request is in flight, its silence is not counted.
         """
         self._in_flight -= 1
         since = self._unanswered_since
@@ -185,6 +199,7 @@ class ObservedStore:
             self._unanswered_since = None
 
     async def _watch(self, operation: StoreOperation, key: str, request: Awaitable[T], *, sent: int = 0) -> T:
+        """Await ``request`` and return its answer, while recording its duration, its bytes and a cancellation."""
         pending = self._begin(operation, key, sent)
         try:
             answer = await request
@@ -198,6 +213,7 @@ class ObservedStore:
         return answer
 
     def _begin(self, operation: StoreOperation, key: str, sent: int) -> _Request:
+        """Count a request that is starting, and return the record that `_answered` needs when it ends."""
         counted = (operation, key.partition("/")[0])
         count = self._counts.get(counted)
         if count is None:
@@ -211,6 +227,7 @@ class ObservedStore:
         return _Request(operation, count, sent, began, prompt)
 
     def _answered(self, pending: _Request, answer: object) -> None:
+        """Record the end of a request in the store's health and traffic, and in the measurement of its silence."""
         now = self._clock.monotonic()
         took, count = now - pending.began, pending.count
         error = answer.reason if isinstance(answer, Unknown) else None

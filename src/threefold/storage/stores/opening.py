@@ -42,7 +42,10 @@ def open_store(config: StoreConfig) -> ObjectStore:
 
 
 def _redirects(config: StoreConfig, place: StoreLocation) -> Redirects:
+    """Create the object that finds an S3 bucket's real address when the configured one redirects."""
+
     def reopen(endpoint: str, region: str) -> Clients:
+        """Create the store's clients again, for the endpoint and region that a redirect has named."""
         return open_clients(replace(config, endpoint=endpoint, region=region or config.region), place)
 
     return Redirects(config, place.bucket, trusted, reopen)

@@ -15,7 +15,7 @@ they own a slot, and fencing would fail. So these properties are tested on the b
 The test objects are under ``probe/{id}/`` and are deleted at the end. Throttled requests are retried more slowly
 (retrying.py), except in the race, which only needs one winner.
 
-Listings have three keys to a page, and a deleted key is also created again.
+The test of listings uses three keys to a page. The test of deletes also creates a deleted key again.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from threefold.storage.stores.store import ABSENT, CreateResult, Gone, ObjectSto
 
 ROUNDS = 5
 RIVALS = 20
-AT_ONCE = 6  # probes in one process: those of a hundred new systems would make each other time out
+AT_ONCE = 6  # concurrent probes in one process; those of a hundred new systems would make each other time out
 LATENCY_SAMPLES = 12
 _LARGE_BYTES = 3 << 20  # more than any server stores inline with its metadata
 _ENTRY_BYTES = 8192  # the log entry of a small commit
@@ -68,26 +68,32 @@ class ProbeReport:
 
     @property
     def passed(self) -> bool:
+        """Return whether the store has passed every test of the probe."""
         return all(finding.passed for finding in self.findings)
 
     @property
     def refusal(self) -> str:
-        """Why the store failed, in one line; "" if it passed."""
+        """Return one line that says why the store has failed the probe, or "" if it has passed."""
         return "; ".join(finding.detail for finding in self.findings if not finding.passed)
 
 
 async def probe(store: ObjectStore, clock: Clock) -> ProbeReport:
-    """Run all tests: about 160 requests, and a second on a fast connection. Store failures are not raised."""
+    """Test whether the store behaves as the log requires, and return a finding for each test.
+
+    This takes about 160 requests, and a second on a fast connection. Store failures are reported and not raised.
+    """
     async with _places(asyncio.get_running_loop()):
         return await _run_tests(store, clock)
 
 
 @lru_cache(maxsize=1)
 def _places(_: asyncio.AbstractEventLoop) -> asyncio.Semaphore:
+    """Return the event loop's semaphore that lets at most `AT_ONCE` probes run at the same time."""
     return asyncio.Semaphore(AT_ONCE)
 
 
 async def _run_tests(store: ObjectStore, clock: Clock) -> ProbeReport:
+    """Run the tests of one probe in order, delete their objects, and build the report."""
     tests = _Probe(store, clock)
     findings: list[ProbeFinding] = []
     try:
@@ -116,7 +122,7 @@ async def _run_tests(store: ObjectStore, clock: Clock) -> ProbeReport:
 
 
 class _TestFailed(Exception):
-    """A test failed."""
+    """The store has failed a test of the probe. The message says how, and ``hint`` what the user can do."""
 
     def __init__(self, detail: str, hint: str) -> None:
         super().__init__(detail)
@@ -124,6 +130,7 @@ class _TestFailed(Exception):
 
 
 async def _run_test(name: str, attempt: Callable[[], Awaitable[str]]) -> ProbeFinding:
+    """Run one test of the probe, and convert its description or its failure to a finding."""
     try:
         return ProbeFinding(name, passed=True, detail=await attempt())
     except _TestFailed as broken:
@@ -131,6 +138,11 @@ async def _run_test(name: str, attempt: Callable[[], Awaitable[str]]) -> ProbeFi
 
 
 class _Probe:
+    """The tests of one store. Each test returns a description of what it has shown, or raises `_TestFailed`.
+
+    ``written`` collects the keys to delete at the end, and ``took`` the durations of small creates.
+    """
+
     def __init__(self, store: ObjectStore, clock: Clock) -> None:
         self._unpaced = store
         self._store = RetryingStore(store, clock)
@@ -140,6 +152,7 @@ class _Probe:
         self.took: list[float] = []
 
     def test_cases(self) -> tuple[tuple[str, Callable[[], Awaitable[str]]], ...]:
+        """Return the name and the method of each test, in the order in which they run."""
         return (
             ("answers", self._answers),
             ("create once", self._create_once),
@@ -164,6 +177,7 @@ class _Probe:
         return f"{LATENCY_SAMPLES} creates of 8 kB, the slowest in {max(self.took) * 1000:.0f} ms"
 
     async def _create_once(self) -> str:
+        """Test that a second create of the same key is refused, and leaves the first object unchanged."""
         key = await self._made("once", b"the first")
         second = await self._store.create(key, b"the second")
         if second is CreateResult.CREATED:
@@ -173,7 +187,10 @@ class _Probe:
         return "the second create was refused, and the first object is unchanged"
 
     async def _race(self) -> str:
-        """Start each round when the previous one has a winner: SeaweedFS delays the losers for seconds."""
+        """Test that exactly one of many concurrent creates of a key succeeds, and that the store keeps its bytes.
+
+        Each round starts as soon as the previous one has a winner, because SeaweedFS delays the losers for seconds.
+        """
         async with asyncio.TaskGroup() as running:
             rounds: list[tuple[str, dict[asyncio.Task[CreateResult | Unknown], bytes]]] = []
             for number in range(ROUNDS):
@@ -199,6 +216,7 @@ class _Probe:
         return f"one winner in each of {ROUNDS} rounds of {RIVALS}" + (f", {undecided} undecided" if undecided else "")
 
     async def _ranges(self) -> str:
+        """Test that reads of byte ranges are correct, also at the end of the object and past it."""
         body = bytes(range(256)) * 4
         key = await self._made("ranges", body)
         for start, length in (
@@ -217,6 +235,7 @@ class _Probe:
         return "ranges from the middle, to the end and past it are correct"
 
     async def _large(self) -> str:
+        """Test that an object of several megabytes is also created only once, and is read back correctly."""
         body = self._test_prefix.ljust(64).encode() * (_LARGE_BYTES // 64)
         key = await self._made("large", body)
         self._expect(await self._store.create(key, body[1:]), CreateResult.EXISTS, "a second create of a large object")
@@ -226,6 +245,7 @@ class _Probe:
         return f"an object of {len(body) >> 20} MiB was created once and read back"
 
     async def _list(self) -> str:
+        """Test that new objects are listed immediately, in key order and page by page."""
         keys = [await self._made(f"list/{number:03}", bytes(number)) for number in range(7)]
         await self._made("listed-elsewhere", b"")  # shares a string prefix, but not a complete path part
         found: list[tuple[str, int]] = []
@@ -246,6 +266,7 @@ class _Probe:
         return "new objects are listed immediately, in order and page by page"
 
     async def _overwrite(self) -> str:
+        """Test that a read returns the bytes of the last overwrite."""
         key = self._key("overwrite")
         for body in (b"one", b"two"):
             self._expect(await self._store.write(key, body), None, "an overwrite")
@@ -253,6 +274,7 @@ class _Probe:
         return "a read returns the last write"
 
     async def _delete(self) -> str:
+        """Test that deleted objects are absent and can be created again, and that a missing key is no error."""
         keys = [await self._made(f"delete/{number}", b"x") for number in range(3)]
         for batch in (keys[:1], keys):  # in the second delete, the first key is already missing
             self._expect(await self._store.delete(batch), None, "a delete", hint=_PERMISSIONS_HINT)
@@ -262,16 +284,19 @@ class _Probe:
         return "deleted objects are absent, and deleting a missing object succeeds"
 
     def _key(self, tail: str) -> str:
+        """Return the key of a test object under this probe's prefix, and note it for the clean-up."""
         key = f"{self._test_prefix}/{tail}"
         self.written.add(key)
         return key
 
     async def _made(self, tail: str, body: bytes) -> str:
+        """Create a test object whose key ends with ``tail``, and return the key. A failed create fails the test."""
         key = self._key(tail)
         self._expect(await self._store.create(key, body), CreateResult.CREATED, "a create of a new key")
         return key
 
     def _expect(self, answer: object, wanted: object, what: str, *, hint: str = "") -> None:
+        """Fail the current test unless the store's ``answer`` equals ``wanted``. ``what`` names the request."""
         if answer == wanted:
             return
         if isinstance(answer, Unknown):
@@ -293,6 +318,7 @@ async def _wait_for_winner(rivals: Iterable[asyncio.Task[CreateResult | Unknown]
 
 
 def _describe(answer: object) -> str:
+    """Describe a store's answer in a few words, for the message of a failed test."""
     if isinstance(answer, bytes):
         return f"{len(answer)} bytes" if len(answer) > 24 else f"{answer!r}"
     if isinstance(answer, (CreateResult, Gone)):

@@ -1,15 +1,15 @@
-"""Hedged, verified reads of immutable objects: returns the first copy that passes verification.
+"""Reads an immutable object from the fastest store, and returns the first copy that passes verification.
 
 The first request goes to the store that was fastest recently, per byte and weighted by the reads in progress. If the
-read takes three times as long as expected, the next store is queried too, and the first good answer wins. So a store
-that stalls during a download does not block the read. Hedging adds at most one request in twenty, plus a few when a
-store stalls: if all stores are slow, more requests would make them slower. After an error, an absent object or a
-damaged copy, the next store is queried immediately.
+read takes three times as long as expected, the next store is queried too (a *hedged* request), and the first good
+answer wins. So a store that stalls during a download does not block the read. Hedging adds at most one request in
+twenty, plus a few when a store stalls: if all stores are slow, more requests would make them slower. After an error, an
+absent object or a damaged copy, the next store is queried immediately.
 
 If no store returns a good copy, the result depends on all answers. All absent: NotFound. Some damaged: Damaged. If an
 answer is unknown, the stores are queried again until the timeout, then Unavailable is raised (invariant 7).
 
-Once the additional requests are used up, a read waits the longest delay of `_HEDGE_SECONDS` for the next store.
+Once the budget for hedging is used up, a read waits the longest delay of `_HEDGE_SECONDS` before it asks another store.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from threefold.storage.stores.store import Gone, ObjectStore, Unknown
 
 T = TypeVar("T")
 
-_HEDGE_SECONDS: Final = (0.2, 10.0)
+_HEDGE_SECONDS: Final = (0.2, 10.0)  # the shortest and the longest wait before the next store is asked too
 _HEDGE_FACTOR: Final = 3.0
 _HEDGE_SHARE: Final = 0.05
 _MAX_SAVED_HEDGES: Final = 16.0  # enough for all reads in progress at a store when it stalls
@@ -47,6 +47,7 @@ class _Hedges:
         self._saved = min(self._saved + _HEDGE_SHARE, _MAX_SAVED_HEDGES)
 
     def spend(self) -> bool:
+        """Take one hedged request from the budget, and return whether the budget had one left."""
         if self._saved < 1:
             return False
         self._saved -= 1
@@ -54,7 +55,10 @@ class _Hedges:
 
 
 class Reader:
-    """Hedged reads with verification. ``note`` receives messages for the user, each one once."""
+    """Reads immutable objects from whichever store first returns a copy that passes verification.
+
+    ``note`` receives messages for the user, each one once. ``bytes_from`` counts the verified bytes of each store.
+    """
 
     def __init__(
         self,
@@ -83,7 +87,12 @@ class Reader:
         length: int | None = None,
         expected_bytes: int | None = None,
     ) -> T:
-        """Read the object and return ``accept(body)``, which verifies the bytes and raises Damaged if they differ."""
+        """Read the object from the fastest store that has a good copy, and return ``accept(body)``.
+
+        ``accept`` verifies the bytes, and raises Damaged if they are wrong. ``expected_bytes`` is the size of a whole
+        object, from which the duration is estimated. If no store has a good copy, this raises NotFound or Damaged. If
+        an answer is still unknown at the timeout, it raises Unavailable.
+        """
         size = _FIXED_BYTES + (length if length is not None else expected_bytes or 0)
         give_up_at = self._clock.monotonic() + self._timeout_s
         pause = 0.2
@@ -112,6 +121,11 @@ class Reader:
         size: int,
         answers: dict[str, Gone | Unknown | Damaged],
     ) -> tuple[T] | None:
+        """Ask each store at most once, the fastest first, until one returns a good copy of the object.
+
+        Returns the result of ``accept`` in a tuple, because that result may be None. Returns None if no store had a
+        good copy. The answers of the stores that failed are added to ``answers``.
+        """
         waiting = sorted(self._stores, key=lambda name: self._rate(name) * (1 + self._in_flight[name]))
         requests: dict[asyncio.Task[tuple[T] | Gone | Unknown | Damaged], str] = {}
         order: list[str] = []
@@ -154,6 +168,10 @@ class Reader:
         length: int | None,
         size: int,
     ) -> tuple[T] | Gone | Unknown | Damaged:
+        """Read the object from the store ``name``, verify it with ``accept``, and update the store's measured speed.
+
+        Returns the result of ``accept`` in a tuple, or else the reason why this store has no good copy.
+        """
         began = self._clock.monotonic()
         answer = await self._stores[name].read(key, start=start, length=length)
         if isinstance(answer, Unknown):
@@ -169,29 +187,38 @@ class Reader:
         return (accepted,)
 
     def _request_ended(self, name: str, _: object) -> None:
+        """Count one read less in progress at the store ``name``."""
         self._in_flight[name] -= 1
 
     def _measured(self, name: str, seconds_a_byte: float) -> None:
+        """Add a measurement to the moving average of the time per byte of the store ``name``."""
         before = self._measured_rate.get(name, seconds_a_byte)
         self._measured_rate[name] = before + _SMOOTHING * (seconds_a_byte - before)
 
     def _rate(self, name: str) -> float:
-        """Seconds per byte. A store without measurements gets the best rate, so that it is tried too."""
+        """Return how many seconds per byte a read from the store ``name`` is expected to take.
+
+        A store without measurements gets the best rate, so that it is tried too.
+        """
         return self._measured_rate.get(name, self._best_rate())
 
     def _best_rate(self) -> float:
+        """Return the seconds per byte of the fastest store, or an assumed value before the first measurement."""
         return min(self._measured_rate.values(), default=_INITIAL_RATE)
 
     def _hedge_seconds(self, size: int) -> float:
+        """Return how long a read of ``size`` bytes may take before the next store is asked too."""
         min_wait, max_wait = _HEDGE_SECONDS
         return min(max(_HEDGE_FACTOR * size * self._best_rate(), min_wait), max_wait)
 
     def _overtaken(self, names: Iterable[str], size: int, hedge: float) -> None:
+        """Rate the stores ``names`` as slow and tell the user, because a store that was asked later answered first."""
         for name in names:
             self._measured(name, 2 * hedge / size)
             self._note_once(f"{name} is slow: reading from the other stores")
 
     def _note_bad_copy(self, key: str, name: str, answer: Gone | Unknown | Damaged) -> None:
+        """Tell the user that the store ``name`` had no good copy of an object, and that another store had one."""
         if isinstance(answer, Damaged):
             self._note_once(f"{key} is damaged on {name}: another store's copy is used")
         elif isinstance(answer, Gone):
@@ -202,12 +229,17 @@ class Reader:
             )
 
     def _note_once(self, sentence: str, *, about: str | None = None) -> None:
+        """Show the user ``sentence``, unless the same sentence or one ``about`` the same subject was shown before."""
         if (about or sentence) not in self._noted:
             self._noted.add(about or sentence)
             self._note(sentence)
 
 
 def _read_error(key: str, answers: Mapping[str, Gone | Unknown | Damaged]) -> Damaged | NotFound:
+    """Build the error for an object of which every store has reported a missing or a damaged copy.
+
+    The error is UnknownMasterKey if all existing copies need the same master key, which the keyring lacks.
+    """
     damaged = sorted(name for name, answer in answers.items() if isinstance(answer, Damaged))
     absent = sorted(name for name, answer in answers.items() if isinstance(answer, Gone))
     hint = "use an earlier snapshot, or include the other stores if some were left out"

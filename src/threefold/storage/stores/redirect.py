@@ -8,7 +8,7 @@ this module sends one request without credentials and evaluates the response wit
 - A permanent redirect (301, 308) or another region means that the settings are wrong: the hint gives the correct value.
 - If the request was refused because of its time, the date of the response shows how far the clocks differ.
 
-The request is sent only until the store has answered once.
+Once the store has answered, the request is sent only after a response whose status is itself a redirect.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _PERMANENT: Final = frozenset({301, 308})
 
 
 def target(answer: Response, url: str, bucket: str) -> str:
-    """The address that a redirect names, without the bucket; "" if it does not lead to an object store."""
+    """Return the endpoint to which a redirect leads, without the bucket, or "" if that is not an object store."""
     try:
         location = urlsplit(urljoin(url, answer.headers.get("location", "")))
     except ValueError:
@@ -46,7 +46,10 @@ def target(answer: Response, url: str, bucket: str) -> str:
 
 
 class Redirects:
-    """Resolves redirects of one store. ``reopen``: creates the clients for another endpoint and region."""
+    """Finds out where the bucket of one store is served, after a request that may have been redirected.
+
+    ``reopen`` creates the clients for another endpoint and region.
+    """
 
     def __init__(
         self,
@@ -75,6 +78,10 @@ class Redirects:
         return failure
 
     def _follow(self, answer: Response, failure: Failure, url: str) -> Clients | Failure:
+        """Return clients for the target of a temporary redirect, or else a failure that explains the redirect.
+
+        A redirect from HTTPS to HTTP is not followed.
+        """
         endpoint = target(answer, url, self._bucket)
         if not endpoint:
             return Failure("redirects to an address that is not an object store", answer.status, hint=hints.NO_STORE)
@@ -89,10 +96,12 @@ class Redirects:
 
 
 def _region(answer: Response) -> str:
+    """Return the bucket's region as the response's header names it, or "" without that header."""
     return answer.headers.get("x-amz-bucket-region", "")
 
 
 def _date(answer: Response) -> datetime | None:
+    """Return the store's time from the response's Date header, or None if it is missing or invalid."""
     try:
         return parsedate_to_datetime(answer.headers.get("date", "")).astimezone(UTC)
     except (TypeError, ValueError):

@@ -70,12 +70,16 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Clients:
-    """The clients for one address. ``direct`` handles small requests to S3 with fixed credentials."""
+    """The network clients for one address of a store.
+
+    ``client`` is obstore's. The other three exist only for S3 with fixed credentials: ``direct`` sends small requests,
+    ``locks`` those for retention locks, and ``bulk`` large creates.
+    """
 
     client: S3Store | GCSStore | AzureStore
     direct: DirectS3 | None = None
     locks: S3Locks | None = None
-    bulk: S3BulkCreates | None = None  # large creates, where there is ``direct``
+    bulk: S3BulkCreates | None = None
 
 
 class RemoteStore:
@@ -115,6 +119,10 @@ class RemoteStore:
         return self._name
 
     async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
+        """Create the object unless it exists, and return CREATED, EXISTS or Unknown.
+
+        The request is sent a second time only if the bucket turns out to have another address.
+        """
         failure = await self._create(key, body)
         if failure is not None and not failure.exists:
             explained = await self._resolve_redirect(failure)
@@ -122,6 +130,7 @@ class RemoteStore:
         return self._create_answer(failure)
 
     async def _create(self, key: str, body: bytes) -> Failure | None:
+        """Send one create with the client that suits the size of the body. Returns None if it created the object."""
         if self._direct is not None and len(body) <= SMALL:
             return await self._direct.create(f"{self._root}{key}", body, self._log_timeout)
         if self._direct is not None and self._bulk is not None:
@@ -130,7 +139,10 @@ class RemoteStore:
         return await self._put(key, body, "create")
 
     def create_nowait(self, key: str, body: bytes, callback: Callable[[CreateResult | Unknown], None]) -> bool:
-        """As `store.create_nowait`, for small bodies, if an idle connection is available."""
+        """Start the create of a small object without a task, and return whether it was started.
+
+        This needs an idle direct connection. ``callback`` receives the answer later.
+        """
         if self._direct is None or len(body) > SMALL:
             return False
         path = f"{self._root}{key}"
@@ -139,12 +151,16 @@ class RemoteStore:
         )
 
     def create_stream(self, listener: StreamListener) -> CreateStream:
-        """As `store.create_stream`. It connects only to Threefold's own storage server."""
+        """Return a new stream for small creates. The stream connects only to Threefold's own storage server."""
         return FrameStream(
             self._name, lambda: self._direct, listener, root=self._root, timeout_s=self._log_timeout, clock=self._clock
         )
 
     def _create_answer(self, failure: Failure | None) -> CreateResult | Unknown:
+        """Convert the result of a create request to the store's answer. A ``failure`` of None means success.
+
+        After a redirect, the direct connections are given up, because they lead to the wrong address.
+        """
         if failure is None:
             return CreateResult.CREATED
         if 300 <= failure.status < 400:
@@ -152,6 +168,7 @@ class RemoteStore:
         return CreateResult.EXISTS if failure.exists else self._unknown(failure)
 
     async def create_locked(self, key: str, body: bytes, until: datetime) -> CreateResult | Unknown:
+        """Create the object with a retention lock. Returns NotLocked if the store or its settings allow no lock."""
         if self._locks is None:
             return self._cannot_lock()
         seconds = self._timeout_for(len(body))
@@ -161,26 +178,34 @@ class RemoteStore:
         return CreateResult.EXISTS if failure.exists else self._lock_answer(failure)
 
     async def lock(self, key: str, until: datetime) -> None | Unknown:
+        """Put a retention lock on an existing object, or extend its lock. Returns None on success."""
         if self._locks is None:
             return self._cannot_lock()
         failure = await self._locks.lock(f"{self._root}{key}", until, self._log_timeout)
         return None if failure is None else self._lock_answer(failure)
 
     async def locked_until(self, key: str) -> datetime | None | Unknown:
+        """Return the time when the object's retention lock ends.
+
+        Returns None if the object has no lock or does not exist, and if the store's settings allow no locks.
+        """
         if self._locks is None:
             return None
         answer = await self._locks.locked_until(f"{self._root}{key}", self._log_timeout)
         return self._lock_answer(answer) if isinstance(answer, Failure) else answer
 
     def _cannot_lock(self) -> NotLocked:
+        """Return the answer to a request for a retention lock when the store has no client for locks."""
         return NotLocked(f"{self._name} does not support retention locks with these settings")
 
     def _lock_answer(self, failure: Failure) -> Unknown:
+        """Convert a failed request about a retention lock to NotLocked if the store refused it, else to Unknown."""
         if failure.status in _LOCK_REFUSED:
             return NotLocked(f"{self._name} {failure.reason}", failure.hint)
         return self._unknown(failure)
 
     async def write(self, key: str, body: bytes) -> None | Unknown:
+        """Create or overwrite the object. Returns None on success."""
         if len(body) <= SMALL and (direct := self._for_polling()):
             failure = await direct.write(f"{self._root}{key}", body, self._log_timeout)
             if failure is None or not self._falls_back(failure):
@@ -189,6 +214,10 @@ class RemoteStore:
         return None if failure is None else self._unknown(failure)
 
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
+        """Read the object, or up to ``length`` bytes from ``start``. Returns ABSENT if it definitely does not exist.
+
+        A range that starts past the end of the object returns no bytes.
+        """
         if (start, length) == (0, None) and key.startswith(_POLLED) and (direct := self._for_polling()):
             whole = await direct.read(f"{self._root}{key}", self._log_timeout)
             if isinstance(whole, bytes):
@@ -210,10 +239,18 @@ class RemoteStore:
         return self._unknown(body) if isinstance(body, Failure) else bytes(body)[:length]
 
     def _for_polling(self) -> DirectS3 | None:
+        """Return the direct client for frequent small reads and overwrites, or None if obstore has to send them.
+
+        obstore sends them until the store has answered once, and for `_FALLBACK_S` after `_falls_back` was true.
+        """
         return self._direct if self._answered and self._clock.monotonic() >= self._fallback_until else None
 
     def _falls_back(self, failure: Failure) -> bool:
-        """Whether only obstore handles this response. It then repeats the request, and does the polling for a while."""
+        """Decide whether obstore has to repeat a request that failed on a direct connection.
+
+        That is so after a redirect or a response without a length, which only obstore handles. obstore then also sends
+        the polling requests of the next `_FALLBACK_S`.
+        """
         if failure != NO_LENGTH and not 300 <= failure.status < 400:
             return False
         self._fallback_until = self._clock.monotonic() + _FALLBACK_S
@@ -224,6 +261,10 @@ class RemoteStore:
         return self._unknown(page) if isinstance(page, Failure) else page
 
     async def delete(self, keys: Sequence[str]) -> None | Locked | Unknown:
+        """Delete the objects, and ignore those that are missing. Returns None on success.
+
+        If the objects have to be deleted one by one, the first answer that is Locked or Unknown is returned.
+        """
         if not keys:
             return None
         paths = [f"{self._root}{key}" for key in keys]
@@ -238,6 +279,7 @@ class RemoteStore:
         return None if failure.absent else await self._delete_answer(keys[0], failure)
 
     async def erase(self, key: str) -> None | Locked | Unknown:
+        """Delete the object permanently: in a versioned S3 bucket, remove its current version."""
         if self._locks is None:
             return await self.delete([key])
         version = await self._locks.version(f"{self._root}{key}", self._log_timeout)
@@ -247,7 +289,7 @@ class RemoteStore:
         return None if failure is None else await self._delete_answer(key, failure, version)
 
     async def _delete_answer(self, key: str, failure: Failure, version: str = "") -> Locked | Unknown:
-        """The answer for a failed delete: Locked if the store reports a lock on the object, otherwise Unknown."""
+        """Return the answer to a failed delete: Locked if the store reports a lock on the object, else Unknown."""
         if self._locks is not None and (failure.status == 403 or "AccessDenied" in failure.reason):
             until = await self.locked_until(key)
             if isinstance(until, datetime) and until > self._locks.clock.now():
@@ -262,7 +304,10 @@ class RemoteStore:
             self._bulk.close()
 
     async def _put(self, key: str, body: bytes, mode: Any) -> Failure | None:
-        def put() -> Awaitable[Any]:  # "create" is always one request
+        """Upload the object with obstore, and return None on success. ``mode`` is "create" or "overwrite"."""
+
+        def put() -> Awaitable[Any]:
+            """Start the upload, which is a single request in the mode "create". A redirect calls this again."""
             return obstore.put_async(self._client, f"{self._root}{key}", body, mode=mode)
 
         answer = await self._send(self._timeout_for(len(body)), put)
@@ -307,9 +352,10 @@ class RemoteStore:
         return await self._ask_once(seconds, request()) if explained is None else explained
 
     async def _resolve_redirect(self, failure: Failure) -> Failure | None:
-        """Find out whether the bucket has another address. Returns None if it has, and uses it from then on.
+        """Find out whether a request failed because the bucket has another address, and switch to that address.
 
-        Otherwise returns the failure, if possible with an explanation.
+        Returns None after a switch, so that the caller repeats the request. Otherwise returns the failure, if possible
+        with a better explanation.
         """
         redirect = 300 <= failure.status < 400
         suspect = redirect or (not self._answered and failure.status in _MAYBE_REDIRECTED)
@@ -328,6 +374,10 @@ class RemoteStore:
         return None
 
     async def _ask_once(self, seconds: float, request: Awaitable[T]) -> T | Failure:
+        """Wait up to ``seconds`` for one request, and return its result or a Failure instead of an exception.
+
+        A request that may take longer than ``log_timeout`` also ends early if the store falls silent (transfer.py).
+        """
         long = seconds > self._log_timeout
         try:
             async with transfer_timeout(seconds, self._responds, self._clock) if long else asyncio.timeout(seconds):
@@ -336,9 +386,10 @@ class RemoteStore:
             return failure_of(error)
 
     async def _responds(self) -> bool:
-        """Whether the store responds to a small read, with any result."""
+        """Return whether the store still responds to a small read, even with an error, during a long transfer."""
 
         async def read() -> None:
+            """Read one byte of a small object, only to get a response from the store."""
             answer = await obstore.get_async(self._client, f"{self._root}{_SMALL_READ}", options={"range": (0, 1)})
             await answer.bytes_async()  # so that the connection can be reused
 
@@ -346,8 +397,10 @@ class RemoteStore:
         return not (isinstance(answer, Failure) and answer.unreachable)
 
     def _timeout_for(self, size: int) -> float:
+        """Return the time limit in seconds for a request that transfers ``size`` bytes."""
         return self._log_timeout if size <= SMALL else self._bulk_timeout
 
     def _unknown(self, failure: Failure) -> Unknown:
+        """Convert a failure to the answer Unknown, or its subtype Unreadable or Throttled, with the store's name."""
         kind = Unreadable if failure.damaged else Throttled if failure.throttled else Unknown
         return kind(f"{self._name} {failure.reason}", failure.hint)

@@ -20,7 +20,10 @@ MAX_PAUSES_S: Final = 20.0  # total of all pauses
 
 
 class RetryingStore:
-    """An ObjectStore that wraps ``store``. It returns ``Throttled`` only after `MAX_PAUSES_S` of pauses are used up."""
+    """An ObjectStore that repeats the requests that ``store`` throttles.
+
+    It returns ``Throttled`` only after `MAX_PAUSES_S` of pauses, for all requests together, are used up.
+    """
 
     def __init__(self, store: ObjectStore, clock: Clock) -> None:
         self._store = store
@@ -32,7 +35,11 @@ class RetryingStore:
         return self._store.name
 
     async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
-        """Create with retries. A store may execute a create that it throttled: then the existing object is ours."""
+        """Create the object, and repeat the request while the store throttles it.
+
+        A store may execute a create that it has throttled. So if a repeated request finds an object with the same
+        bytes, the answer is CREATED.
+        """
         first = await self._store.create(key, body)
         if not isinstance(first, Throttled):
             return first
@@ -43,6 +50,7 @@ class RetryingStore:
         return await self._send(lambda: self._store.create_locked(key, body, until))
 
     async def lock(self, key: str, until: datetime) -> None | Unknown:
+        """Set or extend the object's retention lock, and repeat the request while the store throttles it."""
         return await self._send(lambda: self._store.lock(key, until))
 
     async def locked_until(self, key: str) -> datetime | None | Unknown:
@@ -61,12 +69,14 @@ class RetryingStore:
         return await self._send(lambda: self._store.delete(keys))
 
     async def erase(self, key: str) -> None | Locked | Unknown:
+        """Delete the object's current version permanently, and repeat the request while the store throttles it."""
         return await self._send(lambda: self._store.erase(key))
 
     async def close(self) -> None:
         await self._store.close()
 
     async def _send(self, request: Callable[[], Awaitable[T]]) -> T:
+        """Send a request, and repeat it after doubling pauses while it is throttled and time for pauses is left."""
         pause = FIRST_PAUSE_S
         while True:
             answer = await request()

@@ -43,7 +43,10 @@ _digests: WeakValueDictionary[int, _Digest] = WeakValueDictionary()  # of the re
 
 
 class S3BulkCreates:
-    """``signed_head``: makes the head of a create from the key, the size and the SHA-256 of the body."""
+    """Creates large objects in one S3 bucket, each over a blocking connection in a thread of its own.
+
+    ``signed_head`` builds the request line and headers of a create from the key, the size and the SHA-256 of the body.
+    """
 
     def __init__(
         self, endpoint: str, tls: ssl.SSLContext | None, signed_head: Callable[[str, int, str], bytes]
@@ -52,7 +55,7 @@ class S3BulkCreates:
         self._address = (url.hostname or "", url.port or (443 if tls else 80))
         self._tls = tls
         self._signed_head = signed_head
-        self._idle: list[tuple[float, _Connection]] = []  # since when, oldest first
+        self._idle: list[tuple[float, _Connection]] = []  # each with the time when it became idle, oldest first
 
     async def create(self, key: str, body: bytes, connect_timeout_s: float) -> Failure | None:
         """Create the object. Returns None when it is durable. The caller limits the time by cancelling."""
@@ -72,6 +75,7 @@ class S3BulkCreates:
         return failure
 
     async def _run(self, connection: _Connection, step: Callable[[], Failure | None]) -> Failure | None:
+        """Run a blocking ``step`` on the connection in a thread. A cancellation or exception closes the connection."""
         running = in_own_thread(step)
         try:
             return await asyncio.wrap_future(running)
@@ -87,6 +91,7 @@ class S3BulkCreates:
             self._idle.pop()[1].close()
 
     def _connection(self, now: float) -> _Connection:
+        """Return an idle connection that is still usable, or else a new one that the caller has to open."""
         while self._idle:
             since, connection = self._idle.pop(0)
             if now - since < _IDLE_MAX_S and connection.is_quiet():
@@ -96,7 +101,10 @@ class S3BulkCreates:
 
 
 class _Connection:
-    """While a thread is in `open` or `request`, others may only call `interrupt`."""
+    """A blocking connection to the store, for one large create at a time.
+
+    While a thread is in `open` or `request`, other threads may only call `interrupt`.
+    """
 
     def __init__(self, address: tuple[str, int], tls: ssl.SSLContext | None) -> None:
         self.reusable = False
@@ -105,6 +113,7 @@ class _Connection:
         self._stream: socket.socket | None = None  # the same connection, with TLS if the store uses it
 
     def open(self, timeout_s: float) -> Failure | None:
+        """Connect to the store, and return None on success. Blocks the calling thread."""
         try:
             self._stream = self._connect(timeout_s)
         except OSError as error:
@@ -112,6 +121,10 @@ class _Connection:
         return None
 
     def request(self, head: bytes, body: bytes) -> Failure | None:
+        """Send one HTTP request, wait for its complete response, and return None if it succeeded.
+
+        Afterwards, ``reusable`` says whether the connection can take another request.
+        """
         self.reusable = sent = False
         if (stream := self._stream) is None:
             raise ValueError("the connection has to be opened first")
@@ -131,6 +144,7 @@ class _Connection:
         return failure
 
     def _connect(self, timeout_s: float) -> socket.socket:
+        """Open the TCP connection, and return a blocking socket for it, with TLS if the store uses that."""
         stream = self._tcp = socket.create_connection(self._address, timeout_s)
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self._tls is not None:
@@ -140,7 +154,7 @@ class _Connection:
         return stream
 
     def is_quiet(self) -> bool:
-        """Whether the server has neither closed the idle connection nor sent anything on it."""
+        """Return whether an idle connection can be reused: the server has neither closed it nor sent anything."""
         if self._tcp is None:
             return False
         poll = select.poll()
@@ -148,6 +162,7 @@ class _Connection:
         return not poll.poll(0)
 
     def interrupt(self) -> None:
+        """Shut the socket down, so that a thread that is blocked on it returns with an error."""
         if self._tcp is not None:
             with suppress(OSError):
                 self._tcp.shutdown(socket.SHUT_RDWR)
@@ -158,13 +173,18 @@ class _Connection:
 
 
 class _Responses:
+    """A parser that collects the HTTP responses to one request from a blocking socket."""
+
     def __init__(self) -> None:
         self._parser: Any = httptools.HttpResponseParser(self)
         self._body = b""
         self._complete: list[tuple[Failure | None, bool]] = []
 
     def read(self, stream: socket.socket) -> list[tuple[Failure | None, bool]]:
-        """Wait for a complete response. Returns all that have arrived, each with whether the connection stays open."""
+        """Wait for a complete HTTP response, and return all responses that have arrived by then.
+
+        Each is a pair of its failure, or None for a success, and whether the connection stays open.
+        """
         while not self._complete:
             data = stream.recv(_RESPONSE_BYTES_MAX)
             if not data:
@@ -173,9 +193,11 @@ class _Responses:
         return self._complete
 
     def on_body(self, piece: bytes) -> None:
+        """Keep the beginning of the response's body, which has the error code."""
         self._body = (self._body + piece)[:_RESPONSE_BYTES_MAX]
 
     def on_message_complete(self) -> None:
+        """Record the result of a complete response, unless it is an interim one."""
         status = self._parser.get_status_code()
         if status >= HTTPStatus.OK:  # otherwise it is interim (RFC 9110, 15.2)
             failure = None if status < HTTPStatus.MULTIPLE_CHOICES else of_status(status, self._body.decode("latin-1"))

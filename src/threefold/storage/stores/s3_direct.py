@@ -39,7 +39,7 @@ class DirectS3:
         pool: ConnectionPool,
         clock: Clock,
     ) -> None:
-        """``endpoint``: only scheme, host and port. ``pool``: the connections to it."""
+        """Join the users of ``pool``, the connections to ``endpoint``, which has only scheme, host and port."""
         self.pool = pool
         pool.add_user(self)
         self._clock = clock
@@ -51,9 +51,9 @@ class DirectS3:
         return _failure(await self.pool.send(self._create_head(key, body), body, seconds, urgent=True))
 
     def create_nowait(self, key: str, body: bytes, seconds: float, callback: Callable[[Failure | None], None]) -> bool:
-        """As `create`, without a task and on an idle connection. Returns False if there is none.
+        """Start a create on an idle connection, without a task. Returns False if no connection is idle.
 
-        ``callback`` receives the result later.
+        ``callback`` receives the result later: None when the object is durable, or else the failure.
         """
         if not self.pool.has_idle():
             return False
@@ -72,35 +72,46 @@ class DirectS3:
         return await self.pool.send(f"GET {path} HTTP/1.1\r\n{signed}\r\n".encode(), b"", seconds)
 
     async def close(self) -> None:
+        """Stop using the pool, which closes its connections if no other store shares them."""
         await self.pool.remove_user(self)
 
     def upgrade_request(self) -> tuple[bytes, Callable[[str], bytes]]:
-        """The request that opens a frame stream, and a function from the server's nonce to the session key."""
+        """Return the signed HTTP request that opens a frame stream, and a function that derives the session key.
+
+        That function takes the nonce from the server's response.
+        """
         signed = self._signed_lines("GET", self._path, frames.QUERY, _EMPTY_DIGEST, _CONDITIONAL)
         upgrade = f"connection: upgrade\r\nupgrade: {frames.PROTOCOL}\r\n"
         request = f"GET {self._path}?{frames.QUERY} HTTP/1.1\r\n{signed}{upgrade}\r\n"
         return request.encode(), partial(frames.session_key, self._signer.key, self._bucket)
 
     def signed_head(self, key: str, size: int, digest: str) -> bytes:
-        """The head of a create. ``digest``: the SHA-256 of the body."""
+        """Return the request line and the signed headers of a PUT that succeeds only if the key does not exist.
+
+        ``digest`` is the SHA-256 of the body, in hexadecimal.
+        """
         return self._put_head(key, size, digest, _CONDITIONAL)
 
     def _create_head(self, key: str, body: bytes) -> bytes:
+        """Hash ``body``, and return the request line and the signed headers of its conditional create."""
         return self.signed_head(key, len(body), sha256(body).hexdigest())
 
     def _put_head(self, key: str, size: int, digest: str, condition: Mapping[str, str]) -> bytes:
+        """Return the request line and the signed headers of a PUT, with the extra headers in ``condition``."""
         path = self._path_of(key)
         signed = self._signed_lines("PUT", path, "", digest, condition)
         return f"PUT {path} HTTP/1.1\r\n{signed}content-length: {size}\r\n\r\n".encode()
 
     def _path_of(self, key: str) -> str:
+        """Return the percent-encoded URL path of an object, which begins with the bucket."""
         return self._path + (key if _UNQUOTED.fullmatch(key) else quote(key, safe="/-._~"))
 
     def _signed_lines(self, method: str, path: str, query: str, digest: str, condition: Mapping[str, str]) -> str:
-        """The signed headers of a request, and its Authorization header."""
+        """Sign a request, and return its signed headers and its Authorization header as lines of HTTP."""
         headers = self._signer.sign(method, path, query, condition, digest, self._clock.now())
         return "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
 
 
 def _failure(outcome: Outcome) -> Failure | None:
+    """Return the failure of a request whose response body is not needed, or None if it succeeded."""
     return outcome if isinstance(outcome, Failure) else None

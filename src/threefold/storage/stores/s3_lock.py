@@ -30,7 +30,10 @@ _REASONS: Final = {Fault.TIMEOUT: SILENT, Fault.CLOSED: "closed the connection e
 
 
 class S3Locks:
-    """Locks objects in one bucket, with path-style URLs. ``mode``: of new locks, COMPLIANCE or GOVERNANCE."""
+    """Sets and reads retention locks in one bucket, with requests that it signs itself and path-style URLs.
+
+    ``mode`` is the mode of new locks: COMPLIANCE or GOVERNANCE. ``seconds`` is always the timeout of a request.
+    """
 
     def __init__(
         self,
@@ -63,7 +66,7 @@ class S3Locks:
         return _failure(await self.send("PUT", key, "", headers, body, seconds))
 
     async def version(self, key: str, seconds: float) -> str | Failure:
-        """The id of the object's newest version; "" if the bucket is not versioned."""
+        """Return the id of the object's newest version, or "" if the bucket is not versioned."""
         response = await self.send("GET", key, "", {"range": "bytes=0-0"}, b"", seconds)
         found = _failure(response)
         if isinstance(response, Failure) or (found is not None and not found.past_the_end):
@@ -76,6 +79,7 @@ class S3Locks:
         return _failure(await self.send("DELETE", key, query, {}, b"", seconds))
 
     async def lock(self, key: str, until: datetime, seconds: float) -> Failure | None:
+        """Set the retention lock of an existing object to end at ``until``. Returns None on success."""
         document = (
             f'<Retention xmlns="http://s3.amazonaws.com/doc/2006-03-01/"><Mode>{self._mode}</Mode>'
             f"<RetainUntilDate>{_date(until)}</RetainUntilDate></Retention>"
@@ -83,7 +87,10 @@ class S3Locks:
         return _failure(await self.send("PUT", key, "retention=", {}, document.encode(), seconds))
 
     async def locked_until(self, key: str, seconds: float, version: str = "") -> datetime | Failure | None:
-        """The time when the lock ends, by default of the current version. None: it has no lock, or does not exist."""
+        """Return the time when the retention lock of a version ends, by default that of the current version.
+
+        Returns None if the object has no lock, or does not exist.
+        """
         query = f"retention=&versionId={quote(version, safe='-._~')}" if version else "retention="
         response = await self.send("GET", key, query, {}, b"", seconds)
         failure = _failure(response)
@@ -125,12 +132,13 @@ class S3Locks:
 
 
 def _failure(response: Response | Failure) -> Failure | None:
+    """Return the failure of a request, including an HTTP error status, or None if the request succeeded."""
     if isinstance(response, Failure):
         return response
     return None if response.status < 300 else of_status(response.status, response.body.decode(errors="replace"))
 
 
 def _date(until: datetime) -> str:
-    """Format the time, rounded up to a second, so that the lock does not end early."""
+    """Format the end of a lock for S3, rounded up to a second, so that the lock does not end early."""
     moment = datetime.fromtimestamp(-(-until.timestamp() // 1), UTC)
     return f"{moment:%Y-%m-%dT%H:%M:%SZ}"

@@ -69,6 +69,7 @@ class Locked:
 
     @property
     def reason(self) -> str:
+        """Return the sentence that tells the user why the object was not deleted."""
         return f"{self.key} is under a retention lock until {self.until:%Y-%m-%d %H:%M:%S} UTC"
 
 
@@ -82,9 +83,10 @@ class ListedObject:
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """Part of a listing, sorted by key. ``last``: no objects follow. If it is false, more may follow, or none.
+    """A part of a listing, sorted by key.
 
-    ``requests``: the number of requests that this page took, as the provider bills them.
+    If ``last`` is true, no objects follow. If it is false, more objects may follow, or none. ``requests`` is the number
+    of requests that this page took, as the provider bills them.
     """
 
     objects: tuple[ListedObject, ...]
@@ -97,7 +99,7 @@ class ObjectStore(Protocol):
 
     @property
     def name(self) -> str:
-        """``S1``, ``S2``, ``S3``."""
+        """Return the store's name in the settings and in messages: ``S1``, ``S2`` or ``S3``."""
         ...
 
     async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
@@ -105,15 +107,24 @@ class ObjectStore(Protocol):
         ...
 
     async def create_locked(self, key: str, body: bytes, until: datetime) -> CreateResult | Unknown:
-        """As `create`, with a retention lock that starts at creation. NotLocked: nothing was created."""
+        """Create the object as `create` does, with a retention lock that lasts from its creation to ``until``.
+
+        Returns NotLocked if the store refuses the lock. Nothing was created in that case.
+        """
         ...
 
     async def lock(self, key: str, until: datetime) -> None | Unknown:
-        """Lock an existing object or extend its lock. A request to shorten a lock returns NotLocked."""
+        """Put a retention lock on an existing object, or extend its lock to ``until``.
+
+        Returns None on success. A request to shorten a lock returns NotLocked.
+        """
         ...
 
     async def locked_until(self, key: str) -> datetime | None | Unknown:
-        """The time when the object's lock ends or ended. None: it has no lock, or does not exist."""
+        """Return the time when the object's retention lock ends or ended.
+
+        Returns None if the object has no lock, or does not exist.
+        """
         ...
 
     async def write(self, key: str, body: bytes) -> None | Unknown:
@@ -129,7 +140,11 @@ class ObjectStore(Protocol):
         ...
 
     async def delete(self, keys: Sequence[str]) -> None | Locked | Unknown:
-        """Delete the objects and ignore missing ones. Locked: names the first locked object; the others are deleted."""
+        """Delete the objects, and ignore those that are missing. Returns None on success.
+
+        If retention locks protect some of the objects, the answer Locked names the first of these. The store still
+        tries to delete all other objects.
+        """
         ...
 
     async def erase(self, key: str) -> None | Locked | Unknown:
@@ -140,7 +155,10 @@ class ObjectStore(Protocol):
 
 
 def hangs(store: ObjectStore) -> bool:
-    """Whether the store has stopped answering. Only an `ObservedStore` knows this; False for others."""
+    """Return whether the store has stopped answering, so that a caller need not wait for it.
+
+    Only an `ObservedStore` measures this. For any other store the result is False.
+    """
     return bool(getattr(store, "hangs", False))
 
 
@@ -156,27 +174,37 @@ def create_nowait(
     return start_create is not None and bool(start_create(key, body, callback))
 
 
-# Each create's token and answer. None: the store did nothing, and the caller uses `create` instead.
+# Each create's token and answer. An answer of None means that the store did nothing, and the caller uses `create`.
 StreamAnswers = list[tuple[int, CreateResult | Unknown | None]]
 
 
 @dataclass(frozen=True, slots=True)
 class StreamListener:
-    """The callbacks of a `CreateStream`; `add` and `flush` call none. Times are those of `Clock.monotonic`."""
+    """The callbacks through which a `CreateStream` reports its answers and the state of its connection.
+
+    The stream's `add` and `flush` call none of them. Times are those of `Clock.monotonic`.
+    """
 
     purpose: str  # the first part of the keys
-    answered: Callable[[StreamAnswers, float], None]  # with the current time
-    connected: Callable[[bool], None]
-    # The number of creates, their bytes, their duration, the error if they failed, and the current time.
+    answered: Callable[[StreamAnswers, float], None]  # receives new answers and the current time
+    connected: Callable[[bool], None]  # receives True when the stream has opened, and False when it has ended
+    # Receives the number of creates, their bytes, their duration, the error if they failed, and the current time.
     measured: Callable[[int, int, float, str | None, float], None] = lambda *_: None
-    requested: Callable[[], None] = lambda: None  # the GET request that opens the stream was sent
+    requested: Callable[[], None] = lambda: None  # is called when the GET request that opens the stream was sent
 
 
 class CreateStream(Protocol):
-    """Creates of small objects that share one connection. Each has the meaning of `ObjectStore.create`."""
+    """A connection over which many creates of small objects are sent without waiting for each answer.
+
+    Each create has the meaning of `ObjectStore.create`.
+    """
 
     def add(self, token: int, key: str, body: bytes, digest: bytes, now: float) -> bool:
-        """Queue a create. ``digest``: the body's SHA-256. False: nothing was done, and the caller uses `create`."""
+        """Queue a create for the next `flush`. The listener later receives its answer together with ``token``.
+
+        ``digest`` is the SHA-256 of the body. Returns False if the stream cannot take the create. Nothing was done in
+        that case, and the caller uses `ObjectStore.create` instead.
+        """
         ...
 
     def flush(self) -> None:
@@ -187,7 +215,7 @@ class CreateStream(Protocol):
 
 
 def create_stream(store: ObjectStore, listener: StreamListener) -> CreateStream | None:
-    """A new stream, which the caller closes. None if the store cannot have one."""
+    """Return a new stream for small creates, which the caller closes, or None if the store cannot have one."""
     make: Callable[[StreamListener], CreateStream | None] | None = getattr(store, "create_stream", None)
     return None if make is None else make(listener)
 
@@ -206,7 +234,7 @@ async def list_pages(store: ObjectStore, prefix: str, *, after: str = "") -> Asy
 
 
 async def list_keys(store: ObjectStore, prefix: str) -> set[str] | None:
-    """All keys under ``prefix``; None if the store does not return all pages."""
+    """Return all keys under ``prefix``, or None if the store does not return the complete listing."""
     found: set[str] = set()
     async for page in list_pages(store, prefix):
         if isinstance(page, Unknown):

@@ -9,7 +9,7 @@ from threefold.storage.stores.health import StoreOperation
 
 @dataclass(frozen=True, slots=True)
 class Traffic:
-    """The requests to one store for one operation and purpose. ``purpose``: the first part of the keys."""
+    """The requests to one store for one operation and purpose. The purpose is the first part of the keys."""
 
     store: str
     operation: StoreOperation

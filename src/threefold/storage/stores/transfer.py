@@ -26,7 +26,7 @@ _UNANSWERED_MIN: Final = 2  # one request may have been lost, or have timed out 
 async def transfer_timeout(
     seconds: float, store_answers: Callable[[], Awaitable[bool]], clock: Clock
 ) -> AsyncIterator[None]:
-    """Raise TimeoutError after ``seconds``, or when the store is silent.
+    """Limit a large transfer: raise TimeoutError after ``seconds``, or earlier if the store falls silent.
 
     ``store_answers`` sends one small request, with a time-out of its own, and raises nothing.
     """
@@ -34,6 +34,7 @@ async def transfer_timeout(
     watch: asyncio.Task[None] | None = None
 
     def start_watch() -> None:
+        """Start the task that checks whether the store still answers, because the transfer is taking long."""
         nonlocal watch
         watch = loop.create_task(_end_when_silent(limit, store_answers, clock))
 
@@ -48,6 +49,7 @@ async def transfer_timeout(
 
 
 async def _end_when_silent(limit: asyncio.Timeout, store_answers: Callable[[], Awaitable[bool]], clock: Clock) -> None:
+    """Send the store small requests, and make ``limit`` expire when none is answered for `SILENCE_MAX_S`."""
     unanswered, silent_since = 0, 0.0
     while True:
         sent_at = clock.monotonic()

@@ -44,7 +44,7 @@ class NoVersions(Unavailable, kind="Unavailable"):
 
 
 class RequestFailed(Unavailable, kind="Unavailable"):
-    """A request has failed, and is not retried. ``failure``: its last answer."""
+    """A request about versions has failed, and is not retried any further. ``failure`` is its last answer."""
 
     def __init__(self, store: str, permission: str, failure: Failure) -> None:
         if failure.code == "AccessDenied":
@@ -56,28 +56,44 @@ class RequestFailed(Unavailable, kind="Unavailable"):
 
     @property
     def is_denied(self) -> bool:
-        """Whether a permission is missing. For a read, it can be that of a KMS key which an attacker has chosen."""
+        """Return whether the request failed because a permission is missing.
+
+        For a read, that can be the permission for a KMS key which an attacker has chosen.
+        """
         return self.failure.code == "AccessDenied"
 
     @property
     def is_unreadable(self) -> bool:
-        """Whether the version is gone, archived, or encrypted with a key of its writer. An attacker can write these."""
+        """Return whether the version is gone, archived, or encrypted with a key of its writer.
+
+        An attacker can write such versions.
+        """
         return self.failure.code in _UNREADABLE or self.failure.code.startswith("KMS")
 
 
 @dataclass(slots=True)
 class Folder:
-    """What is directly below a prefix, sorted by key. The names of ``folders`` are whole prefixes, ending with "/"."""
+    """The objects and the subfolders directly below a prefix of a bucket, sorted by key.
+
+    The names in ``folders`` are whole prefixes, and end with "/".
+    """
 
     histories: list[History] = field(default_factory=list)
     folders: list[str] = field(default_factory=list)
 
 
 class BucketVersions:
-    """The versions below one store's prefix. All methods raise RequestFailed."""
+    """Lists, reads and adds the object versions below one store's prefix.
+
+    All methods raise RequestFailed if a request fails for good.
+    """
 
     def __init__(self, config: StoreConfig, *, retries: bool = True) -> None:
-        """Raises BadInput; NoVersions for Azure and Google; Unavailable if the settings allow no signed request."""
+        """Prepare signed requests to the store, without connecting.
+
+        Raises BadInput for invalid settings, NoVersions for Azure and Google, and Unavailable if the settings allow no
+        signed request.
+        """
         place = location_of(config)
         if place.scheme in _OTHER_PROVIDERS:
             raise NoVersions(_OTHER_PROVIDERS[place.scheme])
@@ -95,7 +111,10 @@ class BucketVersions:
         self._pauses_s = _PAUSES_S if retries else ()
 
     async def folder(self, prefix: str, *, after: str = "") -> Folder:
-        """List the keys that begin with ``prefix`` and sort after ``after``, up to the next "/". Raises NoVersions."""
+        """List the versions of the keys that begin with ``prefix`` and sort after ``after``, up to the next "/".
+
+        Deeper keys appear only as the names of their folders. Raises NoVersions if the store keeps no versions.
+        """
         versions: dict[str, dict[str, Version]] = {}
         folders: set[str] = set()
         markers = {"key-marker": self._root + after} if after else {}
@@ -113,7 +132,10 @@ class BucketVersions:
             markers = following
 
     async def tree(self, prefix: str) -> list[History]:
-        """List a folder and all folders below it. SeaweedFS can omit keys from one listing of several folders."""
+        """List the versions of all keys in a folder and in all folders below it.
+
+        Each folder is listed separately, because SeaweedFS can omit keys from one listing of several folders.
+        """
         histories: list[History] = []
         waiting = [prefix]
         while waiting:
@@ -123,7 +145,7 @@ class BucketVersions:
         return sorted(histories, key=lambda each: each[0].key)
 
     async def history(self, key: str) -> History:
-        """The versions of one key; none if the store does not know it."""
+        """Return the versions of one key, the oldest first. The result is empty if the store does not know the key."""
         return next((each for each in (await self.folder(key)).histories if each[0].key == key), ())
 
     async def read(self, version: Version, *, length: int | None = None) -> bytes:
@@ -134,6 +156,7 @@ class BucketVersions:
         headers = {} if length is None else {"range": f"bytes=0-{size - 1}"}
 
         async def request() -> bytes | Failure:
+            """Try once to read the version. A body that is too short counts as a failure."""
             query = _query({"versionId": version.id})
             answer = await self._send("GET", version.key, query, headers, max_bytes=size)
             if isinstance(answer, Failure):
@@ -143,7 +166,7 @@ class BucketVersions:
         return await self._repeat("s3:GetObjectVersion", request)
 
     async def is_locked(self, version: Version) -> bool:
-        """Whether a retention lock protects this version now."""
+        """Return whether a retention lock protects this version now."""
         key = self._root + version.key
         until = await self._repeat(
             "s3:GetObjectRetention", lambda: self._client.locked_until(key, self._timeout_s, version.id)
@@ -151,9 +174,11 @@ class BucketVersions:
         return until is not None and until > self._client.clock.now()
 
     async def put_on_top(self, key: str, body: bytes, *, replaces: bool) -> None:
-        """Make ``body`` the current version. ``replaces``: the key has a current version that is no delete marker.
+        """Write ``body`` as the current version of the key, and keep all earlier versions.
 
-        The policy of docs/howto/stores/aws-s3.md permits only conditional creates. Then a delete marker comes first.
+        ``replaces`` is true if the key has a current version that is no delete marker. The policy of
+        docs/howto/stores/aws-s3.md permits only conditional creates. So if the overwrite is denied, this adds a delete
+        marker first, and then creates the object.
         """
         if replaces:
             try:
@@ -171,21 +196,27 @@ class BucketVersions:
                 raise
 
     async def hide(self, key: str) -> None:
-        """Put a delete marker on top. The caller has checked `keeps_versions`: otherwise this deletes the object."""
+        """Hide the key's versions by putting a delete marker on top of them.
+
+        The caller has checked `keeps_versions`, because in a bucket without versions this deletes the object.
+        """
         await self._repeat("s3:DeleteObject", lambda: self._send("DELETE", key, "", {}))
 
     async def keeps_versions(self, key: str) -> bool:
-        """Overwrite the small object ``key``, and return whether the store gave the new version an id."""
+        """Find out whether the bucket keeps versions: overwrite the small object ``key``, and look for a version id."""
         return (await self._put(key, b"", {})).headers.get("x-amz-version-id", "null") not in {"", "null"}
 
     async def _put(self, key: str, body: bytes, headers: dict[str, str]) -> Response:
+        """Write an object with the given extra headers, with retries, and return the store's response."""
         return await self._repeat("s3:PutObject", lambda: self._send("PUT", key, "", headers, body))
 
     async def _page(self, prefix: str, markers: dict[str, str]) -> _Page:
+        """Fetch one page of the listing of versions below ``prefix``, from the position that ``markers`` names."""
         terms = {"versions": "", "prefix": self._root + prefix, "delimiter": "/", "encoding-type": "url"}
         query = _query(terms | {"max-keys": str(PAGE_VERSIONS)} | markers)
 
         async def request() -> _Page | Failure:
+            """Try once to fetch and parse the page. Raises NoVersions if the store cannot list versions."""
             answer = await self._send("GET", None, query, {}, max_bytes=_MAX_PAGE_BYTES)
             if isinstance(answer, Failure) and answer.status == 501:
                 raise NoVersions("it keeps no versions, so a delete of a locked object fails and hides nothing")
@@ -196,6 +227,10 @@ class BucketVersions:
     async def _send(
         self, method: str, key: str | None, query: str, headers: dict[str, str], body: bytes = b"", max_bytes: int = 0
     ) -> Response | Failure:
+        """Send one signed request, and return the response, or a Failure if its status is an error.
+
+        A ``key`` of None addresses the bucket.
+        """
         path, limit = "" if key is None else self._root + key, max(max_bytes, _MAX_ERROR_BYTES)
         answer = await self._client.send(method, path, query, headers, body, self._timeout_s, max_bytes=limit)
         if isinstance(answer, Failure) or answer.accepted:
@@ -203,6 +238,11 @@ class BucketVersions:
         return of_status(answer.status, answer.body.decode(errors="replace"))
 
     async def _repeat(self, permission: str, request: Callable[[], Awaitable[T | Failure]]) -> T:
+        """Repeat ``request`` after short pauses until it succeeds, and return its result.
+
+        Raises RequestFailed after the last attempt, or at once for a status that a retry would not change.
+        ``permission`` is the S3 permission that the request needs, which the error names if access is denied.
+        """
         pauses = list(self._pauses_s)
         while isinstance(answer := await request(), Failure):
             if not pauses or answer.status in _FINAL_STATUSES:
@@ -211,6 +251,7 @@ class BucketVersions:
         return answer
 
     def _failed(self, permission: str, failure: Failure) -> RequestFailed:
+        """Build the error for a request that has failed for good, and that needs the S3 ``permission``."""
         return RequestFailed(self.name, permission, failure)
 
 
@@ -223,6 +264,10 @@ class _Page:
 
     @classmethod
     def parse(cls, body: bytes) -> _Page | Failure:
+        """Parse the XML of a listing of versions.
+
+        Returns a Failure if the listing or one of its versions is invalid.
+        """
         try:
             page = cls(ET.fromstring(body))  # noqa: S314 - expat limits the expansion of entities
             if page._root.tag.endswith("ListVersionsResult"):
@@ -233,6 +278,7 @@ class _Page:
         return Failure("sent an invalid listing of versions", hint=NO_STORE)
 
     def versions(self, prefix: str) -> Iterator[Version]:
+        """Yield the versions and delete markers of this page, with ``prefix`` removed from their keys."""
         for each in self._root:
             kind = each.tag.rpartition("}")[2]
             if kind in {"Version", "DeleteMarker"}:
@@ -247,10 +293,11 @@ class _Page:
                 )
 
     def folders(self) -> list[str]:
+        """Return the subfolders (S3's common prefixes) that this page lists."""
         return [self._key(each, "Prefix") for each in self._root.findall("{*}CommonPrefixes")]
 
     def next_markers(self) -> dict[str, str] | None:
-        """The parameters that request the next page; None after the last one."""
+        """Return the query parameters that request the next page, or None if this is the last page."""
         if self._root.findtext("{*}IsTruncated") != "true":
             return None
         markers = {
@@ -260,15 +307,20 @@ class _Page:
         return {name: value for name, value in markers.items() if value}
 
     def _key(self, element: ET.Element, name: str) -> str:
+        """Return the key or prefix in the XML child ``name`` of ``element``, decoded if the listing is URL-encoded."""
         text = element.findtext(f"{{*}}{name}", "")
         return unquote_plus(text) if self._encoded else text
 
 
 def _oldest_first(listed: list[Version]) -> History:
-    """Order a key's versions. The listing has the newest first, which decides within a second."""
+    """Sort the versions of one key by their age, with the current version last.
+
+    The listing has the newest version first, and that order decides between versions of the same second.
+    """
     oldest_first = listed[::-1]
     return tuple(sorted(oldest_first, key=lambda each: (each.is_current, each.at)))
 
 
 def _query(terms: dict[str, str]) -> str:
+    """Build a query string in the canonical form that a signature needs: sorted and percent-encoded."""
     return "&".join(f"{name}={quote(value, safe='-._~')}" for name, value in sorted(terms.items()))
