@@ -1,4 +1,15 @@
 """PostgreSQL's formats, protocols and processes, without any knowledge of stores.
 
-The modules at this level find its programs, and connect to a server for SQL.
+The package ``wal`` reads the bytes of the write-ahead log, ``replication`` speaks the replication protocol, and
+``server`` runs a server on this machine. binaries.py finds the programs for such a server.
+
+A connection begins with conninfo.py, which validates the connection string. If that names several hosts, as with
+Patroni, hosts.py finds the primary and notices a promotion: host_probe.py asks each host, at the addresses that dns.py
+resolves, and host_choice.py decides. sql.py then runs read-only queries, with pooler.py to recognise a connection
+pooler and text_loader.py for databases in SQL_ASCII. liveness.py ends the wait for a server that has stopped answering,
+and server_errors.py converts PostgreSQL's errors to Threefold's.
+
+Two modules build the SQL for a recovery on another machine. collations.py measures how a machine sorts text, and
+text_indexes.py finds and rebuilds the indexes that depend on that order. engine/recover compares the measurements and
+decides.
 """

@@ -40,7 +40,8 @@ SELECT oid::int8, oid::regcollation::text, collprovider::text,
 ) used WHERE provider = 'i' OR provider = 'c' AND NOT (locale IN ('C', 'POSIX') AND ctype IN ('C', 'POSIX'))
 ORDER BY oid"""  # noqa: S608 - only a constant is inserted
 
-# First code point, last one, and step. Complete are the alphabets and symbols of the basic plane, and the emoji.
+# The ranges of characters in the list of words, each as first code point, last code point and step. The alphabets and
+# symbols of the basic plane and the emoji are complete, and the other ranges are sampled.
 _CODE_POINTS: Final = (
     (0x1, 0x33FF, 1),
     (0x3400, 0x9FFF, 16),
@@ -51,7 +52,8 @@ _CODE_POINTS: Final = (
     (0x1F000, 0x1FAFF, 1),
     (0x20000, 0x323AF, 256),
 )
-# All pairs of these show contractions (ch, ll, aa), expansions (ss) and numbers; all triples the ignored punctuation.
+# The list has all pairs of the first characters, which show contractions (ch, ll, aa), expansions (ss) and numbers. It
+# has all triples of the second characters, which show whether punctuation is ignored.
 _IN_PAIRS: Final = " -._'019aAcCdehHlLnsyzZ\xdf\xe4\xe5\xe9\xf1\xf6\u0130\u0131\u0301\u03c2\u0438\u0439"
 _IN_TRIPLES: Final = " -.1aAbB\xe4"
 _LAST_CODE: Final = """\
@@ -73,9 +75,10 @@ SELECT left(encode(sha256(convert_to(ranks, 'UTF8')), 'hex'), 16) AS sorting,
 
 
 def digests_query(collation: str, *, deterministic: bool) -> str:
-    """The query for the two digests, ``sorting`` and ``casing``. ``collation``: its name, quoted for SQL.
+    """Build the query that measures a collation on this machine as two digests, ``sorting`` and ``casing``.
 
-    PostgreSQL has no regular expressions for a nondeterministic collation.
+    ``collation`` is its name, quoted for SQL. The classes of letters are measured only for a ``deterministic``
+    collation, because PostgreSQL has no regular expressions for a nondeterministic one.
     """
     return _DIGESTS.format(
         collation=collation,
@@ -88,7 +91,7 @@ def digests_query(collation: str, *, deterministic: bool) -> str:
 
 
 def create_collation(name: str, provider: str, locale: str, ctype: str, rules: str, *, deterministic: bool) -> str:
-    """The statement that creates a collation like a row of `IN_USE`, in a database of the same encoding."""
+    """Build the statement that creates a collation like a row of `IN_USE`, in a database of the same encoding."""
     if provider == "c":
         options = f"lc_collate = {plain_literal(locale)}, lc_ctype = {plain_literal(ctype or locale)}"
     else:

@@ -27,7 +27,10 @@ _LIVENESS = {
 
 @lru_cache(maxsize=1024)  # parsing takes as long as a request to a store, and each connection needs it
 def checked_conninfo(dsn: str, **more: str) -> str:
-    """Merge ``more`` into ``dsn``, and add the `_LIVENESS` timeouts that ``dsn`` does not set. Raises BadInput."""
+    """Validate a connection string, and return it with the parameters ``more`` and with default timeouts.
+
+    The timeouts of `_LIVENESS` are added where ``dsn`` does not set them. Raises BadInput if ``dsn`` is malformed.
+    """
     try:
         given = {name: str(value) for name, value in conninfo_to_dict(dsn).items() if value is not None}
     except psycopg.ProgrammingError:
@@ -39,6 +42,7 @@ def checked_conninfo(dsn: str, **more: str) -> str:
 
 
 def _malformed() -> BadInput:
+    """Build the error for an invalid connection string. It quotes no part of the string, which may have a password."""
     return BadInput(
         "system.dsn is not a connection string",
         hint='write one like "host=db.example user=threefold dbname=postgres"; values with spaces need single quotes, '
@@ -47,6 +51,9 @@ def _malformed() -> BadInput:
 
 
 def database_name(dsn: str) -> str:
-    """The database of a connection string, by default the name of its role; "" without either. Raises BadInput."""
+    """Return the database that a connection string names, which by default is the name of its role.
+
+    Returns "" if it names neither. Raises BadInput if the string is malformed.
+    """
     parameters = conninfo_to_dict(checked_conninfo(dsn))
     return str(parameters.get("dbname") or parameters.get("user") or "")

@@ -1,4 +1,4 @@
-"""Adds the addresses of its hosts to a connection string."""
+"""Resolves the host names of a connection string, and adds their IP addresses to it as ``hostaddr``."""
 
 from __future__ import annotations
 
@@ -12,7 +12,11 @@ from threefold.kernel.resolver import is_name, resolve
 
 
 async def with_addresses(conninfo: str) -> str:
-    """``conninfo`` with an entry for each address of each host. Raises Unavailable for a name without an address."""
+    """Resolve the host names in ``conninfo``, and return it with one entry for each address of each host.
+
+    For example, ``host=db`` can become ``host=db,db hostaddr=10.0.0.1,10.0.0.2``. A string that already has
+    ``hostaddr`` stays as it is. Raises Unavailable for a name without an address.
+    """
     given = {name: str(value) for name, value in conninfo_to_dict(conninfo).items() if value is not None}
     hosts = given.get("host", "").split(",")
     if given.get("hostaddr") or not any(_is_name(host) for host in hosts):
@@ -28,10 +32,12 @@ async def with_addresses(conninfo: str) -> str:
 
 
 def _is_name(host: str) -> bool:
-    return is_name(host) and not host.startswith(("/", "@"))  # a socket's folder
+    """Return whether ``host`` is a name that needs DNS, and not an IP address or a Unix socket."""
+    return is_name(host) and not host.startswith(("/", "@"))  # these begin the folder of a Unix socket
 
 
 async def _addresses(host: str) -> list[str]:
+    """Resolve a host name to its IP addresses. Raises Unavailable if it has none."""
     with suppress(OSError):
         if found := await resolve(host, None, type=socket.SOCK_STREAM):
             return [str(place[4][0]) for place in found]

@@ -15,6 +15,8 @@ from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailab
 
 
 class Role(StrEnum):
+    """What a host turned out to be: a server that accepts writes, a replica, or unknown for lack of an answer."""
+
     WRITABLE = "writable"
     REPLICA = "replica"
     UNKNOWN = "unknown"
@@ -22,7 +24,11 @@ class Role(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """``name``: for people, such as ``db1:5432``. ``dsn``: of this host alone, in any role; it may have a password."""
+    """One of the hosts of a connection string.
+
+    ``name`` is for messages, such as ``db1:5432``. ``dsn`` connects to this host alone, whatever its role is, and may
+    contain a password.
+    """
 
     name: str
     dsn: str = field(repr=False)
@@ -30,9 +36,10 @@ class Host:
 
 @dataclass(frozen=True, slots=True)
 class HostState:
-    """The answer of a host. With an unknown role, ``error`` says why, and the numbers are 0.
+    """What a host has answered about its role, cluster and timeline.
 
-    ``started``: when its postmaster started, if known. It shows that two hosts are addresses of one server.
+    With an unknown role, ``error`` says why, and the numbers are 0. ``started`` is when the host's postmaster started,
+    if that is known. It shows when two hosts are addresses of the same server.
     """
 
     host: Host
@@ -61,10 +68,10 @@ class SeveralWritable(Refused):
 
 
 def writable(states: Sequence[HostState], system_id: int | None = None) -> list[HostState]:
-    """The writable servers, each once, and the one to follow first.
+    """Return the servers that accept writes, each once, sorted so that the first is the one to follow.
 
-    That is the highest timeline of the cluster ``system_id``, or else of the first writable host's cluster. Between
-    equals, the order of the hosts decides.
+    The first is on the highest timeline of the cluster ``system_id``, or else of the first writable host's cluster.
+    Between equal servers, the order of the hosts decides.
     """
     servers: dict[object, HostState] = {}
     for each in states:
@@ -75,9 +82,13 @@ def writable(states: Sequence[HostState], system_id: int | None = None) -> list[
 
 
 def choose(states: Sequence[HostState], system_id: int | None = None, timeline: int = 0) -> HostState:
-    """The server to follow. Raises Unavailable without one, and BadInput if every host rejects the login.
+    """Choose the writable server to follow as the primary.
 
-    ``timeline``: of the last known primary. A deposed one is not chosen while its successor may only be restarting.
+    ``system_id`` and ``timeline`` are those of the last known primary. A deposed primary is not chosen while its
+    successor may only be restarting. For example, if the last primary was on timeline 3, one host is writable on
+    timeline 2 and another does not answer, this raises FormerPrimary.
+
+    Raises Unavailable if no server is writable, and BadInput if every host rejects the login.
     """
     if found := writable(states, system_id):
         best = found[0]
@@ -102,14 +113,17 @@ def choose(states: Sequence[HostState], system_id: int | None = None, timeline: 
 
 
 def choose_sole(states: Sequence[HostState]) -> HostState:
-    """The server to write to. Raises as `choose`, and SeveralWritable."""
+    """Choose the server to write to, which has to be the only writable one.
+
+    Raises SeveralWritable if there are more, and otherwise the errors of `choose`.
+    """
     if several := conflict(states):
         raise several
     return choose(states)
 
 
 def conflict(states: Sequence[HostState]) -> SeveralWritable | None:
-    """The error that names the writable servers, if there is more than one."""
+    """Return an error that names the writable servers if there is more than one, and otherwise None."""
     found = writable(states)
     if len(found) < 2:
         return None

@@ -33,7 +33,7 @@ SELECT pg_catalog.pg_is_in_recovery(), (pg_catalog.pg_control_system()).system_i
 
 
 class HostProbe:
-    """One session, opened on first use and again after an error."""
+    """Asks one host for its state, over a session that is opened on first use and again after an error."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -41,10 +41,11 @@ class HostProbe:
 
     @property
     def connected(self) -> bool:
+        """Return whether the probe has an open session, so that its next question needs no new connection."""
         return self._connection is not None
 
     async def ask(self, timeout_s: float) -> HostState:
-        """An error or a timeout gives an unknown role."""
+        """Ask the host for its role, cluster and timeline. After an error or a timeout, the role is unknown."""
         try:
             async with asyncio.timeout(timeout_s):
                 return await self._ask()
@@ -61,6 +62,10 @@ class HostProbe:
             connection.pgconn.finish()
 
     async def _ask(self) -> HostState:
+        """Query the host's state with SQL, and fall back to a replication connection if that fails.
+
+        Raises ThreefoldError if both fail, or if the attempt to connect has timed out.
+        """
         try:
             self._connection = self._connection or await self._connect()
             in_recovery, system_id, timeline, started = await _row(self._connection.pgconn, _QUERY)
@@ -74,6 +79,7 @@ class HostProbe:
         return HostState(self._host, role, int(system_id) % 2**64, int(timeline, 16), started)
 
     async def _ask_walsender(self) -> HostState:
+        """Query the host's state over a temporary replication connection, for a host that refuses a normal session."""
         self._connection = await self._connect(replication="true")
         try:
             (standby,) = await _row(self._connection.pgconn, "SHOW in_hot_standby")
@@ -83,11 +89,16 @@ class HostProbe:
         return HostState(self._host, Role.WRITABLE if standby == "off" else Role.REPLICA, int(system_id), int(timeline))
 
     async def _connect(self, **more: str) -> psycopg.AsyncConnection[Any]:
+        """Open a connection to the host, with the additional connection parameters ``more``."""
         conninfo = await with_addresses(checked_conninfo(self._host.dsn, application_name=_APPLICATION, **more))
         return await psycopg.AsyncConnection.connect(conninfo, autocommit=True)
 
 
 async def _row(pg: pq.abc.PGconn, query: str) -> list[str]:
+    """Run a query directly with libpq, and return its first row as text, with "" for NULL.
+
+    Cancelling this sends no cancel request to the server. Raises psycopg.OperationalError if the query fails.
+    """
     pg.send_query(query.encode())
     pg.flush()  # a short query fits into the socket of an idle connection
     results = []
@@ -104,6 +115,7 @@ async def _row(pg: pq.abc.PGconn, query: str) -> list[str]:
 
 
 async def _readable(descriptor: int) -> None:
+    """Wait until the socket ``descriptor`` has data to read."""
     loop, ready = asyncio.get_running_loop(), asyncio.Event()
     loop.add_reader(descriptor, ready.set)
     try:

@@ -25,7 +25,7 @@ from threefold.postgres.host_probe import HostProbe
 
 SURVEY_S: Final = 3.0
 _CONNECT_S: Final = 10.0
-_GRACE_S: Final = 0.2  # for the other hosts, once one is writable
+_GRACE_S: Final = 0.2  # how long the other hosts may still take to answer, once one is writable
 _PROMOTION_S: Final = 5.0
 _REFRESH_S: Final = 2.0
 _POLL_S: Final = 0.2
@@ -36,7 +36,11 @@ T = TypeVar("T")
 
 
 def split(dsn: str) -> list[Host]:
-    """The hosts of ``dsn``, in its order. Raises BadInput."""
+    """Split a connection string into its hosts, in order, each with a connection string of its own.
+
+    PGHOST, PGHOSTADDR and PGPORT apply unless ``dsn`` sets that parameter or names a service. Raises BadInput if
+    ``dsn`` is malformed.
+    """
     checked_conninfo(dsn)
     given = {name: str(value) for name, value in conninfo_to_dict(dsn).items() if value is not None}
     inherited = {} if "service" in given else os.environ
@@ -56,23 +60,29 @@ def split(dsn: str) -> list[Host]:
 
 
 def has_several(dsn: str) -> bool:
-    """Raises BadInput."""
+    """Return whether the connection string, with libpq's environment variables, names more than one host.
+
+    Raises BadInput if ``dsn`` is malformed.
+    """
     lists = checked_conninfo(dsn), *(os.environ.get(name, "") for name in _LISTS.values())
     return any("," in each for each in lists) and len(split(dsn)) > 1
 
 
 def as_primary(dsn: str) -> str:
-    """``dsn`` for connections that libpq refuses if the server is a replica."""
+    """Return ``dsn`` with the option that makes libpq refuse the connection if the server is a replica."""
     return make_conninfo(dsn, target_session_attrs="primary")
 
 
 def asks_for_standby(dsn: str) -> bool:
-    """Whether ``dsn`` names a replica on purpose."""
+    """Return whether ``dsn`` names a replica on purpose, by its ``target_session_attrs``."""
     return conninfo_to_dict(dsn).get("target_session_attrs") in {"standby", "read-only"}
 
 
 async def survey(dsn: str, *, timeout_s: float = SURVEY_S) -> list[HostState]:
-    """The state of each host, after ``timeout_s`` at the latest. Raises BadInput for an invalid ``dsn`` only."""
+    """Ask all hosts of ``dsn`` at the same time, and return the state of each, after ``timeout_s`` at the latest.
+
+    A host that fails has an unknown role. Raises BadInput only for an invalid ``dsn``.
+    """
     async with HostWatch(dsn, timeout_s=timeout_s) as watch:
         await watch.until(lambda: watch.complete)
         return watch.states
@@ -81,9 +91,10 @@ async def survey(dsn: str, *, timeout_s: float = SURVEY_S) -> list[HostState]:
 async def primary_dsn(
     dsn: str, *, timeout_s: float = _CONNECT_S, system_id: int | None = None, timeline: int = 0
 ) -> str:
-    """The connection string of the one server to follow. The arguments and errors are those of `choose`.
+    """Find the primary among the hosts of ``dsn``, and return a connection string for that server alone.
 
-    A silent host is not waited for, unless the writable one is of another cluster or a former primary.
+    A ``dsn`` with one host is returned unchanged. A silent host is not waited for, unless the writable one is of
+    another cluster or a former primary. ``system_id``, ``timeline`` and the errors are those of `choose`.
     """
     if not has_several(dsn):
         return dsn
@@ -94,9 +105,10 @@ async def primary_dsn(
 
 
 async def next_primary_dsn(dsn: str, system_id: int | None, timeline: int) -> str:
-    """As `primary_dsn`, for a standby that commits wait for. It waits a while for a promotion, and for nothing else.
+    """Find the primary for a standby that commits wait for, and return a connection string for that server alone.
 
-    The answer may be a primary that was deposed just now, so the caller works within `unless_superseded`.
+    Unlike `primary_dsn`, this waits a while for a promotion if there is no primary, and returns as soon as there is
+    one. The answer may be a primary that was deposed just now, so the caller works within `unless_superseded`.
     """
     if not has_several(dsn):
         return dsn
@@ -107,7 +119,11 @@ async def next_primary_dsn(dsn: str, system_id: int | None, timeline: int) -> st
 
 
 async def sole_primary_dsn(dsn: str, *, timeout_s: float = _CONNECT_S) -> str:
-    """For a command that writes: as `primary_dsn`, but waits for slow hosts, and raises SeveralWritable."""
+    """Find the only writable host for a command that writes, and return a connection string for it alone.
+
+    Unlike `primary_dsn`, this waits up to `SURVEY_S` for slow hosts, and raises SeveralWritable if more than one
+    accepts writes.
+    """
     if not has_several(dsn):
         return dsn
     async with HostWatch(dsn, timeout_s=timeout_s) as watch:
@@ -117,9 +133,10 @@ async def sole_primary_dsn(dsn: str, *, timeout_s: float = _CONNECT_S) -> str:
 
 
 def login_dsn(dsn: str) -> str:
-    """For a person's login: the primary, or else a host that rejects the login, where a connection shows why.
+    """Return a connection string for the one host on which to try the login that a person has entered.
 
-    It blocks, also in an event loop's thread. Raises BadInput, Unavailable, SeveralWritable.
+    That is the primary, or else a host that rejects the login, so that a connection to it shows why. The function
+    blocks, also in an event loop's thread. Raises BadInput, Unavailable or SeveralWritable.
     """
     if not has_several(dsn):
         return dsn
@@ -128,7 +145,10 @@ def login_dsn(dsn: str) -> str:
 
 
 async def _login_host(dsn: str) -> Host:
+    """Ask all hosts, and return the only writable one or, without any, the first that rejects the login."""
+
     def rejecting() -> list[Host]:
+        """Return the hosts that have rejected the login so far."""
         return [each.host for each in watch.states if isinstance(each.error, BadInput)]
 
     async with HostWatch(dsn) as watch:
@@ -139,7 +159,10 @@ async def _login_host(dsn: str) -> Host:
 
 
 async def wait_for_successor(dsn: str, system_id: int, timeline: int) -> HostState:
-    """Return the server that was promoted after the primary of ``timeline``. With one host, wait until cancelled."""
+    """Wait until a server of the cluster is writable on a later timeline than ``timeline``, and return its state.
+
+    With only one host in ``dsn``, this waits until it is cancelled.
+    """
     if not has_several(dsn):
         await asyncio.Event().wait()
     async with HostWatch(dsn) as watch:
@@ -148,7 +171,10 @@ async def wait_for_successor(dsn: str, system_id: int, timeline: int) -> HostSta
 
 
 async def unless_superseded(work: Coroutine[Any, Any, T], dsn: str, system_id: int, timeline: int) -> T:
-    """Do ``work`` with the primary of ``timeline``. Cancels it and raises Superseded when another host is promoted."""
+    """Run ``work``, which uses the primary of ``timeline``, and return its result unless another host is promoted.
+
+    After such a promotion, this cancels ``work`` and raises Superseded.
+    """
     if not has_several(dsn):
         return await work
     working, watching = asyncio.create_task(work), asyncio.create_task(wait_for_successor(dsn, system_id, timeline))
@@ -162,7 +188,10 @@ async def unless_superseded(work: Coroutine[Any, Any, T], dsn: str, system_id: i
 
 
 class HostWatch:
-    """Asks each host again and again while the ``async with`` block runs. ``timeout_s``: for each answer."""
+    """Asks each host of a connection string for its state, again and again, while the ``async with`` block runs.
+
+    ``timeout_s`` is the time limit for each answer.
+    """
 
     def __init__(self, dsn: str, *, timeout_s: float = _CONNECT_S) -> None:
         self._hosts = split(dsn)
@@ -182,21 +211,21 @@ class HostWatch:
 
     @property
     def states(self) -> list[HostState]:
-        """The last answer of each host."""
+        """Return the last answer of each host, with an unknown role for a host that has not answered yet."""
         silent = Unavailable("no answer yet")
         return [self._answers.get(host) or HostState(host, Role.UNKNOWN, error=silent) for host in self._hosts]
 
     @property
     def complete(self) -> bool:
-        """Whether each host has answered, failed or timed out at least once."""
+        """Return whether each host has answered, failed or timed out at least once."""
         return len(self._answers) == len(self._tasks)
 
     def has_primary(self, system_id: int | None = None, timeline: int = 0) -> bool:
-        """Whether a server of that cluster is writable, on that timeline or a later one."""
+        """Return whether a server of the cluster ``system_id`` (None: any) is writable on ``timeline`` or later."""
         return any(system_id in {None, each.system_id} and each.timeline >= timeline for each in writable(self.states))
 
     async def until(self, condition: Callable[[], bool], timeout_s: float | None = None) -> None:
-        """Return when ``condition`` holds, or after ``timeout_s``. It is checked whenever a state changes."""
+        """Wait until ``condition`` holds or ``timeout_s`` has passed. It is checked whenever a host's state changes."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 while not condition():
@@ -207,6 +236,7 @@ class HostWatch:
                     await self._changed.wait()
 
     async def _ask(self, host: Host) -> None:
+        """Poll one host until cancelled, record its answers, and wake `until` when its state changes."""
         probe, clock = HostProbe(host), SystemClock()
         try:
             while True:
@@ -221,7 +251,10 @@ class HostWatch:
 
 
 class LastPrimary:
-    """The primary for a program that takes one host, such as a standby's walreceiver. Its caller never waits."""
+    """Remembers which host is the primary, for a program that takes only one host, such as a standby's walreceiver.
+
+    The hosts are asked in the background, so that the caller never waits.
+    """
 
     def __init__(self) -> None:
         self._dsn = ""
@@ -229,7 +262,11 @@ class LastPrimary:
         self._survey: asyncio.Task[None] | None = None
 
     def of(self, dsn: str) -> str | None:
-        """The host that last was the primary; None before the first answer. Call it regularly. Raises BadInput."""
+        """Return the connection string of the host that was last seen as the primary, and start to look again.
+
+        The caller calls this regularly. Returns None until a primary was found. Raises BadInput if ``dsn`` is
+        malformed.
+        """
         if not has_several(dsn):
             return dsn
         if dsn != self._dsn:
@@ -239,6 +276,10 @@ class LastPrimary:
         return self._found.host.dsn if self._found else None
 
     async def _refresh(self, dsn: str) -> None:
+        """Ask all hosts and remember the primary, or keep the last one if there is none.
+
+        Then pause until the next time.
+        """
         states, last = await survey(dsn), self._found
         if dsn == self._dsn:
             with suppress(ThreefoldError):
@@ -247,6 +288,7 @@ class LastPrimary:
 
 
 def _name(place: dict[str, str]) -> str:
+    """Format a host's connection parameters for messages, such as ``db1:5432`` or ``db1:5432 at 10.0.0.1``."""
     host, address = place.get("host"), place.get("hostaddr")
     name = host or address or "localhost"
     name = f"[{name}]" if ":" in name else name

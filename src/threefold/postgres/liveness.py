@@ -31,13 +31,19 @@ _NEW_CONNECTION_AFTER_S: Final = 4.0
 
 
 class Work(Enum):
+    """The kind of answer that a connection waits for, which decides how the server's silence is treated."""
+
     COMMAND = "command"
     STREAM = "stream"
     LONG = "long"
 
 
 class LivenessWatch:
-    """Watches one connection. ``waiting``: the future of the current wait, a new one for each wait. None: no wait."""
+    """Watches one connection, and fails its current wait if the server has stopped answering.
+
+    The connection sets ``waiting`` to a new future for each wait, and to None while it does not wait. ``ask`` requests
+    a keepalive from the server.
+    """
 
     def __init__(self, connection: psycopg.AsyncConnection[Any], ask: Callable[[], None]) -> None:
         self.waiting: asyncio.Future[None] | None = None
@@ -54,7 +60,7 @@ class LivenessWatch:
 
     @property
     def overdue(self) -> bool:
-        """Whether the server has left a request for a keepalive unanswered for a whole tick."""
+        """Return whether the server has left a request for a keepalive unanswered for a whole tick."""
         return self._silent_s > TICK_S
 
     def close(self) -> None:
@@ -63,6 +69,10 @@ class LivenessWatch:
             self._probe.cancel()
 
     def _tick(self) -> None:
+        """Measure how long the current wait has been silent, and act on that as the kind of work requires.
+
+        It requests a keepalive, tries a new connection, or ends the wait. The timer calls this every `TICK_S`.
+        """
         now, before = self._loop.time(), self._last_tick_at
         self._last_tick_at = now
         self._timer = self._loop.call_later(TICK_S, self._tick)
@@ -81,6 +91,7 @@ class LivenessWatch:
             self._ask()
 
     async def _try_new_connection(self, waiting: asyncio.Future[None]) -> None:
+        """Let the wait for long work go on if the server answers a new connection, and fail it otherwise."""
         try:
             if await answers_new_connection(self._connection):
                 self._silent_s = 0.0
@@ -90,6 +101,7 @@ class LivenessWatch:
             self._probe = None
 
     def _end(self, waiting: asyncio.Future[None]) -> None:
+        """Fail the wait with Unavailable, because the server has stopped answering."""
         if not waiting.done():
             waiting.set_exception(
                 Unavailable(
@@ -100,7 +112,11 @@ class LivenessWatch:
 
 
 async def answers_new_connection(connection: psycopg.AsyncConnection[Any]) -> bool:
-    """Whether the server answers a new connection in time. A rejected connection counts as an answer."""
+    """Return whether the server of ``connection`` is alive, by opening a second connection to it.
+
+    The result is False only if the attempt takes longer than `_NEW_CONNECTION_TIMEOUT_S`. A rejected connection, like
+    any other error of psycopg, counts as an answer.
+    """
     info = connection.info
     address = {"host": info.host, "port": str(info.port)} | ({"hostaddr": info.hostaddr} if info.hostaddr else {})
     conninfo = make_conninfo(info.dsn, password=info.password, **address)

@@ -25,11 +25,14 @@ _REFUSAL: Final = re.compile(
 
 
 def is_refusal(text: str) -> bool:
-    """Whether libpq's message about a failed connection contains the answer of a pooler."""
+    """Return whether libpq's message about a failed connection contains the answer of a connection pooler."""
     return _REFUSAL.search(text) is not None
 
 
 async def is_pooled(connection: psycopg.AsyncConnection[Any]) -> bool:
-    """Whether the session may be shared with other clients, so that its settings must not be changed."""
+    """Return whether the connection goes through a pooler, by comparing the announced process id with the real one.
+
+    Such a session may be shared with other clients, so its settings must not be changed.
+    """
     cursor = await connection.cursor(row_factory=tuple_row).execute("SELECT pg_catalog.pg_backend_pid()")
     return await cursor.fetchone() != (connection.info.backend_pid,)

@@ -63,7 +63,10 @@ class SlotInUse(Unavailable):
 
 
 def of_connection(error: psycopg.Error) -> ThreefoldError:
-    """The error for a failed connection. libpq's message never contains the password."""
+    """Convert psycopg's error for a failed connection to Threefold's error, with a hint for the cause.
+
+    The result quotes libpq's message, which never contains the password.
+    """
     text = str(error)
     if pooler.is_refusal(text):
         return BadInput(f"a connection pooler rejected the connection: {one_line(text)}", hint=pooler.HINT)
@@ -85,12 +88,16 @@ def of_connection(error: psycopg.Error) -> ThreefoldError:
 
 
 def _with_role(hint: str, error: psycopg.Error) -> str:
+    """Replace the placeholder ``"<role>"`` in a hint by the role of the failed connection, if that is known."""
     role = error.pgconn.user.decode(errors="replace") if error.pgconn is not None else ""
     return hint.replace('"<role>"', identifier(role)) if role else hint
 
 
 def of_command(doing: str, sqlstate: str, text: str) -> ThreefoldError:  # noqa: PLR0911 - a table of cases
-    """The error for a command that the server refused. ``doing``: such as "creating the replication slot"."""
+    """Convert the server's refusal of a command to Threefold's error, by its SQLSTATE.
+
+    ``doing`` names the action for the message, such as "creating the replication slot".
+    """
     message = f"{doing} failed: {one_line(text)}"
     if doing == BACKUP and sqlstate in _FILE_HINTS:
         return BadInput(message, hint=_FILE_HINTS[sqlstate])
@@ -118,7 +125,7 @@ def of_command(doing: str, sqlstate: str, text: str) -> ThreefoldError:  # noqa:
 
 
 def one_line(text: str) -> str:
-    """libpq's message without its prefixes and line breaks."""
+    """Return libpq's message on one line, without its prefixes such as "connection failed: "."""
     lines = (line.strip() for line in text.splitlines())
     joined = "; ".join(line for line in lines if line)
     return re.sub(r"^(connection failed: |connection is bad: )+", "", joined) or "the connection was closed"

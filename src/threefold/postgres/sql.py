@@ -54,6 +54,7 @@ class SqlLink:
 
     @contextmanager
     def _limited(self) -> Iterator[None]:
+        """Limit the queries in this context to the session's timeout, and convert their errors to Threefold's."""
         try:
             with deadline(self._connection.pgconn.socket, self._timeout_s):
                 yield

@@ -122,11 +122,13 @@ PREPARE: Final = (
 
 
 def affected_indexes(resorted: str, changed: str, *, other_processor: bool = False) -> str:
-    """The query for the indexes that may be wrong: ``oid``, ``name``, and the ``size`` of their table.
+    """Build the query for the indexes that may be wrong after collations have changed their behaviour.
 
-    A key of text depends on the order, except in a hash or with a ``pattern_ops`` class, which compare bytes. Text can
-    also hide in an expression, in an extension's operator class (citext, pg_trgm), and in a composite type, a range or
-    jsonb. The catalog does not say which collation applies there, so any change counts.
+    It returns ``oid``, ``name``, and the ``size`` of the index's table. A key of text depends on the order, except in a
+    hash or with a ``pattern_ops`` class, which compare bytes. Text can also hide in an expression, in an extension's
+    operator class (citext, pg_trgm), and in a composite type, a range or jsonb. The catalog does not say which
+    collation applies there, so any change counts. ``other_processor`` adds the indexes that depend on whether C's char
+    has a sign.
     """
     return f"""\
 SELECT c.oid::int8, c.oid::regclass::text AS name, pg_relation_size(i.indrelid) AS size
@@ -144,7 +146,10 @@ SELECT c.oid::int8, c.oid::regclass::text AS name, pg_relation_size(i.indrelid) 
 
 
 def affected_partitions(changed: str) -> str:
-    """The query for the partitions with misplaced rows: ``name``, ``fault`` and ``examples``. It needs `PREPARE`."""
+    """Build the query for the partitions with rows that belong elsewhere after collations have changed.
+
+    It returns ``name``, ``fault`` and ``examples``, and needs a session that has run `PREPARE`.
+    """
     return f"""\
 SELECT DISTINCT ON (m.name) m.* FROM (
        SELECT partrelid FROM pg_partitioned_table p WHERE cardinality({changed}) > 0 AND (
@@ -154,7 +159,11 @@ SELECT DISTINCT ON (m.name) m.* FROM (
 
 
 def _may_contain_text(table: str, columns: str, compares_jsonb: str) -> str:
-    """The condition that a column has jsonb, or a type that the user has built from others."""
+    """Build the SQL condition that one of a table's ``columns`` may hide text within another type.
+
+    Such types are jsonb, and those that the user has built from others. A plain jsonb column counts only if the SQL
+    condition ``compares_jsonb`` holds.
+    """
     return f"""EXISTS (
 SELECT FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
  WHERE a.attrelid = {table} AND a.attnum = ANY ({columns})
@@ -163,9 +172,9 @@ SELECT FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
 
 
 def record_versions(collations: str) -> tuple[str, str]:
-    """The statements that give these collations this machine's versions, so that PostgreSQL does not warn of them.
+    """Build the statements that record this machine's versions of the collations, so that PostgreSQL does not warn.
 
-    REFRESH VERSION would refuse a collation that had no version before.
+    They update the catalog, because REFRESH VERSION would refuse a collation that had no version before.
     """
     return (
         f"""UPDATE pg_database SET datcollversion = pg_database_collation_actual_version(oid)
@@ -176,14 +185,15 @@ def record_versions(collations: str) -> tuple[str, str]:
 
 
 def mark_invalid(indexes: str) -> str:
-    """The statement after which no query uses these indexes, as after a failed CREATE INDEX CONCURRENTLY."""
+    """Build the statement after which no query uses these indexes, as after a failed CREATE INDEX CONCURRENTLY."""
     return f"UPDATE pg_index SET indisvalid = false WHERE indexrelid = ANY ({indexes})"
 
 
 def close_databases(names: Iterable[str]) -> str:
-    """The statement after which these databases accept no connections."""
+    """Build the statement after which the named databases accept no connections."""
     return f"UPDATE pg_database SET datallowconn = false WHERE datname IN ({', '.join(map(plain_literal, names))})"
 
 
 def oid_array(oids: list[int]) -> str:
+    """Format OIDs as an SQL expression of the type oid[], as the functions of this module take them."""
     return f"ARRAY{oids}::oid[]"

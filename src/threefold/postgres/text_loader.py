@@ -16,11 +16,14 @@ Connection = TypeVar("Connection", bound=psycopg.BaseConnection[Any])
 
 
 class _AnyText(Loader):
+    """A psycopg loader that decodes any bytes as UTF-8, with surrogates for those that are invalid."""
+
     def load(self, data: Buffer) -> str:
         return bytes(data).decode(errors="surrogateescape")
 
 
 def with_text(connection: Connection) -> Connection:
+    """Make the connection return text as str even if its encoding is SQL_ASCII, and return the same connection."""
     if connection.info.parameter_status("client_encoding") == "SQL_ASCII":
         # The OID 0 selects every type without a loader of its own, such as pg_lsn.
         for name in ("text", "name", "varchar", "bpchar", '"char"', 0):

@@ -17,7 +17,7 @@ from threefold.postgres.replication.messages import (
 
 @dataclass(frozen=True, slots=True)
 class BackupTablespace:
-    """``oid`` and ``location`` are None and "" for the data folder itself.
+    """A tablespace that a base backup contains. For the data folder itself, ``oid`` is None and ``location`` is "".
 
     A location is a path that may contain bytes that are not UTF-8. They are decoded as surrogates (PEP 383).
     """
@@ -29,6 +29,8 @@ class BackupTablespace:
 
 @dataclass(frozen=True, slots=True)
 class BackupStarted:
+    """The first event of a base backup: the position from which WAL has to be replayed, and its tablespaces."""
+
     lsn: Lsn
     timeline: int
     tablespaces: tuple[BackupTablespace, ...]
@@ -36,9 +38,10 @@ class BackupStarted:
 
 @dataclass(frozen=True, slots=True)
 class BackupEnded:
-    """The backup is consistent once WAL up to ``lsn`` is replayed.
+    """The last event of a base backup. The backup is consistent once WAL up to ``lsn`` is replayed.
 
-    ``failed``: the files with a wrong page checksum, as far as the server has named them; None if no page has one.
+    ``failed`` lists the files with a wrong page checksum, as far as the server has named them. It is None if no page
+    has a wrong checksum.
     """
 
     lsn: Lsn
@@ -52,7 +55,7 @@ BackupEvent = (
 
 
 def tablespace(row: list[bytes | None]) -> BackupTablespace:
-    """From a row of BASE_BACKUP's second result."""
+    """Parse the description of one tablespace from a row of BASE_BACKUP's second result."""
     oid, location, size = row
     return BackupTablespace(
         None if oid is None else int(oid),

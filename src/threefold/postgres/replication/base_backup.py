@@ -75,10 +75,10 @@ async def base_backup(wire: Wire, *, label: str, fast: bool, previous: bytes | N
 
 
 async def _copy_events(wire: Wire) -> AsyncIterator[BackupEvent]:  # noqa: C901 - one loop without calls, for speed
-    """The events of the COPY stream. Full messages of an archive are joined, up to `_BATCH_BYTES`.
+    """Read the COPY stream of a base backup, and yield its messages as events.
 
-    A tar header is a short message and ends a batch. So the batches of a large file are exactly its chunks, and need no
-    further copy.
+    Full messages of an archive are joined into one event, up to `_BATCH_BYTES`. A tar header is a short message and
+    ends a batch. So the batches of a large file are exactly its chunks, and need no further copy.
     """
     batch: list[memoryview] = []
     in_manifest, size, unyielded = False, 0, 0
@@ -112,6 +112,7 @@ async def _copy_events(wire: Wire) -> AsyncIterator[BackupEvent]:  # noqa: C901 
 
 
 async def _upload_manifest(wire: Wire, manifest: bytes) -> None:
+    """Send the manifest of an earlier backup to the server, which needs it to take an incremental backup."""
     results = await wire.run("UPLOAD_MANIFEST")
     if results[-1].status == pq.ExecStatus.COPY_IN:
         wire.silence.work = Work.LONG

@@ -26,7 +26,10 @@ _GLOBAL_TABLESPACE: Final = 1664
 
 @dataclass(frozen=True, slots=True)
 class RelationFile:
-    """``path``: as in the backup manifest. ``database``: 0 for a shared catalog."""
+    """A data file of a table or an index. ``number`` is the relation's file number.
+
+    ``path`` has the same form as in the backup manifest. ``database`` is 0 for a shared catalog.
+    """
 
     path: str
     tablespace: int
@@ -36,13 +39,18 @@ class RelationFile:
 
 @dataclass(frozen=True, slots=True)
 class FailedFile:
+    """A file in which ``pages`` pages have a wrong checksum. ``blocks`` are the first five of them at most."""
+
     file: RelationFile
     pages: int
     blocks: tuple[int, ...]
 
 
 def failed_files(warnings: Iterable[str], tablespaces: Sequence[tuple[int, str]]) -> tuple[FailedFile, ...]:
-    """The files with checksum failures. ``tablespaces``: the OID and the location of each."""
+    """Parse the warnings of a base backup, and return the files that have pages with a wrong checksum.
+
+    ``tablespaces`` has the OID and the location of each tablespace.
+    """
     patterns = [(0, _IN_DATA_FOLDER)]
     patterns += [(oid, re.compile(re.escape(location) + _IN_TABLESPACE, re.ASCII)) for oid, location in tablespaces]
     blocks: dict[RelationFile, list[int]] = {}
@@ -65,6 +73,7 @@ def failed_files(warnings: Iterable[str], tablespaces: Sequence[tuple[int, str]]
 
 
 def _file(tablespace: int, match: re.Match[str]) -> RelationFile:
+    """Identify the relation file whose path was matched in a warning. ``tablespace`` is 0 for the data folder."""
     database = int(match["database"] or 0)
     path = f"pg_tblspc/{tablespace}/{match['path']}" if tablespace else match["path"]
     in_data_folder = _DEFAULT_TABLESPACE if database else _GLOBAL_TABLESPACE

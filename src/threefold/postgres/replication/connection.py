@@ -61,7 +61,11 @@ class Identity:
 
 @dataclass(frozen=True, slots=True)
 class SlotState:
-    """A replication slot. ``restart``: the oldest WAL that the primary keeps for it. ``lost``: it keeps none."""
+    """The state of a replication slot.
+
+    ``restart`` is the oldest WAL that the primary keeps for the slot, and ``lost`` is true if it keeps none.
+    ``created`` is true if the slot did not exist when `ensure_slot` was called.
+    """
 
     name: str
     restart: Lsn | None
@@ -83,7 +87,10 @@ class StreamEnd:
 
 
 class ReplicationLink:
-    """Use it as ``async with await ReplicationLink.connect(dsn, ...) as link``."""
+    """A replication connection to one PostgreSQL server, with the commands of the protocol as methods.
+
+    Use it as ``async with await ReplicationLink.connect(dsn, ...) as link``.
+    """
 
     def __init__(self, connection: psycopg.AsyncConnection[tuple[object, ...]], clock: Clock, dsn: str) -> None:
         self.dsn = dsn  # of this server alone, for further connections to it
@@ -100,9 +107,10 @@ class ReplicationLink:
     async def connect(
         cls, dsn: str, *, application_name: str, connect_timeout_s: float = 10, clock: Clock | None = None
     ) -> Self:
-        """Connect. Raises BadInput for an invalid DSN or missing permissions, Unavailable where no host answers.
+        """Open a replication connection. If ``dsn`` has several hosts, connect to the primary (hosts.py).
 
-        Of several hosts it takes the primary (hosts.py). Raises UnknownVersion.
+        Raises BadInput for an invalid DSN or missing permissions, Unavailable if no host answers, and UnknownVersion
+        for a version of PostgreSQL that Threefold does not support.
         """
         dsn = await primary_dsn(dsn, timeout_s=connect_timeout_s)
         conninfo = checked_conninfo(dsn, replication="true", application_name=application_name)
@@ -135,29 +143,30 @@ class ReplicationLink:
 
     @property
     def pid(self) -> int:
-        """The process id of the WAL sender."""
+        """Return the process id of the WAL sender that serves this connection."""
         return self._pg.backend_pid
 
     @property
     def overdue(self) -> bool:
-        """Whether the stream is silent for longer than that of an idle server. The connection may still recover."""
+        """Return whether the stream is silent for longer than that of an idle server. It may still recover."""
         return self._wire.silence.overdue
 
     # --- queries ---
 
     async def identify(self) -> Identity:
+        """Ask the server for its system identifier, its timeline and how far it has flushed WAL."""
         (row,) = await self._wire.rows("IDENTIFY_SYSTEM", "identifying the primary")
         return Identity(int(text(row[0])), int(text(row[1])), Lsn.parse(text(row[2])))
 
     async def show(self, parameter: str) -> str:
-        """A setting, as SHOW gives it (``16MB``, ``on``)."""
+        """Return the value of a server setting as SHOW prints it, such as ``16MB`` or ``on``."""
         if _PARAMETER.fullmatch(parameter) is None:
             raise BadInput(f"invalid name of a setting: {parameter!r}")
         (row,) = await self._wire.rows(f"SHOW {parameter}", f"reading the setting {parameter}")
         return text(row[0])
 
     async def now(self) -> datetime:
-        """The time of the primary's clock, which also timestamps its commits.
+        """Return the time of the primary's clock, which also timestamps its commits.
 
         A walsender has no SELECT. So this starts a stream and requests a keepalive, which has a timestamp. The status
         update reports nothing as flushed, so PostgreSQL never uses this connection as a synchronous standby.
@@ -179,7 +188,7 @@ class ReplicationLink:
         return messages.moment(received[-1].sent_at)
 
     async def timeline_history(self, timeline: int) -> bytes | None:
-        """The content of the timeline's ``.history`` file; None for timeline 1, which has none."""
+        """Fetch the content of the timeline's ``.history`` file. Returns None for timeline 1, which has none."""
         if timeline == 1:
             return None
         (row,) = await self._wire.rows(f"TIMELINE_HISTORY {timeline:d}", f"reading the history of timeline {timeline}")
@@ -188,13 +197,16 @@ class ReplicationLink:
     # --- the slot ---
 
     async def ensure_slot(self, name: str) -> SlotState:
-        """The slot's state. Creates the slot where it does not exist; it then keeps WAL from the last checkpoint on."""
+        """Create the physical replication slot unless it exists, and return its state.
+
+        A new slot keeps WAL from the last checkpoint on.
+        """
         state = await self._slot(name)
         if state is not None:
             return state
         command = f'CREATE_REPLICATION_SLOT "{name}" PHYSICAL (RESERVE_WAL)'
         results = await self._wire.run(command)
-        if results[-1].status == pq.ExecStatus.FATAL_ERROR and sqlstate(results[-1]) != "42710":  # exists by now
+        if results[-1].status == pq.ExecStatus.FATAL_ERROR and sqlstate(results[-1]) != "42710":  # created meanwhile
             raise refusal("creating the replication slot", results[-1])
         created = await self._slot(name)
         if created is None:
@@ -202,7 +214,7 @@ class ReplicationLink:
         return SlotState(name, created.restart, created.timeline, created.lost, created=True)
 
     async def create_temporary_slot(self, name: str) -> bool:
-        """Create a slot that keeps no WAL, and ends with this connection. False: the name is taken."""
+        """Create a slot that keeps no WAL and ends with this connection. Returns False if the name is taken."""
         results = await self._wire.run(f'CREATE_REPLICATION_SLOT "{_slot_name(name)}" TEMPORARY PHYSICAL')
         if results[-1].status == pq.ExecStatus.FATAL_ERROR and sqlstate(results[-1]) != "42710":
             raise refusal("creating a temporary replication slot", results[-1])
@@ -215,6 +227,7 @@ class ReplicationLink:
             raise refusal("dropping the replication slot", result)
 
     async def _slot(self, name: str) -> SlotState | None:
+        """Read the state of the replication slot ``name``, or return None if it does not exist."""
         (row,) = await self._wire.rows(f'READ_REPLICATION_SLOT "{_slot_name(name)}"', "reading the replication slot")
         if row[0] is None:
             return None
@@ -276,15 +289,24 @@ class ReplicationLink:
 
     @property
     def drained(self) -> bool:
-        """Whether the stream goes on, and the next message will make the socket readable."""
+        """Return whether the stream goes on and all received messages were taken.
+
+        The next message then makes the socket readable, so that the caller can wait with `watch`.
+        """
         return self._stream is _FLOWING and not self._drained_full
 
     def watch(self, callback: Callable[[], None]) -> SocketWatch:
-        """A watch whose callback can use `receive_nowait` while the link is `drained`."""
+        """Return a watch that, once it runs, calls ``callback`` whenever the connection's socket is readable.
+
+        The callback can use `receive_nowait` while the link is `drained`.
+        """
         return self._wire.watch(callback)
 
     def receive_nowait(self) -> list[WalData | Keepalive]:
-        """The messages that have arrived, usually with one system call. Raises Unavailable."""
+        """Return the messages of the stream that have arrived, without waiting and usually with one system call.
+
+        Raises Unavailable if the connection is lost.
+        """
         pg, size, checked = self._pg, 0, 0
         got: list[WalData | Keepalive] = []
         try:
@@ -308,6 +330,10 @@ class ReplicationLink:
         return got
 
     async def _end_stream(self) -> None:
+        """Complete the protocol after the server has ended its stream, and record the `StreamEnd` for `receive`.
+
+        Raises the server's error if the stream ended with one.
+        """
         results: list[pq.abc.PGresult] = []
         try:
             await self._wire.collect(results)
@@ -341,6 +367,7 @@ class ReplicationLink:
             return
 
     def _ask_for_keepalive(self) -> None:
+        """Make a silent server answer, by sending the last reported positions again with a request for a reply."""
         written, flushed, applied = self._reported
         self.send_status(written=written, flushed=flushed, applied=applied, reply=True)
 
@@ -349,11 +376,17 @@ class ReplicationLink:
     def base_backup(
         self, *, label: str, fast: bool = True, previous: bytes | None = None
     ) -> AsyncIterator[BackupEvent]:
-        """See base_backup.py. ``previous``: the manifest of an earlier backup, for an incremental one (from 17 on)."""
+        """Take a base backup over this connection, and yield its events. base_backup.py has the details.
+
+        ``previous`` is the manifest of an earlier backup. With it the backup is incremental, which needs PostgreSQL 17
+        or newer.
+        """
         return base_backup(self._wire, label=label, fast=fast, previous=previous)
 
 
 class _CopyState(Enum):
+    """The state of the WAL stream: it delivers messages, the server has ended it, or the link is free for commands."""
+
     FLOWING = "flowing"
     ENDING = "ending"
     OVER = "over"
@@ -363,6 +396,7 @@ _FLOWING = _CopyState.FLOWING
 
 
 def _stream_end(results: list[pq.abc.PGresult]) -> StreamEnd:
+    """Read from the final results of START_REPLICATION which timeline follows and where, if the server names one."""
     for result in results:
         if result.status == pq.ExecStatus.TUPLES_OK:
             (row,) = tuples(result)
@@ -371,6 +405,7 @@ def _stream_end(results: list[pq.abc.PGresult]) -> StreamEnd:
 
 
 def _slot_name(name: str) -> str:
+    """Return ``name`` if it is a valid slot name, which is safe within a command. Raises BadInput otherwise."""
     if _SLOT_NAME.fullmatch(name) is None:
         raise BadInput(
             f"invalid replication slot name: {name!r}", hint="use lower-case letters, digits and _, at most 63"

@@ -23,7 +23,7 @@ _MAIN_FORK: Final = re.compile(r"(?:global|(?:base|pg_tblspc/(\d+)/PG_[^/]+)/(\d
 
 
 class Relation(NamedTuple):
-    """PostgreSQL's RelFileLocator."""
+    """The identity of a relation's files: tablespace, database and file number (PostgreSQL's RelFileLocator)."""
 
     tablespace: int
     database: int
@@ -31,13 +31,19 @@ class Relation(NamedTuple):
 
 
 class IncrementalHeader(NamedTuple):
+    """The header of an incremental file: the real file's minimum length in blocks, and the blocks that follow."""
+
     size: int  # of the header with its padding, in bytes
     min_length: int
     blocks: tuple[int, ...]
 
 
 def main_fork(path: str) -> tuple[Relation, int] | None:
-    """The relation and the segment number, if this file is a part of a relation's main fork."""
+    """Return the relation and the segment number of the file at ``path``, if it is a part of a main fork.
+
+    For example, ``base/5/16384.1`` is segment 1 of file 16384 in database 5. Returns None for any other file, such as
+    ``base/5/16384_vm``.
+    """
     match = _MAIN_FORK.fullmatch(path)
     if match is None:
         return None
@@ -46,13 +52,21 @@ def main_fork(path: str) -> tuple[Relation, int] | None:
 
 
 def changed_path(path: str) -> str | None:
-    """The file whose changes ``path`` contains. None if that is not the name of an incremental file."""
+    """Return the path of the file whose changes the incremental file ``path`` contains.
+
+    For example, ``base/5/INCREMENTAL.16384`` gives ``base/5/16384``. Returns None if ``path`` is not the name of an
+    incremental file.
+    """
     folder, found, name = path.rpartition("/INCREMENTAL.")
     return f"{folder}/{name}" if found else None
 
 
 def parse_header(path: str, data: bytes | bytearray, file_bytes: int, block_bytes: int) -> IncrementalHeader | None:
-    """Parse the start of an incremental file. None: ``data`` is too short. Raises Damaged."""
+    """Parse the header of an incremental file from ``data``, its first bytes.
+
+    Returns None if more bytes are needed. Raises Damaged if the header is invalid, or does not fit the file's size,
+    ``file_bytes``.
+    """
     if len(data) < _FIXED.size:
         return None
     magic, count, min_length = _FIXED.unpack_from(data)
@@ -69,9 +83,13 @@ def parse_header(path: str, data: bytes | bytearray, file_bytes: int, block_byte
 
 
 def invalid(path: str) -> Damaged:
+    """Build the error for an invalid incremental file, with the advice to take a full snapshot."""
     return Damaged(f"the base backup has an invalid incremental file for {path!r}", hint=FULL_HINT)
 
 
 def full_label(label: bytes) -> bytes:
-    """The backup_label of a full backup. PostgreSQL refuses to start with that of an incremental one."""
+    """Convert the backup_label of an incremental backup to that of a full backup.
+
+    PostgreSQL refuses to start with the label of an incremental backup.
+    """
     return b"".join(line for line in label.splitlines(keepends=True) if not line.startswith(b"INCREMENTAL FROM "))

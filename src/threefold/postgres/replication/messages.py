@@ -45,12 +45,16 @@ class WalData:
 
     @property
     def end(self) -> Lsn:
+        """Return the LSN after the last WAL byte of this message."""
         return Lsn(self.start + len(self.data))
 
 
 @dataclass(frozen=True, slots=True)
 class Keepalive:
-    """The primary is alive and has sent all WAL up to ``server_end``. ``reply_asked``: it expects a status update."""
+    """A message that says that the primary is alive, and has sent all WAL up to ``server_end``.
+
+    If ``reply_asked`` is true, the primary expects a status update.
+    """
 
     server_end: Lsn
     sent_at: int
@@ -74,11 +78,13 @@ class ArchiveData:
 
 @dataclass(frozen=True, slots=True)
 class ManifestStarted:
-    pass
+    """The archives of a base backup are complete, and its manifest begins."""
 
 
 @dataclass(frozen=True, slots=True)
 class ManifestData:
+    """A part of the manifest of a base backup."""
+
     data: bytes
 
 
@@ -90,11 +96,12 @@ class BackupProgress:
 
 
 def microseconds(moment: datetime) -> int:
-    """Microseconds since 2000-01-01 UTC, PostgreSQL's timestamp format."""
+    """Convert a time to PostgreSQL's timestamp format, microseconds since 2000-01-01 UTC."""
     return (moment - POSTGRES_EPOCH) // _MICROSECOND
 
 
 def moment(micros: int) -> datetime:
+    """Convert a PostgreSQL timestamp, in microseconds since 2000-01-01 UTC, to a datetime."""
     return POSTGRES_EPOCH + timedelta(microseconds=micros)
 
 
@@ -120,7 +127,10 @@ def encode_status(*, written: int, flushed: int, applied: int, sent_at: int, rep
 def decode_backup(
     message: bytes | memoryview, *, in_manifest: bool
 ) -> ArchiveStarted | ArchiveData | ManifestStarted | ManifestData | BackupProgress:
-    """Decode a CopyData message of BASE_BACKUP. ``in_manifest``: after ManifestStarted. Raises Damaged."""
+    """Decode a CopyData message of BASE_BACKUP. Raises Damaged if it is invalid.
+
+    ``in_manifest`` is true after ManifestStarted, when data belongs to the manifest and not to an archive.
+    """
     kind = message[0] if len(message) else None
     if kind == _d:
         return ManifestData(bytes(message[1:])) if in_manifest else ArchiveData(message[1:])

@@ -1,7 +1,7 @@
 """Ends a stream that keeps the primary from shutting down.
 
 At a shutdown, a walsender exits only when its standby has confirmed all WAL (WalSndDone in PostgreSQL's walsender.c).
-A standby that cannot confirm would keep the server in a state in which it admits nobody. Closing the stream is safe:
+A standby that cannot confirm would keep the server in a state in which it admits no client. Closing the stream is safe:
 nothing is confirmed by that, and the slot keeps the WAL for the next start.
 """
 
@@ -43,7 +43,10 @@ async def unless_blocking_shutdown(
 
 
 async def _until_blocked(dsn: str, clock: Clock, cannot_confirm: Callable[[], bool]) -> None:
-    """A server that still streams, but rejects connections because of its state, is shutting down."""
+    """Wait until the server is shutting down while ``cannot_confirm`` is true, in `_POLLS` checks in a row.
+
+    A server that still streams, but rejects connections because of its state, is shutting down.
+    """
     conninfo, count = make_conninfo(dsn, connect_timeout=3).encode(), 0
     while count < _POLLS:
         await clock.sleep(_POLL_S)

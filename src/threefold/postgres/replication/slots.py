@@ -17,7 +17,10 @@ WHERE slot_name = %s
 
 
 async def invalidated(dsn: str, slot: str) -> str | None:
-    """Why the slot was invalidated; "" for a valid or missing slot. None: the server did not answer the query."""
+    """Ask the server why it has invalidated the replication slot, and return the reason.
+
+    Returns "" for a valid or missing slot, and None if the server did not answer the query.
+    """
     try:
         async with read_only_session(dsn, application_name="threefold slot", timeout_s=10) as link:
             rows = await link.rows(_STATE, slot)
@@ -27,7 +30,10 @@ async def invalidated(dsn: str, slot: str) -> str | None:
 
 
 async def is_running_out(dsn: str, slot: str) -> bool:
-    """Whether the slot exceeds the server's WAL limit, so that the next checkpoint may invalidate it."""
+    """Return whether the slot exceeds the server's WAL limit, so that the next checkpoint may invalidate it.
+
+    The result is also True for a slot that has already lost its WAL, and False if the server does not answer.
+    """
     try:
         async with read_only_session(dsn, application_name="threefold slot", timeout_s=10) as link:
             rows = await link.rows(_STATE, slot)
@@ -37,7 +43,7 @@ async def is_running_out(dsn: str, slot: str) -> bool:
 
 
 def reason_of(wal_status: str | None, invalidation_reason: str | None) -> str:
-    """Why the slot was invalidated, from the view's columns; "" for a slot that keeps WAL."""
+    """Return why a slot was invalidated, from its columns in pg_replication_slots, or "" if it keeps its WAL."""
     if invalidation_reason:
         return invalidation_reason
     return "wal_removed" if wal_status == "lost" else ""

@@ -13,7 +13,10 @@ from threefold.postgres.liveness import LivenessWatch
 
 
 class SocketWatch:
-    """Runs once. The callback reads from the socket, or calls `pause` or `end`."""
+    """Calls ``callback`` whenever a socket is readable. A watch can be run only once.
+
+    Each call of the callback has to read from the socket, or to call `pause` or `end`.
+    """
 
     def __init__(self, fd: int, silence: LivenessWatch, callback: Callable[[], None]) -> None:
         self._fd, self._silence, self._callback = fd, silence, callback
@@ -35,7 +38,10 @@ class SocketWatch:
                 self.paused.cancel()
 
     def call(self) -> None:
-        """Call the callback now. This ends a pause."""
+        """Run the callback now, and end a pause if there is one. The event loop calls this for a readable socket.
+
+        An exception of the callback ends the watch, and `run` raises it.
+        """
         if self._ended.done():
             return
         self._silence.heard = True
@@ -57,9 +63,11 @@ class SocketWatch:
         self.paused = self._loop.call_later(seconds, self.call)
 
     def end(self) -> None:
+        """End the watch, so that `run` returns."""
         self._ended.set_result(None)
 
     def _read(self, *, wanted: bool) -> None:
+        """Make the event loop start or stop watching the socket, as ``wanted`` says."""
         if wanted and not self._reading:
             self._loop.add_reader(self._fd, self.call)
         elif self._reading and not wanted:

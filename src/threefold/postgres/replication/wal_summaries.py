@@ -1,8 +1,8 @@
 """Reads from a server's WAL summaries which relations were truncated, and to which length.
 
-An incremental file does not tell. If VACUUM truncates a table and the table grows again, new blocks that are still
-empty are in no WAL record and are not sent. Taking them from the earlier backup, as pg_combinebackup 18.6 does, brings
-deleted rows back.
+The files of an incremental backup do not show a truncation. If VACUUM truncates a table and the table grows again, new
+blocks that are still empty are in no WAL record and are not sent. Taking them from the earlier backup, as
+pg_combinebackup 18.6 does, brings deleted rows back.
 """
 
 from __future__ import annotations
@@ -33,7 +33,10 @@ class Truncations:
         self._summaries: dict[tuple[Lsn, Lsn], dict[Relation, int]] = {}
 
     async def read(self) -> None:
-        """Read the summaries that were not read yet. Raises ThreefoldError."""
+        """Fetch the truncations from those of the server's WAL summaries that were not read yet.
+
+        Raises ThreefoldError if a query fails.
+        """
         async with read_only_session(self._dsn, application_name="threefold snapshot", timeout_s=_TIMEOUT_S) as sql:
             for summary in await sql.rows(_SUMMARIES, self._timeline, str(self._since)):
                 start, end = map(Lsn.parse, summary.values())
@@ -42,7 +45,11 @@ class Truncations:
                     self._summaries[start, end] = {Relation(*ids): length for *ids, length in map(dict.values, rows)}
 
     def until(self, lsn: Lsn) -> dict[Relation, int]:
-        """The shortest length of each truncated relation, in blocks. Raises Unavailable if a summary is missing."""
+        """Return the shortest length, in blocks, to which each relation was truncated between ``since`` and ``lsn``.
+
+        A summary that extends past ``lsn`` counts as a whole. Raises Unavailable if the summaries that were read have a
+        gap before ``lsn``.
+        """
         shortest: dict[Relation, int] = {}
         reached = self._since
         for (start, end), lengths in sorted(self._summaries.items()):

@@ -18,9 +18,9 @@ WHERE slot_name = %s AND active_pid IS NOT NULL
 
 
 async def end_stream(dsn: str, slot: str) -> bool:
-    """Terminate the connection that streams from ``slot``; False: there is none.
+    """Terminate the connection that streams from ``slot``, and return whether there was one.
 
-    Raises BadInput, Refused, Unavailable.
+    Raises BadInput, Refused or Unavailable if the query fails.
     """
     async with read_only_session(dsn, application_name="threefold take-over", timeout_s=5) as link:
         return bool(await link.rows(_TERMINATE, slot))

@@ -19,7 +19,10 @@ _COPYING = {pq.ExecStatus.COPY_IN, pq.ExecStatus.COPY_OUT, pq.ExecStatus.COPY_BO
 
 
 class Wire:
-    """One connection. ``ask``: requests a keepalive from a silent stream."""
+    """The low-level side of one replication connection: it sends commands and waits for results without blocking.
+
+    ``ask`` requests a keepalive when a stream is silent.
+    """
 
     def __init__(self, connection: psycopg.AsyncConnection[tuple[object, ...]], ask: Callable[[], None]) -> None:
         self.pg = connection.pgconn
@@ -38,10 +41,11 @@ class Wire:
 
     @contextmanager
     def notices(self) -> Iterator[list[str]]:
-        """Collects the warnings and notices that the server sends."""
+        """Collect the warnings and notices that the server sends during the context, in the list that it yields."""
         found: list[str] = []
 
         def collect(notice: pq.abc.PGresult) -> None:
+            """Add the text of one warning or notice from the server to the list."""
             found.append(
                 (notice.error_field(pq.DiagnosticField.MESSAGE_PRIMARY) or b"").decode(errors="surrogateescape")
             )
@@ -53,6 +57,7 @@ class Wire:
             self.pg.notice_handler = before
 
     async def rows(self, command: str, doing: str) -> list[list[bytes | None]]:
+        """Run a command and return its rows. If it fails, raise an error that names the action ``doing``."""
         results = await self.run(command)
         for result in results:
             if result.status == pq.ExecStatus.FATAL_ERROR:
@@ -60,7 +65,11 @@ class Wire:
         return tuples(results[0])
 
     async def run(self, command: str, work: Work = Work.COMMAND) -> list[pq.abc.PGresult]:
-        """Send a command and return its results, up to the start of a COPY. Never empty."""
+        """Send a command and return its results, up to the start of a COPY. There is always at least one.
+
+        ``work`` decides how long the server may be silent. An error of the server is a result, and is not raised.
+        Raises Unavailable if the connection is lost.
+        """
         self.silence.work = work
         results: list[pq.abc.PGresult] = []
         try:
@@ -96,6 +105,7 @@ class Wire:
         self._flushing = more
 
     def _flush_later(self) -> None:
+        """Send more of the queued data now that the socket is writable. If that fails, stop trying."""
         try:
             self.flush()
         except psycopg.Error:
@@ -113,6 +123,7 @@ class Wire:
             self.silence.waiting = None
 
     def watch(self, callback: Callable[[], None]) -> SocketWatch:
+        """Return a watch that, once it runs, calls ``callback`` whenever this connection's socket is readable."""
         return SocketWatch(self._fd, self.silence, callback)
 
     async def yield_to_loop(self) -> None:
@@ -123,6 +134,7 @@ class Wire:
 
 
 def refusal(doing: str, result: pq.abc.PGresult) -> ThreefoldError:
+    """Convert the server's error ``result`` to Threefold's error. ``doing`` names the action for the message."""
     fields = (
         result.error_field(field) for field in (pq.DiagnosticField.MESSAGE_PRIMARY, pq.DiagnosticField.MESSAGE_DETAIL)
     )
@@ -131,10 +143,12 @@ def refusal(doing: str, result: pq.abc.PGresult) -> ThreefoldError:
 
 
 def broken(error: psycopg.Error) -> Unavailable:
+    """Convert an error of psycopg to the Unavailable that reports a lost connection to the primary."""
     reason = server_errors.one_line(str(error))
     return Unavailable(f"the connection to the primary was lost: {reason}", hint="see the primary's log")
 
 
 def _wake(ready: asyncio.Future[None]) -> None:
+    """Wake the task that waits for ``ready``, unless that wait has already ended."""
     if not ready.done():
         ready.set_result(None)

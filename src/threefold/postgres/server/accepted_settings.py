@@ -18,7 +18,7 @@ _TIMEOUT_S: Final = 30.0
 
 
 def rejected_settings(binaries: Binaries, settings: Mapping[str, str]) -> list[str]:
-    """The names of the settings with which the server would not start, found by bisection."""
+    """Return the names of the settings with which the server would not start. They are found by bisection."""
     names = sorted(settings)
     if not names or _accepts(binaries, settings):
         return []
@@ -30,12 +30,13 @@ def rejected_settings(binaries: Binaries, settings: Mapping[str, str]) -> list[s
 
 
 def setting_line(name: str, value: str) -> str:
-    """A line of postgresql.conf. Quotes are doubled and backslashes escaped (guc-file.l)."""
+    """Format a setting as a line of postgresql.conf, with quotes doubled and backslashes escaped (guc-file.l)."""
     quoted = value.replace("\\", "\\\\").replace("'", "''").replace("\n", "\\n")
     return f"{name} = '{quoted}'"
 
 
 def _accepts(binaries: Binaries, settings: Mapping[str, str]) -> bool:
+    """Return whether ``postgres -C`` accepts a configuration file with these settings. A timeout counts as yes."""
     with tempfile.TemporaryDirectory(prefix="threefold-settings-") as folder:
         file = Path(folder) / "postgresql.conf"
         lines = (setting_line(name, value) for name, value in settings.items())

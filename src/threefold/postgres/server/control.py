@@ -48,7 +48,10 @@ _SHUT_DOWN: Final = "shut down"
 
 @dataclass(frozen=True, slots=True)
 class Control:
-    """``limits``: the primary's settings when it wrote the newest WAL that this folder has replayed."""
+    """The values of a data folder's control file that Threefold uses.
+
+    ``limits`` has the primary's values of the `LIMITS` when it wrote the newest WAL that this folder has replayed.
+    """
 
     system_identifier: int
     state: str
@@ -59,7 +62,7 @@ class Control:
 
     @property
     def shut_down(self) -> bool:
-        """Whether a primary was shut down cleanly: its last record is the shutdown checkpoint."""
+        """Return whether a primary was shut down cleanly, so that its last record is the shutdown checkpoint."""
         return self.state == _SHUT_DOWN
 
 
@@ -81,12 +84,19 @@ def parse_control(text: str) -> Control:
 
 
 def read_limits(data_dir: Path) -> dict[str, str]:
-    """Read `Control.limits` from the file itself (catalog/pg_control.h). Raises Damaged, UnknownVersion."""
+    """Read the primary's settings that a hot standby has to match, such as max_connections, from the control file.
+
+    This reads the file itself (catalog/pg_control.h), and runs no program. Raises Damaged for an invalid file, and
+    UnknownVersion for that of an unsupported version.
+    """
     return dict(zip(LIMITS, map(str, _LIMITS.unpack_from(_valid_file(data_dir), _LIMITS_OFFSET)), strict=True))
 
 
 def _valid_file(data_dir: Path) -> bytes:
-    """The content of the control file. A running server may write it during a read, so that is repeated."""
+    """Read the control file of a data folder, and return its content once its CRC is correct.
+
+    A running server may write the file during a read, so the read is repeated. Raises Damaged or UnknownVersion.
+    """
     for _ in range(_READS):
         try:
             with (data_dir / "global" / "pg_control").open("rb") as file:
@@ -105,13 +115,21 @@ def _valid_file(data_dir: Path) -> bytes:
 
 
 def _invalid(data_dir: Path, reason: str) -> Damaged:
+    """Build the error for a data folder whose control file is missing or invalid."""
     return Damaged(f"{data_dir} has no valid control file: {reason}", hint="is it a PostgreSQL data folder?")
 
 
 async def read_control(binaries: Binaries, data_dir: Path) -> Control:
-    """Run ``pg_controldata``. Raises Damaged for a folder without a valid control file, and UnknownVersion."""
+    """Read the control file of a data folder with ``pg_controldata``.
+
+    Raises Damaged for a folder without a valid control file, and UnknownVersion for an unsupported version.
+    """
 
     def run() -> subprocess.CompletedProcess[str]:
+        """Check the control file's CRC and version, and then run pg_controldata.
+
+        This blocks, so it runs in a thread.
+        """
         _valid_file(data_dir)
         return subprocess.run(
             [binaries.program("pg_controldata"), "-D", data_dir],
@@ -131,7 +149,10 @@ async def read_control(binaries: Binaries, data_dir: Path) -> Control:
 
 
 def system_identifier_of(data_dir: Path) -> int | None:
-    """The first field of the control file, which needs no programs of its version. None: it cannot be read."""
+    """Return the system identifier of a data folder, or None if its control file cannot be read.
+
+    The identifier is the file's first field, so this needs no programs of the folder's version.
+    """
     try:
         return int(struct.unpack_from("=Q", (data_dir / "global" / "pg_control").read_bytes())[0])
     except (OSError, struct.error):

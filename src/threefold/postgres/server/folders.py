@@ -10,7 +10,7 @@ import psutil
 
 
 def set_writable(data_dir: Path, *, writable: bool) -> None:
-    """Allow or forbid changes of ``pg_tblspc``."""
+    """Allow or forbid changes of the tablespace links in a data folder, by the permissions of ``pg_tblspc``."""
     with suppress(FileNotFoundError):
         folder = data_dir / "pg_tblspc"
         mode = stat.S_IMODE(folder.stat().st_mode)
@@ -18,7 +18,7 @@ def set_writable(data_dir: Path, *, writable: bool) -> None:
 
 
 def links(data_dir: Path) -> dict[int, Path]:
-    """OID → the folder of each tablespace that is a link."""
+    """Return the folder that each tablespace link in ``pg_tblspc`` points to, by the tablespace's OID."""
     found = (data_dir / "pg_tblspc").glob("*")
     return {
         int(link.name): link.parent / link.readlink() for link in found if link.is_symlink() and link.name.isdigit()
@@ -26,6 +26,9 @@ def links(data_dir: Path) -> dict[int, Path]:
 
 
 def running_folders() -> set[Path]:
-    """The working directory of a server is its data folder. Only root sees those of other users."""
+    """Return the data folders of the PostgreSQL servers that run on this machine.
+
+    A server's data folder is its working directory. Only root sees those of other users.
+    """
     processes = (each.info for each in psutil.process_iter(["name", "cwd"]))
     return {Path(each["cwd"]) for each in processes if each["name"] in {"postgres", "postmaster"} and each["cwd"]}

@@ -16,24 +16,24 @@ _LINES: Final = 8
 
 @dataclass(frozen=True, slots=True)
 class PidFile:
-    """The lines of the file. One that the server has not written yet is empty."""
+    """The lines of postmaster.pid. A line that the server has not written yet is empty."""
 
     pid: int
     data_dir: str
     started: str  # in seconds since 1970
     port: str
-    socket_folder: str  # the first one; empty also if the server has no Unix socket
-    listen_address: str  # the first one; empty also if the server has no TCP port
+    socket_folder: str  # the server's first socket folder; also empty if it has no Unix socket
+    listen_address: str  # the server's first address; also empty if it has no TCP port
     status: str  # starting, ready, standby or stopping
 
 
 def read_pid_file(data_dir: Path) -> PidFile:
-    """Read the file in a data folder. Raises OSError, and ValueError if it has no process id yet."""
+    """Read postmaster.pid in a data folder. Raises OSError, and ValueError if it has no process id yet."""
     return parse_pid_file((data_dir / PID_FILE).read_bytes())
 
 
 def parse_pid_file(content: bytes) -> PidFile:
-    """Split the content of the file into its values. Raises ValueError if it does not begin with a process id."""
+    """Split the content of postmaster.pid into its values. Raises ValueError unless it begins with a process id."""
     lines = [*content.decode(errors="surrogateescape").split("\n"), *[""] * _LINES]
     pid, data_dir, started, port, socket_folder, listen_address, _shared_memory, status = lines[:_LINES]
     number = abs(int(pid))  # a server in single-user mode writes it with a minus sign

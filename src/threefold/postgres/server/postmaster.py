@@ -13,7 +13,10 @@ from threefold.postgres.server.pid_file import read_pid_file
 
 @dataclass(frozen=True, slots=True)
 class Postmaster:
-    """``status``: starting, ready, standby or stopping. ``port``: empty at the very beginning."""
+    """The main process of a running PostgreSQL server.
+
+    ``status`` is starting, ready, standby or stopping. ``port`` is empty at the very beginning of a start.
+    """
 
     pid: int
     port: str
@@ -21,7 +24,10 @@ class Postmaster:
 
 
 def postmaster_of(data_dir: Path) -> Postmaster | None:
-    """Read postmaster.pid. None: no server runs, although the file may have outlived one."""
+    """Return the server that runs on a data folder, from postmaster.pid, or None if none runs.
+
+    The file can outlive its server, so the process that it names is checked too.
+    """
     with suppress(OSError, ValueError, psutil.Error):
         found = read_pid_file(data_dir)
         if _serves(psutil.Process(found.pid), data_dir):
@@ -30,7 +36,11 @@ def postmaster_of(data_dir: Path) -> Postmaster | None:
 
 
 def _serves(process: psutil.Process, data_dir: Path) -> bool:
-    """A postmaster works in its data folder. Root in a container may not see that: it lacks CAP_SYS_PTRACE."""
+    """Return whether ``process`` is the postmaster of ``data_dir``, and not another process with a reused id.
+
+    A postmaster's working directory is its data folder. Where that is hidden, the process's age, name and user are
+    compared with postmaster.pid instead. It can be hidden even from root, which lacks CAP_SYS_PTRACE in a container.
+    """
     if process.status() == psutil.STATUS_ZOMBIE:
         return False
     try:

@@ -37,7 +37,7 @@ _RECOVERING: Final = {2, 4, 5}  # shut down in recovery, in crash recovery, in a
 _STATE_OFFSET: Final = 16
 _POLL_S: Final = 0.02
 _PROMOTE_POLL_S: Final = 0.004  # commits wait for the end of a promotion
-_KILL_ATTEMPTS: Final = 500  # of _POLL_S each
+_KILL_ATTEMPTS: Final = 500  # waits of _POLL_S each for killed processes to end
 _STOP: Final = {"smart": signal.SIGTERM, "fast": signal.SIGINT, "immediate": signal.SIGQUIT}
 _LOG_TAIL_BYTES: Final = 4096
 _ENVIRONMENT: Final = ("PATH", "TZ", "TMPDIR", "LD_LIBRARY_PATH", "LD_PRELOAD")
@@ -61,10 +61,11 @@ class Server:
         from_files: bool = False,
         before_exec: Callable[[], None] | None = None,
     ) -> None:
-        """``from_files``: port, address and socket folders come from the data folder's files, not the command line.
+        """Describe a server, without creating or starting anything.
 
-        With different values in both places, every reload would log an error. ``before_exec``: runs in each new server
-        process before PostgreSQL does, to restrict it.
+        With ``from_files``, the port, address and socket folders come from the data folder's files and not from the
+        command line. With different values in both places, every reload would log an error. ``before_exec`` runs in
+        each new server process before PostgreSQL does, to restrict it.
         """
         self.binaries = binaries
         self.data_dir = data_dir
@@ -138,6 +139,7 @@ class Server:
             )
 
     def _locale(self) -> list[str]:
+        """Return initdb's options for a locale that sorts by code point, for this version of PostgreSQL."""
         if self.binaries.major >= 17:
             return ["--locale=C", "--locale-provider=builtin", "--builtin-locale=C.UTF-8"]
         return ["--locale=C.UTF-8" if sys.platform == "linux" else "--locale=C"]
@@ -167,7 +169,7 @@ class Server:
 
     @property
     def addresses(self) -> dict[str, str]:
-        """The settings for port, address and socket folder."""
+        """Return the settings that say where the server listens: port, address and socket folder."""
         return {
             "port": str(self.port),
             "listen_addresses": self.host,
@@ -175,12 +177,13 @@ class Server:
         }
 
     def command(self) -> list[str]:
+        """Return the command line that starts the server with this object's addresses and settings."""
         settings = {**({} if self._from_files else self.addresses), **self.settings}
         flags = [part for name, value in settings.items() for part in ("-c", f"{name}={value}")]
         return [str(self.binaries.program("postgres")), "-D", str(self.data_dir), *flags]
 
     def last_command(self) -> list[str]:
-        """The command of the last start, from postmaster.opts, as ``pg_ctl restart`` uses it.
+        """Return the command line of the server's last start, from postmaster.opts, as ``pg_ctl restart`` uses it.
 
         Its options may contain the port or the path of the configuration files. Returns `command` before the first
         start.
@@ -193,10 +196,10 @@ class Server:
         return [str(self.binaries.program("postgres")), *(option.removesuffix('"') for option in options)]
 
     async def start(self, wait: bool = True, timeout: float = 60, *, as_before: bool = False) -> None:
-        """Start the server. ``wait``: until it accepts connections (a standby: until it runs).
+        """Start the server, and with ``wait``, wait until it accepts connections, or as a standby until it runs.
 
-        ``as_before``: start it with `last_command`. The server's output goes to ``log_file``. Raises Unavailable, with
-        the last lines of that log, where the server does not start.
+        With ``as_before``, it starts with `last_command`. The server's output goes to ``log_file``. Raises Unavailable,
+        with the last lines of that log, if the server does not start, and Refused if one is already running.
         """
         if self.pid is not None:
             raise Refused(f"a server is already running on {self.data_dir}", hint=f"its process id is {self.pid}")
@@ -222,14 +225,18 @@ class Server:
             await self._until(lambda: self.status() in {"ready", "standby"}, timeout, "started")
 
     async def shared_memory_bytes(self) -> int:
-        """The shared memory that the server allocates at its start. Raises BadInput where it cannot start.
+        """Return how much shared memory the server will allocate at its start, without starting it.
 
-        ``postgres -C`` first does the checks of a start: files, libraries, TLS, limits.
+        ``postgres -C`` first does the checks of a start: files, libraries, TLS, limits. Raises BadInput if one fails.
         """
         self.prepare_folders()
         program, *rest = self.command()
 
         def ask() -> subprocess.CompletedProcess[str]:
+            """Run ``postgres -C shared_memory_size`` with the server's settings.
+
+            This blocks, so it runs in a thread.
+            """
             return subprocess.run(
                 [program, "-C", "shared_memory_size", *rest, "-c", "lc_messages=C", "-c", "log_destination=stderr"],
                 env=self._environment(),
@@ -253,19 +260,25 @@ class Server:
 
     @property
     def exit_code(self) -> int | None:
-        """The exit code of the process that `start` created; negative for a signal. None: it runs, or there is none."""
+        """Return the exit code of the process that `start` created, which is negative after a signal.
+
+        Returns None if that process still runs, or there is none.
+        """
         return None if self._process is None else self._process.poll()
 
     @property
     def pid(self) -> int | None:
-        """The postmaster's process id, also where another process started it. None: no server runs on this folder."""
+        """Return the postmaster's process id, even if another process started it, or None if no server runs here."""
         if self._process is not None and self._process.poll() is None:
             return self._process.pid
         running = postmaster_of(self.data_dir)
         return running.pid if running else None
 
     def status(self) -> str | None:
-        """``starting``, ``ready``, ``standby`` (runs, accepts no connections yet), ``stopping``; None: not running."""
+        """Return the server's state as postmaster.pid reports it, or None if the server is not running.
+
+        The states are ``starting``, ``ready``, ``standby`` (it runs, but accepts no connections yet) and ``stopping``.
+        """
         if (pid := self.pid) is None:
             return None
         with suppress(OSError, ValueError):
@@ -274,18 +287,19 @@ class Server:
         return "starting"
 
     def ready(self) -> bool:
-        """Whether the server accepts connections."""
+        """Return whether the server accepts connections."""
         return self.status() == "ready"
 
     def in_production(self) -> bool:
-        """Whether the control file has the state of a running primary: neither in recovery nor shut down."""
+        """Return whether the control file has the state of a running primary: neither in recovery nor shut down."""
         return self._state() == _IN_PRODUCTION
 
     def recovering(self) -> bool:
-        """Whether the control file has a state of recovery, now or at the end of the last run."""
+        """Return whether the control file says that the server is in recovery, or was at the end of its last run."""
         return self._state() in _RECOVERING
 
     def _state(self) -> int:
+        """Read the cluster's state (PostgreSQL's DBState) from the control file. Returns 0 if there is no such file."""
         try:
             with (self.data_dir / "global" / "pg_control").open("rb") as file:
                 return int.from_bytes(file.read(_STATE_OFFSET + 4)[_STATE_OFFSET:], "little")
@@ -337,6 +351,11 @@ class Server:
     async def _until(
         self, done: Callable[[], bool], timeout: float, verb: str, *, may_end: bool = False, poll_s: float = _POLL_S
     ) -> None:
+        """Poll until ``done`` is true. Raises Unavailable, with the server's last log lines, after ``timeout``.
+
+        It also raises if the server ends, unless ``may_end`` is true. ``verb`` names the awaited event in the message,
+        such as "started".
+        """
         until = self._clock.monotonic() + timeout
         while not done():
             if not may_end and self.pid is None:
@@ -346,10 +365,11 @@ class Server:
             await self._clock.sleep(poll_s)
 
     def _failed(self, what: str) -> ThreefoldError:
+        """Build the error that says ``what`` went wrong, with the last lines of the server's log."""
         return Unavailable(f"{what}: {self.log_tail() or 'its log is empty'}", hint=f"its log: {self.log_file}")
 
     def log_tail(self) -> str:
-        """The last errors and hints in the newest log file, which may be the logging collector's."""
+        """Return the last errors and hints in the server's newest log file, which may be the logging collector's."""
         newest = max(self._log_files(), key=lambda path: path.stat().st_mtime_ns, default=self.log_file)
         try:
             with newest.open("rb") as file:
@@ -361,7 +381,10 @@ class Server:
         return "; ".join((errors or lines)[-4:])
 
     def _log_files(self) -> list[Path]:
-        """`log_file`, and the logging collector's files. Each line of ``current_logfiles`` is a format and a path."""
+        """Return the server's log files that exist: `log_file`, and the current files of the logging collector.
+
+        Each line of ``current_logfiles`` is a format and a path.
+        """
         try:
             lines = (self.data_dir / "current_logfiles").read_text(errors="surrogateescape").splitlines()
         except OSError:
@@ -370,7 +393,7 @@ class Server:
         return [path for path in (self.log_file, *named) if path.is_file()]
 
     def _environment(self) -> dict[str, str]:
-        """The environment for PostgreSQL's programs: the variables that they need, and English messages.
+        """Return the environment for PostgreSQL's programs: only the variables that they need, and English messages.
 
         PG* variables would change their behaviour. A superuser of the database can read the environment, so it must not
         contain Threefold's passphrase or the access keys of the stores.
@@ -379,7 +402,10 @@ class Server:
         return {**kept, "LC_ALL": "C", "HOME": "/"}
 
     def why_unreachable(self) -> str:
-        """The first parent folder that the server's user cannot traverse, with a remedy; "" where there is none."""
+        """Return a hint that names the first parent of the data folder that the server's user cannot enter.
+
+        Returns "" if there is no such folder, or if this process is not root and so is that user itself.
+        """
         if os.geteuid() != 0:
             return ""
         for folder in reversed(self.data_dir.resolve().parents):
@@ -413,7 +439,7 @@ def _wait_for_end(processes: list[psutil.Process], attempts: int) -> None:
 
 
 def chown_tree(tree: Path, owner: Account) -> None:
-    """Like ``chown -R``: changes the owner of links, not of their targets."""
+    """Give a folder and everything in it to ``owner``, like ``chown -R``: links change, but not their targets."""
     os.chown(tree, owner.uid, owner.gid)
     for folder, folders, files in os.walk(tree):
         for name in (*folders, *files):

@@ -34,7 +34,11 @@ SESSION: Final = (
 
 @dataclass(frozen=True, slots=True)
 class SingleUser:
-    """``settings`` go onto the command line, which overrides the configuration files. ``before_exec``: see Server."""
+    """Runs SQL in single-user mode on the data folder of a stopped server.
+
+    ``settings`` go onto the command line, which overrides the configuration files. ``before_exec`` runs in the new
+    process before PostgreSQL does, to restrict it.
+    """
 
     binaries: Binaries
     data_dir: Path
@@ -43,9 +47,9 @@ class SingleUser:
     before_exec: Callable[[], None] | None = None
 
     async def run(self, database: str, statements: Sequence[str] = (), query: str = "") -> list[dict[str, Any]]:
-        """Execute ``statements``, then ``query``; returns its rows as JSON values.
+        """Execute ``statements`` and then ``query`` in ``database``, and return the query's rows as JSON values.
 
-        Raises Unavailable where one fails.
+        Raises Unavailable if a statement or the query fails.
         """
         lines = [*SESSION, *statements, *([_AS_JSON.replace("QUERY", query)] if query else [])]
         script = "".join(f"{' '.join(line.split(chr(10)))}\n" for line in lines)
@@ -61,6 +65,7 @@ class SingleUser:
         return list(json.loads(bytes.fromhex(found[-1].decode()))) if query else []
 
     def _run(self, database: str, script: str) -> subprocess.CompletedProcess[bytes]:
+        """Run ``postgres --single`` with ``script`` as its input, and wait for its end. It exits at the first error."""
         settings = {**self.settings, "exit_on_error": "on", "log_destination": "stderr", "logging_collector": "off"}
         flags = [part for name, value in settings.items() for part in ("-c", f"{name}={value}")]
         return subprocess.run(

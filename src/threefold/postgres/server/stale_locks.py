@@ -16,7 +16,10 @@ from threefold.postgres.server.pid_file import PID_FILE, parse_pid_file
 
 
 def remove_if_stale(lock: Path) -> None:
-    """``lock``: postmaster.pid, or the lock of a socket. In doubt the file stays, and PostgreSQL decides."""
+    """Delete a lock file of PostgreSQL, postmaster.pid or that of a socket, if it is certainly stale.
+
+    In case of doubt the file stays, and PostgreSQL decides.
+    """
     with suppress(OSError, ValueError):
         content = lock.read_bytes()
         if _is_stale(lock, content) and lock.read_bytes() == content:
@@ -24,6 +27,11 @@ def remove_if_stale(lock: Path) -> None:
 
 
 def _is_stale(lock: Path, content: bytes) -> bool:
+    """Decide whether a lock file is stale: empty since before the last boot, or naming an unrelated process.
+
+    A process is unrelated unless it is a PostgreSQL that works in the lock's data folder. Raises OSError if the process
+    does not exist or cannot be inspected.
+    """
     if not content.strip(b"\0"):  # a server that starts now has an empty file for a moment
         return bool(lock.stat().st_mtime < psutil.boot_time())
     found = parse_pid_file(content)

@@ -19,13 +19,15 @@ _INNER_IMPORT: Final = re.compile(
 
 
 def source() -> str:
-    """The modules as one, within which the compiler calls functions directly."""
+    """Return the source of the WAL readers joined into one module, within which mypyc calls functions directly."""
     return "from __future__ import annotations\n" + _INNER_IMPORT.sub("", _read(*_MODULES))
 
 
 def module_name() -> str:
+    """Return the name of the compiled module, which ends with a hash of the readers' current source."""
     return PREFIX + sha256(_read(*_MODULES, "heap_events").encode()).hexdigest()[:16]
 
 
 def _read(*modules: str) -> str:
+    """Return the source text of the named modules of this package, joined in the given order."""
     return "\n".join(Path(__file__).with_name(f"{module}.py").read_text(encoding="utf-8") for module in modules)

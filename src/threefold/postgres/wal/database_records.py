@@ -36,7 +36,10 @@ _ITEMS_AT, _ROW_HEADER_LENGTH_AT = 24, 22
 
 @dataclass(frozen=True, slots=True)
 class InvalidMark:
-    """The beginning of a DROP DATABASE. ``page``: the address of the row's page, as WAL records name it."""
+    """The first step of a DROP DATABASE: the database's row in pg_database was marked as invalid.
+
+    ``page`` is the address of the row's page, as WAL records name it.
+    """
 
     oid: int
     name: str
@@ -44,19 +47,19 @@ class InvalidMark:
 
 
 def database_oid(found: WholeRecord) -> int:
-    """The database whose files a record creates or deletes."""
+    """Return the OID of the database whose files a WAL record creates or deletes."""
     return int.from_bytes(found.data[:4], "little")
 
 
 def moves(copy: WholeRecord) -> bool:
-    """Whether the copy is one of ALTER DATABASE SET TABLESPACE, and not of CREATE DATABASE."""
+    """Return whether a record that copies a database belongs to ALTER DATABASE SET TABLESPACE, not CREATE DATABASE."""
     return copy.data[:4] == copy.data[8:12]
 
 
 def invalid_mark(update: WholeRecord) -> InvalidMark | None:
-    """The database that an update in place marks as invalid. Of the shared catalogs, only pg_database has them.
+    """Return the database that the record of an update in place marks as invalid, or None for any other update.
 
-    Raises Damaged.
+    Of the shared catalogs, only pg_database is updated in place. Raises Damaged if the record is malformed.
     """
     try:
         return _invalid_mark(update.raw)
@@ -65,6 +68,11 @@ def invalid_mark(update: WholeRecord) -> InvalidMark | None:
 
 
 def _invalid_mark(raw: bytes) -> InvalidMark | None:
+    """Parse the bytes of an update in place, and return its database if the new row is an invalid one of pg_database.
+
+    The row is taken from the record's data, or else from its page image. Malformed bytes raise Python's own errors,
+    which `invalid_mark` converts.
+    """
     _, flags, row_bytes, image_bytes, hole_at, image_flags = struct.unpack_from("<BBHHHB", raw, HEADER_BYTES)
     at = HEADER_BYTES + 4
     if flags & _HAS_IMAGE:
@@ -83,13 +91,14 @@ def _invalid_mark(raw: bytes) -> InvalidMark | None:
 
 
 def _main_data_bytes(raw: bytes, at: int) -> int:
+    """Return the length of a record's main data, from the headers that follow its block reference at ``at``."""
     while raw[at] in {252, 253}:  # the top-level transaction, the origin
         at += 5 if raw[at] == 252 else 3
     return raw[at + 1] if raw[at] == 255 else int.from_bytes(raw[at + 1 : at + 5], "little")
 
 
 def _row(page: bytes, offset: int) -> bytes:
-    """The data of the row at this offset number, up to the end of the page (storage/itemid.h)."""
+    """Return the data of the row with the number ``offset`` in a page, up to the page's end (storage/itemid.h)."""
     item = _ITEMS_AT + 4 * (offset - 1)
     begin = int.from_bytes(page[item : item + 2], "little") & 0x7FFF
     return page[begin + page[begin + _ROW_HEADER_LENGTH_AT] :]

@@ -54,7 +54,7 @@ _HAS_STATISTICS: Final = 0x100
 _STATISTICS_OF_RELATION: Final = 2
 _MAGIC_OF_17: Final = 0xD116
 
-_CHECKPOINT_ONLINE: Final = 0x10  # that of a shutdown is 0
+_CHECKPOINT_ONLINE: Final = 0x10  # the checkpoint of a shutdown has the type 0
 _IMAGE_FOR_HINT: Final = 0xA0
 _IMAGE: Final = 0xB0
 _SMGR_CREATE: Final = 0x10
@@ -76,9 +76,10 @@ _MAX_ROWS_OF_PAGE: Final = 2048
 
 
 class XidMark(NamedTuple):
-    """No transaction from ``next_xid`` on has a record before ``position``.
+    """A position in the WAL with what is known there about transaction ids.
 
-    All transactions before ``oldest_running`` have ended by then; 0: unknown.
+    No transaction from ``next_xid`` on has a record before ``position``. All transactions before ``oldest_running``
+    have ended by then; it is 0 if that is unknown.
     """
 
     position: int
@@ -87,21 +88,25 @@ class XidMark(NamedTuple):
 
 
 def precedes(one: i64, other: i64) -> bool:
-    """Compare transaction ids of 32 bits, which wrap around."""
+    """Return whether the transaction id ``one`` is older than ``other``. The ids have 32 bits and wrap around."""
     return (one - other) & 0x80000000 != 0
 
 
 def to_datetime(microseconds: int) -> datetime:
+    """Convert a PostgreSQL timestamp, in microseconds since 2000-01-01 UTC, to a datetime."""
     return _EPOCH + timedelta(microseconds=microseconds)
 
 
 def to_microseconds(moment: datetime) -> int:
-    """A moment as PostgreSQL stores it."""
+    """Convert a datetime to a PostgreSQL timestamp, in microseconds since 2000-01-01 UTC."""
     return (moment - _EPOCH) // timedelta(microseconds=1)
 
 
 class HeapDecoder(WalSplitter):
-    """Calls an ``on_`` method for each record of interest. Details are attributes, which saves an object per record."""
+    """The base class of the readers of rows and transactions. It calls an ``on_`` method for each record of interest.
+
+    The details of the current record are attributes of the decoder, which saves an object for each record.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -120,21 +125,33 @@ class HeapDecoder(WalSplitter):
         self.dropped_relations: tuple[int, ...] = ()
 
     def on_rows(self, xid: i64, operation: i64, data: bytes, at: i64, length: i64) -> None:
-        """A record that inserts, deletes or updates."""
+        """Handle the record ``data[at : at + length]``, which inserts, deletes or updates rows.
+
+        Subclasses override this.
+
+        ``operation`` is INSERT, DELETE, UPDATE or MULTI_INSERT. The record is not parsed until `parse_rows` is called.
+        """
 
     def on_image(self, xid: i64, copied: bool, data: bytes, at: i64, length: i64) -> None:
-        """Another record that may have the image of a table's page. ``copied``: the page is written as a whole."""
+        """Handle a record that changes no row, but may have the image of a table's page. Subclasses override this.
+
+        ``copied`` is true if the page is written as a whole.
+        """
 
     def on_end(self, xid: i64, committed: bool, microseconds: i64) -> None:
-        """A commit or an abort."""
+        """Handle the commit or abort of the transaction ``xid``. Subclasses override this.
+
+        The attributes ``subtransactions``, ``dropped_files`` and ``dropped_relations`` describe the transaction.
+        """
 
     def on_relation(self, event: LockEvent | FileCreated) -> None:
-        """A step of a schema change."""
+        """Handle a step of a schema change: an exclusive lock or a new relation file. Subclasses override this."""
 
     def on_mark(self, mark: XidMark) -> None:
-        """A checkpoint, or a list of running transactions."""
+        """Handle the transaction ids of a checkpoint or a list of running transactions. Subclasses override this."""
 
     def record(self, data: bytes, at: i64, length: i64) -> None:
+        """Pass one complete WAL record to the ``on_`` method for its type, or ignore it if there is none."""
         manager: i64 = data[at + 17]
         operation: i64 = data[at + 16] & 0x70
         if manager > _RM_HEAP:
@@ -186,7 +203,10 @@ class HeapDecoder(WalSplitter):
         return at + length - main
 
     def parse_rows(self, operation: i64, data: bytes, at: i64, length: i64) -> i64:
-        """`parse_blocks` for a record of `on_rows`."""
+        """Parse the block references of a record that `on_rows` received, and return the index of its main data.
+
+        Raises Damaged if the main data is too short for ``operation``.
+        """
         if operation != MULTI_INSERT:
             return self.parse_blocks(data, at, length, 2 if operation == INSERT else 8 if operation == DELETE else 14)
         main = self.parse_blocks(data, at, length, 4)
@@ -196,10 +216,12 @@ class HeapDecoder(WalSplitter):
         return main
 
     def require(self, valid: bool) -> None:
+        """Raise Damaged, with the position of the current record, unless ``valid`` is true."""
         if not valid:
             raise invalid_wal(self.start)
 
     def _parse_block(self, number: i64, data: bytes, index: i64) -> i64:
+        """Parse the reference to block ``number`` at ``index`` into the attributes, and return the index after it."""
         flags: i64 = data[index + 1]
         self.payload -= uint16(data, index + 2)
         index += 4
@@ -223,6 +245,10 @@ class HeapDecoder(WalSplitter):
         return index + 4
 
     def _parse_end(self, data: bytes, at: i64, main: i64, committed: bool) -> None:
+        """Parse a commit or abort record, whose main data begins at ``main``, and call `on_end`.
+
+        For a prepared transaction, the reported id is that of the transaction that was prepared.
+        """
         flags: i64 = uint32(data, main + 8) if data[at + 16] & _HAS_FLAGS else 0
         index = main + (20 if flags & _HAS_DATABASE else 12)
         self.subtransactions = self.dropped_relations = ()
@@ -248,6 +274,7 @@ class HeapDecoder(WalSplitter):
         self.on_end(uint32(data, index if flags & _HAS_PREPARED_XID else at + 4), committed, microseconds)
 
     def _parse_other(self, manager: i64, data: bytes, at: i64, length: i64) -> None:
+        """Decode and report checkpoints, page images, lists of running transactions, locks and new relation files."""
         info: i64 = data[at + 16] & 0xF0
         xid = uint32(data, at + 4)
         if manager == _RM_XLOG and info <= _CHECKPOINT_ONLINE:
@@ -268,14 +295,21 @@ class HeapDecoder(WalSplitter):
                 self.on_relation(FileCreated(xid, uint32(data, main + 4), uint32(data, main + 8)))
 
     def _array(self, data: bytes, index: i64, item_bytes: i64) -> range:
-        """The indexes of the items of an array that begins with their number."""
+        """Return the index of each item of an array in the current record, whose count is stored at ``index``.
+
+        Raises Damaged if the array extends beyond the record.
+        """
         end = index + 4 + uint32(data, index) * item_bytes
         self.require(end <= self._record_end)
         return range(index + 4, end, item_bytes)
 
 
 class EventReader(HeapDecoder):
-    """Collects the events of heap_events.py: all of them, or those of some transactions and without row data."""
+    """A WAL reader that collects the events of heap_events.py.
+
+    Without ``xids`` it collects all events. With ``xids`` it collects only those of these transactions, and without the
+    data of rows.
+    """
 
     def __init__(self, xids: set[int] | None = None) -> None:
         super().__init__()
@@ -284,11 +318,12 @@ class EventReader(HeapDecoder):
         self._events: list[HeapEvent] = []
 
     def take(self) -> list[HeapEvent]:
-        """The events since the last call."""
+        """Return the events that were collected since the last call, and forget them."""
         events, self._events = self._events, []
         return events
 
     def on_rows(self, xid: i64, operation: i64, data: bytes, at: i64, length: i64) -> None:
+        """Add a `RowEvent` for each row that the record inserts, deletes or updates, if its transaction is wanted."""
         if not self._selects(xid):
             return
         main = self.parse_rows(operation, data, at, length)
@@ -307,6 +342,7 @@ class EventReader(HeapDecoder):
                 self._add_row(xid, 0, block | offset, False, whole)
 
     def on_end(self, xid: i64, committed: bool, microseconds: i64) -> None:
+        """Add a `TransactionEnd` for a commit or an abort, if the transaction is wanted."""
         if self._selects(xid):
             at = to_datetime(microseconds)
             self._events.append(
@@ -314,31 +350,39 @@ class EventReader(HeapDecoder):
             )
 
     def on_relation(self, event: LockEvent | FileCreated) -> None:
+        """Add the event of an exclusive lock or a new relation file, if its transaction is wanted."""
         if self._selects(event.xid):
             self._events.append(event)
 
     def on_mark(self, mark: XidMark) -> None:
+        """Remember the oldest running transaction, if the record names one."""
         self.oldest_running = mark.oldest_running or self.oldest_running
 
     def _selects(self, xid: int) -> bool:
+        """Return whether the events of the transaction ``xid`` are wanted."""
         return self._xids is None or xid in self._xids
 
     def _add_row(self, xid: i64, old: i64, new: i64, moved: bool, data: bytes | None) -> None:
+        """Add a `RowEvent` in the current record's file. ``old`` and ``new`` are the row's addresses, or 0 for none."""
         self._events.append(RowEvent(xid, self.database, self.file, old, new, moved, data))
 
 
 class PositionFinder(HeapDecoder):
-    """Collects what a search in the log needs. A value is 0 until it is found."""
+    """A WAL reader that collects the times and transaction ids by which a search finds a position in the log.
+
+    ``microseconds`` is the time that is searched for. Each value is 0 until it is found.
+    """
 
     def __init__(self, microseconds: int = 0) -> None:
         super().__init__()
         self._moment: i64 = microseconds
-        self.first_time: i64 = 0  # of a commit or an abort
+        self.first_time: i64 = 0  # the time of the first commit or abort
         self.first_later_commit: i64 = 0  # the LSN of the first commit after ``microseconds``
-        self.newest_xid: i64 = 0  # of those that ended
+        self.newest_xid: i64 = 0  # the newest id among the transactions that have ended
         self.marks: list[XidMark] = []
 
     def on_end(self, xid: i64, committed: bool, microseconds: i64) -> None:
+        """Note the first transaction's time, the first commit after the searched time, and the newest ended id."""
         if self.first_time == 0:
             self.first_time = microseconds
         if committed and microseconds > self._moment and self.first_later_commit == 0:
@@ -347,4 +391,5 @@ class PositionFinder(HeapDecoder):
             self.newest_xid = xid
 
     def on_mark(self, mark: XidMark) -> None:
+        """Collect the transaction ids of a checkpoint or a list of running transactions in ``marks``."""
         self.marks.append(mark)

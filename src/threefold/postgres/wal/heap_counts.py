@@ -35,7 +35,10 @@ _PG_CLASS: Final = 1259
 
 
 class RelationFile:
-    """``added``: inserted minus deleted rows, of all commits that the counter has read."""
+    """The file of a relation, with its role in the counting.
+
+    ``added`` is the number of inserted minus deleted rows, over all commits that the counter has read.
+    """
 
     def __init__(self, database: i64, number: i64) -> None:
         self.database = database
@@ -46,7 +49,10 @@ class RelationFile:
 
 
 class FileCounts:
-    """``moved``: rows that left for another partition, where they count as inserted."""
+    """The numbers of rows that one transaction has changed in one relation file.
+
+    ``moved`` counts the rows that left for another partition, where they count as inserted.
+    """
 
     def __init__(self, file: RelationFile) -> None:
         self.file = file
@@ -57,7 +63,7 @@ class FileCounts:
 
 
 class SchemaSteps:
-    """What a transaction does to whole relations. ``copied``: the files that it fills with whole pages."""
+    """What a transaction does to whole relations. ``copied`` has the files that it fills with whole pages."""
 
     def __init__(self) -> None:
         self.locked: list[int] = []
@@ -68,7 +74,10 @@ class SchemaSteps:
 
 
 class CountedTransaction:
-    """``start``: the LSN of the commit. ``rows``: those in files that count."""
+    """One transaction, with its changed rows by file and its schema changes.
+
+    ``start`` is the LSN of its commit record. ``rows`` is the number of its changed rows in COUNTED and SELECTED files.
+    """
 
     def __init__(self, xid: i64) -> None:
         self.xid = xid
@@ -80,6 +89,7 @@ class CountedTransaction:
         self.schema: SchemaSteps | None = None
 
     def counts_of(self, file: RelationFile) -> FileCounts:
+        """Return this transaction's row counts for ``file``, which are created on first use."""
         counts = self.files.get(file)
         if counts is None:
             counts = FileCounts(file)
@@ -88,12 +98,13 @@ class CountedTransaction:
         return counts
 
     def schema_steps(self) -> SchemaSteps:
+        """Return the record of this transaction's schema changes, which is created on first use."""
         if self.schema is None:
             self.schema = SchemaSteps()
         return self.schema
 
     def include(self, other: CountedTransaction) -> None:
-        """Add a subtransaction."""
+        """Add the row counts and the schema changes of the subtransaction ``other`` to this transaction."""
         self.database = self.database or other.database
         for theirs in other.files.values():
             ours = self.counts_of(theirs.file)
@@ -109,12 +120,13 @@ class CountedTransaction:
 
 
 class CountedBatch:
-    """The commits of some WAL, in order.
+    """The committed transactions that the counter has found in some WAL, in the order of their commits.
 
-    ``matches``: the number of matching transactions; ``large``: those of them with at least ``min_rows``.
-    ``latest``: the last of them, of any size; at least ``keep_latest`` if there are that many.
-    ``undecided``: the transactions that change an UNKNOWN file, or create or drop files. The caller decides these.
-    ``pg_class``: (database, compression, bytes) of the page images and rows of that catalog.
+    - ``matches`` is the number of matching transactions, and ``large`` has those with at least ``min_rows`` rows.
+    - ``latest`` has the last matching transactions of any size: at least ``keep_latest``, if there are that many.
+    - ``undecided`` has the transactions that change an UNKNOWN file, or create or drop files. The caller decides
+      whether these match.
+    - ``pg_class`` has (database, compression, bytes) for each page image and row of that catalog.
     """
 
     def __init__(self) -> None:
@@ -125,12 +137,15 @@ class CountedBatch:
         self.pg_class: list[tuple[int, int, bytes]] = []
 
     def largest(self, limit: int) -> list[CountedTransaction]:
-        """The largest transactions; of equal ones, the newest."""
+        """Return the ``limit`` transactions with the most rows, the largest last.
+
+        Of equal ones, the newest are kept.
+        """
         return sorted(self.large, key=lambda each: each.rows)[-limit:]
 
 
 class ChangeCounter(HeapDecoder):
-    """Reports the transactions that commit at or after the LSN ``first_commit``."""
+    """A WAL reader that counts the changed rows of the transactions that commit at or after ``first_commit``."""
 
     def __init__(self, first_commit: int, min_rows: int = 1) -> None:
         super().__init__()
@@ -145,11 +160,12 @@ class ChangeCounter(HeapDecoder):
         self._last_transaction = CountedTransaction(-1)
 
     def take(self) -> CountedBatch:
-        """The commits since the last call."""
+        """Return the batch of transactions that have committed since the last call, and begin a new batch."""
         batch, self._batch = self._batch, CountedBatch()
         return batch
 
     def file_of(self, database: i64, number: i64) -> RelationFile:
+        """Return the counter's object for the relation file ``number`` of a database, which is created on first use."""
         if self._last_file.number != number or self._last_file.database != database:
             key = database << 32 | number
             file = self._files.get(key)
@@ -160,6 +176,7 @@ class ChangeCounter(HeapDecoder):
         return self._last_file
 
     def on_rows(self, xid: i64, operation: i64, data: bytes, at: i64, length: i64) -> None:
+        """Count the rows that a record inserts, updates or deletes, for its transaction and its file."""
         main = self.parse_rows(operation, data, at, length)
         file = self.file_of(self.database, self.file)
         if file.is_pg_class:
@@ -181,6 +198,7 @@ class ChangeCounter(HeapDecoder):
             counts.deleted += 1
 
     def on_image(self, xid: i64, copied: bool, data: bytes, at: i64, length: i64) -> None:
+        """Keep the page image if it is of pg_class, and note a file that a transaction fills with whole pages."""
         main = self.parse_blocks(data, at, length)
         if self.file_of(self.database, self.file).is_pg_class:
             self._keep_pg_class(data, main)
@@ -188,6 +206,7 @@ class ChangeCounter(HeapDecoder):
             self._transaction(xid).schema_steps().copied.add(self.file)
 
     def on_relation(self, event: LockEvent | FileCreated) -> None:
+        """Add an exclusive lock or a new relation file to the schema changes of its transaction."""
         if event.xid and event.database:
             transaction = self._transaction(event.xid)
             transaction.database = event.database
@@ -202,6 +221,7 @@ class ChangeCounter(HeapDecoder):
             self._open = {xid: each for xid, each in self._open.items() if not precedes(xid, mark.oldest_running)}
 
     def on_end(self, xid: i64, committed: bool, microseconds: i64) -> None:
+        """Close a transaction and merge its subtransactions into it. If it has committed, count it for the batch."""
         transaction = self._transaction(xid)
         self._open.pop(xid, None)
         for child in self.subtransactions:
@@ -217,6 +237,7 @@ class ChangeCounter(HeapDecoder):
             self._classify(transaction)
 
     def _classify(self, transaction: CountedTransaction) -> None:
+        """Total the rows of a committed transaction, and add it to the batch as undecided or matching, or drop it."""
         steps = transaction.schema
         undecided = selected = False
         if steps is not None and (steps.created or self.dropped_files):
@@ -242,6 +263,7 @@ class ChangeCounter(HeapDecoder):
                     del latest[: self.keep_latest]
 
     def _transaction(self, xid: i64) -> CountedTransaction:
+        """Return the counts of the open transaction ``xid``, which are created on first use."""
         if self._last_transaction.xid != xid:
             transaction = self._open.get(xid)
             if transaction is None:
@@ -251,5 +273,6 @@ class ChangeCounter(HeapDecoder):
         return self._last_transaction
 
     def _keep_pg_class(self, data: bytes, main: i64) -> None:
+        """Add the page image or row of the current record, which changes pg_class, to the batch, to name relations."""
         end = self.payload + self.image_bytes if self.compression else main
         self._batch.pg_class.append((self.database, self.compression, data[self.payload : end]))

@@ -11,10 +11,11 @@ from typing import NamedTuple
 
 
 class RowEvent(NamedTuple):
-    """An insert (``old`` is 0), a delete (``new`` is 0) or an update of one row.
+    """An insert (``old`` is 0), a delete (``new`` is 0) or an update of one row. Both fields are tids.
 
-    ``moved``: a delete that moves the row to another partition. ``data``: the whole WAL record, which contains the
-    values of an inserted row; None if they are in a compressed page image.
+    ``moved`` marks a delete that moves the row to another partition. ``data`` is the whole WAL record, which contains
+    the values of an inserted row. It is None if they are in a compressed page image, or if the reader collects only
+    some transactions.
     """
 
     xid: int
@@ -27,7 +28,7 @@ class RowEvent(NamedTuple):
 
 
 class LockEvent(NamedTuple):
-    """An ACCESS EXCLUSIVE lock on the relation with this OID. ``start``: the LSN of the record."""
+    """An ACCESS EXCLUSIVE lock on the relation with the OID ``relation``. ``start`` is the LSN of the record."""
 
     xid: int
     database: int
@@ -36,7 +37,7 @@ class LockEvent(NamedTuple):
 
 
 class FileCreated(NamedTuple):
-    """The main fork of a new relation file."""
+    """The creation of the main fork of a new relation file."""
 
     xid: int
     database: int
@@ -46,7 +47,7 @@ class FileCreated(NamedTuple):
 class TransactionEnd(NamedTuple):
     """A commit or an abort, also of a prepared transaction. Its record is at [start, end).
 
-    ``subtransactions``: those that end with it. ``dropped``: (database, file) of the files that it deletes.
+    ``subtransactions`` are those that end with it. ``dropped`` has (database, file) for each file that it deletes.
     """
 
     xid: int

@@ -63,7 +63,7 @@ def check_segment_size(size: int) -> int:
 
 
 def parse_size(setting: str) -> int:
-    """The bytes of a size setting as SHOW prints it (``16MB``). Raises BadInput."""
+    """Convert a size setting as SHOW prints it, such as ``16MB``, to bytes. Raises BadInput for other text."""
     match = re.fullmatch(r"(\d+)(B|kB|MB|GB)", setting)
     if match is None:
         raise BadInput(f"not a size: {setting!r}")
@@ -71,22 +71,29 @@ def parse_size(setting: str) -> int:
 
 
 def segment_no(lsn: int, size: int) -> int:
-    """The number of the segment that contains the byte at ``lsn``."""
+    """Return the number of the WAL segment that contains the byte at ``lsn``, for segments of ``size`` bytes."""
     return lsn // size
 
 
 def segment_start(segno: int, size: int) -> Lsn:
+    """Return the LSN of the first byte of the WAL segment ``segno``, for segments of ``size`` bytes."""
     return Lsn(segno * size)
 
 
 def segment_name(timeline: int, segno: int, size: int) -> str:
-    """PostgreSQL's file name: timeline, then the segment number split at 4 GB, 8 hexadecimal digits each."""
+    """Return PostgreSQL's file name for a WAL segment, such as ``000000010000000A000000FF``.
+
+    It has the timeline and then the segment number split at 4 GB, with 8 hexadecimal digits each.
+    """
     high, low = divmod(segno, 2**32 // size)
     return f"{timeline:08X}{high:08X}{low:08X}"
 
 
 def parse_segment_name(name: str, size: int) -> tuple[int, int]:
-    """(timeline, segment number) of a file name. Raises BadInput for other names, ``.partial`` files included."""
+    """Return the timeline and the segment number that the name of a WAL file stands for.
+
+    Raises BadInput for other names, including those of ``.partial`` files.
+    """
     match = _SEGMENT_NAME.fullmatch(name)
     per_name = 2**32 // size
     if match is None or int(match[3], 16) >= per_name:
@@ -130,10 +137,11 @@ def records(data: bytes | memoryview, *, start: Lsn, at: Lsn, segment_size: int)
 
 
 def first_whole_record_after(data: bytes | memoryview, *, start: Lsn, at: Lsn, segment_size: int) -> Lsn | None:
-    """The start of the first complete record at or after ``at``. ``data`` is the log from ``start`` to its end.
+    """Find the first complete record of the log that a primary lacks if its timeline forked off at ``at``.
 
-    None: a primary that forked at ``at`` has replayed every record and may continue the log. Raises OtherHistory where
-    no record of this log ends at ``at``: the primary has replayed other WAL.
+    ``data`` is the log from ``start`` to its end. Returns the start of the first complete record at or after ``at``.
+    Returns None if there is none: the primary has then replayed every record, and may continue the log. Raises
+    OtherHistory if no record of this log ends at ``at``, because the primary has then replayed other WAL.
 
     ``start`` must not be after the start of the page that contains the byte before ``at``; a segment's start always
     qualifies. If ``at`` is the first byte of the log, there is nothing to compare.
@@ -150,9 +158,10 @@ def first_whole_record_after(data: bytes | memoryview, *, start: Lsn, at: Lsn, s
 def last_whole_record_end(
     data: bytes | memoryview, *, start: Lsn, segment_size: int, at: Lsn | None = None
 ) -> Lsn | None:
-    """The end of the last complete record, where a recovery from these bytes forks. None: there is no record.
+    """Return the end of the last complete record in ``data``, where a recovery from these bytes forks.
 
-    Without ``at``, the page headers show where the first record begins; ``start`` then has to be the start of a page.
+    Returns None if there is no complete record. ``at`` is the start of the first record. Without it, the page headers
+    show where that begins, and ``start``, the LSN of ``data``, has to be the start of a page.
     """
     first = first_boundary(data, start=start) if at is None else at
     end = None
@@ -163,9 +172,10 @@ def last_whole_record_end(
 
 
 def first_boundary(data: bytes | memoryview, *, start: Lsn) -> Lsn | None:
-    """The start of the first record that begins in ``data``. ``start``, the LSN of ``data``, is the start of a page.
+    """Return the LSN at which the first record that begins in ``data`` starts, or the page boundary before it.
 
-    None: no record begins in these bytes (a long record spans them), or they are not the WAL of this position.
+    ``start`` is the LSN of ``data``, and has to be the start of a page. Returns None if no record begins in these bytes
+    because a long record spans them, or if they are not the WAL of this position.
     """
     if start % PAGE_BYTES:
         raise BadInput(f"not the start of a WAL page: {start}")
@@ -175,6 +185,12 @@ def first_boundary(data: bytes | memoryview, *, start: Lsn) -> Lsn | None:
 
 @dataclass(frozen=True, slots=True)
 class _Page:
+    """The header of a WAL page. ``address`` is the page's LSN, and ``header`` the length of the header.
+
+    If ``continued``, the page begins with the rest of a record, of which ``remaining`` bytes are left. If
+    ``overwrites``, it replaces the rest of a record that a crash left incomplete.
+    """
+
     address: int
     header: int
     remaining: int
@@ -183,7 +199,10 @@ class _Page:
 
 
 def _page_at(view: memoryview, offset: int) -> _Page | None:
-    """The page header at ``offset``. None: it is truncated, or no page header. Raises UnknownVersion."""
+    """Parse the WAL page header at ``offset``, or return None if the bytes there are no complete page header.
+
+    Raises UnknownVersion for the WAL of an unsupported version of PostgreSQL.
+    """
     if offset + _SHORT_HEADER > len(view):
         return None
     magic, info, _, address, remaining = _PAGE.unpack_from(view, offset)
@@ -201,7 +220,10 @@ def _page_at(view: memoryview, offset: int) -> _Page | None:
 
 
 def _skip_continuation(view: memoryview, start: int, position: int) -> int | None:
-    """Skip a record that continues on this page. Returns the next record's start, or the page boundary before it."""
+    """Find where the first record begins from the page at ``position`` on, after the rest of an earlier record.
+
+    Returns that record's start, or the page boundary before it. Returns None if a page header is missing or wrong.
+    """
     while True:
         page = _page_at(view, position - start)
         if page is None or page.address != position:
@@ -222,7 +244,10 @@ class _Incomplete(Enum):
 
 
 def _record_at(view: memoryview, start: int, position: int, segment_size: int) -> Record | _Incomplete:
-    """The complete record that begins at ``position``, or after the page header there."""
+    """Return the complete record that begins at ``position``, or the reason why there is none.
+
+    A page header at ``position`` is skipped, and so is a record that a crash has made void.
+    """
     found: Record | _Incomplete | int = position
     while isinstance(found, int):
         found = _record_or_void(view, start, found, segment_size)
@@ -230,7 +255,11 @@ def _record_at(view: memoryview, start: int, position: int, segment_size: int) -
 
 
 def _record_or_void(view: memoryview, start: int, position: int, segment_size: int) -> Record | _Incomplete | int:  # noqa: C901, PLR0911, PLR0912 - the checks of a record, in their order
-    """For a void record, the position of the page that overwrites its rest."""
+    """Parse the record at ``position``, join its parts across pages, and check its CRC.
+
+    Returns the record, or the reason why it is not complete. If a crash has made the record void, this returns the
+    position of the page that overwrites its rest, where the next record begins.
+    """
     if position < start:
         raise BadInput(f"the WAL data begins at {Lsn(start)}, after {Lsn(position)}", hint="read an earlier segment")
     if position % PAGE_BYTES == 0:
@@ -278,7 +307,7 @@ def _record_or_void(view: memoryview, start: int, position: int, segment_size: i
 
 
 def _ends_record(view: memoryview, start: int, at: int, segment_size: int) -> bool:
-    """Whether a record ends at ``at``, found from the page that contains the byte before it.
+    """Return whether a record ends exactly at ``at``, by parsing the page that contains the byte before it.
 
     The data may end before ``at``: it may lack the last record's padding, or the zeros after a switch record.
     """
@@ -303,6 +332,7 @@ class OtherHistory(Refused):
 
 
 def _other_history(at: Lsn) -> OtherHistory:
+    """Build the error for a primary whose timeline begins at ``at``, where no record of the log ends."""
     return OtherHistory(
         f"no record of the log ends at {at}, where the primary's timeline begins: the log has another history",
         hint="`threefold protect` begins a new part of the log",
@@ -310,4 +340,5 @@ def _other_history(at: Lsn) -> OtherHistory:
 
 
 def _align(length: int) -> int:
+    """Round a length up to a multiple of 8, at which WAL records begin."""
     return (length + 7) & ~7

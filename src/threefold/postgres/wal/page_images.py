@@ -17,7 +17,10 @@ _LZ4: Final = 0x08
 
 
 def decompress_image(compression: int, image: bytes) -> bytes:
-    """The page without its free space. ``compression``: the BKPIMAGE_COMPRESS flag, or 0. Raises Damaged."""
+    """Decompress a page image from a WAL record, and return the page without its free space.
+
+    ``compression`` is the record's BKPIMAGE_COMPRESS flag, or 0 for none. Raises Damaged for an invalid image.
+    """
     if not compression:
         return image
     try:
@@ -30,17 +33,22 @@ def decompress_image(compression: int, image: bytes) -> bytes:
 
 
 def _invalid() -> Damaged:
+    """Build the error for a page image that cannot be decompressed."""
     return Damaged("invalid page image in the WAL", hint="run `threefold verify` for a full report")
 
 
 def _zstd(image: bytes) -> bytes:
+    """Decompress a page image with Zstandard. Raises Damaged if it claims to be larger than a page."""
     if zstandard.frame_content_size(image) > PAGE_BYTES:  # `decompress` would allocate it
         raise _invalid()
     return zstandard.decompress(image, max_output_size=PAGE_BYTES)
 
 
 def _pglz(image: bytes) -> bytes:
-    """Each bit of a control byte announces a literal byte or a match (common/pg_lzcompress.c)."""
+    """Decompress a page image in PostgreSQL's own format, pglz (common/pg_lzcompress.c).
+
+    Each bit of a control byte announces a literal byte or a match.
+    """
     page, at, control = bytearray(), 0, 1
     while at < len(image):
         if control == 1:
@@ -60,7 +68,10 @@ def _pglz(image: bytes) -> bytes:
 
 
 def _lz4(image: bytes) -> bytes:
-    """Each token has the lengths of some literal bytes and of a match. The last one has no match."""
+    """Decompress a page image in the LZ4 block format.
+
+    Each token has the lengths of some literal bytes and of a match. The last token has no match.
+    """
     page, at = bytearray(), 0
     while True:
         token = image[at]
@@ -75,6 +86,7 @@ def _lz4(image: bytes) -> bytes:
 
 
 def _lz4_length(image: bytes, at: int, length: int) -> tuple[int, int]:
+    """Complete an LZ4 length, which continues at ``at`` if its 4 bits are 15. Returns it and the next index."""
     continues = length == 15
     while continues:
         length, continues, at = length + image[at], image[at] == 255, at + 1
@@ -82,6 +94,10 @@ def _lz4_length(image: bytes, at: int, length: int) -> tuple[int, int]:
 
 
 def _repeat(page: bytearray, distance: int, length: int) -> None:
+    """Append a match to the decompressed page: ``length`` bytes that repeat those from ``distance`` bytes back.
+
+    Raises Damaged if the match begins before the page or makes it too long.
+    """
     if not 0 < distance <= len(page) or len(page) + length > PAGE_BYTES:
         raise _invalid()
     page += (page[-distance:][:length] * (length // distance + 1))[:length]

@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 
 
 def type_table(types: list[tuple[int, int]]) -> bytes:
-    """Build the table for `next_page_with`, from pairs of a resource manager and the upper half of the info byte."""
+    """Build the lookup table of record types that `next_page_with` searches for.
+
+    Each type is a pair of a resource manager and the upper half of the info byte.
+    """
     table = bytearray(256 * 16)
     for manager, info in types:
         table[manager << 4 | info >> 4] = 1
@@ -41,6 +44,11 @@ def next_page_with(wal: bytes, table: bytes, start: i64, page: i64, until: i64, 
 
 
 def _page_has(wal: bytes, table: bytes, offset: i64, header: i64, next_header: i64) -> bool:
+    """Return whether a record of a type in ``table`` begins on the page at ``offset`` of ``wal``.
+
+    ``header`` and ``next_header`` are the header lengths of this page and the next, onto which a record's own header
+    can continue.
+    """
     size: i64 = len(wal)
     page_end = offset + WAL_PAGE_BYTES
     at = offset + header

@@ -20,7 +20,11 @@ _MAGIC_OF_17: Final = 0xD116
 
 
 class ClassRow(NamedTuple):
-    """``is_table``: a logged table, with rows or partitions. ``rows``: an estimate. ``root``: of a partition, or 0."""
+    """The columns of a row of pg_class that identify a relation and its file.
+
+    ``is_table`` is true for a logged table, with rows or partitions. ``rows`` is an estimate. ``root`` is the root
+    table of a partition, or 0.
+    """
 
     oid: int
     name: str
@@ -32,16 +36,20 @@ class ClassRow(NamedTuple):
 
 
 def class_rows(data: bytes, magic: int) -> Iterator[ClassRow]:
-    """The complete rows in ``data``. ``magic``: that of the WAL's pages."""
+    """Find the complete rows of pg_class in a page image or in the row data of a WAL record.
+
+    ``magic`` is the magic number of the WAL's pages, which shows the version of PostgreSQL.
+    """
     return _rows(data, _COLUMNS_OF_18 if magic > _MAGIC_OF_17 else _COLUMNS)
 
 
 def stored_class_rows(pages: bytes, major: int) -> Iterator[ClassRow]:
-    """The rows in pages of pg_class's own file."""
+    """Find the rows of pg_class in pages of that catalog's own file, as PostgreSQL ``major`` writes them."""
     return _rows(pages, _COLUMNS_OF_18 if major >= 18 else _COLUMNS)
 
 
 def _rows(data: bytes, columns: Struct) -> Iterator[ClassRow]:
+    """Search ``data`` for the flag columns of pg_class, and yield each row whose other ``columns`` are plausible."""
     for flags in _FLAGS.finditer(data, columns.size):
         oid, padded, namespace, file, rows = columns.unpack_from(data, flags.start() - columns.size)
         if (name := _NAME.fullmatch(padded)) and namespace and -1 <= rows < 2**62:

@@ -37,23 +37,25 @@ class WholeRecord:
 
     @property
     def type(self) -> RecordType:
+        """Return the record's type: its resource manager, and the upper half of its info byte."""
         return self.record.resource_manager, self.record.info & 0xF0
 
     @property
     def xid(self) -> int:
+        """Return the id of the transaction that wrote the record, or 0 if there is none."""
         return int.from_bytes(self.raw[4:8], "little")
 
     @property
     def data(self) -> bytes:
-        """The main data of a record without block references."""
+        """Return the record's main data. It is empty for a record with block references."""
         return main_data(self.raw)
 
     def with_data(self, data: bytes) -> bytes:
-        """The record's bytes with other main data of the same length."""
+        """Return the record's bytes with ``data``, of the same length, as its main data, and with a new CRC."""
         return _with_checksum(self.raw[: len(self.raw) - len(data)] + data)
 
     def without_effect(self) -> bytes:
-        """The bytes of a record of the same length that the replay skips."""
+        """Return the bytes of a no-op record of the same length, which a replay skips, to replace this record."""
         filler = len(self.raw) - HEADER_BYTES - 5
         header = self.raw[:_INFO_AT] + _NOOP + self.raw[_INFO_AT + 2 : HEADER_BYTES]
         return _with_checksum(header + bytes([_LONG]) + filler.to_bytes(4, "little") + bytes(filler))
@@ -62,7 +64,7 @@ class WholeRecord:
 def find_records(
     wal: bytes | bytearray, types: Collection[RecordType], *, start: int, segment_size: int
 ) -> Iterator[WholeRecord]:
-    """The complete records of these types, in order. ``wal`` begins with the page at ``start``."""
+    """Yield the complete records of the given types, in order. ``wal`` begins with the page at the LSN ``start``."""
     wal = bytes(wal)
     for page in pages_with(wal, types, start=start, until=start + len(wal), segment_size=segment_size):
         for record in records_on_page(wal, page, start=start, segment_size=segment_size):
@@ -73,7 +75,10 @@ def find_records(
 def pages_with(
     wal: bytes, types: Collection[RecordType], *, start: int, until: int, segment_size: int, first: int | None = None
 ) -> Iterator[int]:
-    """The pages in [first, until) on which a record of these types begins, which may be incomplete."""
+    """Yield the LSN of each page in [first, until) on which a record of one of the given types begins.
+
+    The record may be incomplete. ``wal`` begins with the page at ``start``, which is also the default of ``first``.
+    """
     table, page = type_table(list(types)), start if first is None else first
     while (page := next_page_with(wal, table, start, page, until, segment_size)) >= 0:
         yield page
@@ -83,7 +88,7 @@ def pages_with(
 def records_on_page(
     wal: bytes | bytearray | memoryview, page: int, *, start: int, segment_size: int
 ) -> Iterator[Record]:
-    """The complete records that begin on a page."""
+    """Yield the complete records that begin on the page at the LSN ``page``. ``wal`` begins at the LSN ``start``."""
     view = memoryview(wal)
     first = first_boundary(view[page - start :], start=Lsn(page))
     for record in records(view, start=Lsn(start), at=first, segment_size=segment_size) if first is not None else ():
@@ -93,12 +98,12 @@ def records_on_page(
 
 
 def record_bytes(wal: bytes | bytearray | memoryview, record: Record, *, start: int, segment_size: int) -> bytes:
-    """The record's bytes, without the page headers in between."""
+    """Return the bytes of a record in ``wal``, without the page headers in between."""
     return b"".join(wal[at - start : at - start + count] for at, count in pieces(record, segment_size))
 
 
 def pieces(record: Record, segment_size: int) -> Iterator[tuple[int, int]]:
-    """(LSN, length) of the record's part on each page."""
+    """Yield the LSN and the length of the record's part on each page that it spans."""
     at, left = int(record.start), record.length
     while left:
         if at % PAGE_BYTES == 0:
@@ -109,14 +114,14 @@ def pieces(record: Record, segment_size: int) -> Iterator[tuple[int, int]]:
 
 
 def patches(record: Record, raw: bytes, segment_size: int) -> Iterator[tuple[int, bytes]]:
-    """(LSN, bytes) that replace the record by ``raw``, which has its length."""
+    """Yield the LSN and the bytes of each write that replaces the record by ``raw``, which has the same length."""
     for at, count in pieces(record, segment_size):
         yield at, raw[:count]
         raw = raw[count:]
 
 
 def main_data(raw: bytes) -> bytes:
-    """The main data of a record without block references; empty for other records."""
+    """Return the main data of the record ``raw``, or no bytes if the record has block references."""
     at = HEADER_BYTES
     while at < len(raw) and raw[at] in {_ORIGIN, _TOPLEVEL}:
         at += 3 if raw[at] == _ORIGIN else 5
@@ -126,9 +131,11 @@ def main_data(raw: bytes) -> bytes:
 
 
 def _page_header(page: int, segment_size: int) -> int:
+    """Return the length of the header of the page at the LSN ``page``. A segment's first page has a longer one."""
     return _SHORT_PAGE_HEADER if page % segment_size else _LONG_PAGE_HEADER
 
 
 def _with_checksum(raw: bytes) -> bytes:
+    """Return the bytes of a changed record with the CRC in its header computed again."""
     crc: int = google_crc32c.extend(google_crc32c.value(raw[HEADER_BYTES:]), raw[:_CRC_AT])
     return raw[:_CRC_AT] + crc.to_bytes(4, "little") + raw[HEADER_BYTES:]

@@ -25,12 +25,14 @@ _XLOG_SWITCH: Final = 0x40
 
 
 def uint16(data: bytes, at: i64) -> i64:
+    """Read the little-endian unsigned integer of 2 bytes at the index ``at``."""
     low: i64 = data[at]
     high: i64 = data[at + 1]
     return low | high << 8
 
 
 def uint32(data: bytes, at: i64) -> i64:
+    """Read the little-endian unsigned integer of 4 bytes at the index ``at``."""
     first: i64 = data[at]
     second: i64 = data[at + 1]
     third: i64 = data[at + 2]
@@ -39,12 +41,20 @@ def uint32(data: bytes, at: i64) -> i64:
 
 
 def int64(data: bytes, at: i64) -> i64:
-    """Signed, so that the compiled code and Python agree on every value."""
+    """Read the little-endian integer of 8 bytes at the index ``at``.
+
+    It is read as signed, so that the compiled code and Python agree on every value.
+    """
     return uint32(data, at) + ((uint32(data, at + 4) ^ 0x80000000) - 0x80000000) * 0x100000000
 
 
 class WalSplitter:
-    """Calls `record` for each complete record. The newest one is at [``start``, ``end``); both are 0 before it."""
+    """The base class of the WAL readers.
+
+    It takes WAL in pieces of any size, and calls `record` for each complete record.
+
+    The newest record is at [``start``, ``end``). Both are 0 before the first record.
+    """
 
     def __init__(self) -> None:
         self.start: i64 = 0
@@ -61,14 +71,20 @@ class WalSplitter:
         self._missing: i64 = 0
 
     def seek(self, first: i64, segment_size: i64) -> i64:
-        """Report the records that begin at or after ``first``. Returns the LSN at which `feed` has to begin."""
+        """Prepare to report the records that begin at or after the LSN ``first``.
+
+        Returns the LSN of the first byte that `feed` has to receive, which is the start of that page.
+        """
         self._segment_size, self._first = segment_size, first
         self._received = self._position = first - first % WAL_PAGE_BYTES
         self._unparsed, self._pieces = b"", []
         return self._position
 
     def feed(self, chunk: bytes) -> None:
-        """Parse the next bytes, of any length. Raises Damaged."""
+        """Parse the next WAL bytes, of any length, and call `record` for each record that they complete.
+
+        Raises Damaged for invalid WAL.
+        """
         data = self._unparsed + chunk if self._unparsed else chunk
         self._received += len(chunk)
         base = self._received - len(data)
@@ -82,11 +98,14 @@ class WalSplitter:
         self._unparsed = data[self._position - base :]
 
     def record(self, data: bytes, at: i64, length: i64) -> None:
-        """Receives the record ``data[at : at + length]``."""
+        """Handle the complete record ``data[at : at + length]``. Each subclass implements this."""
         raise NotImplementedError
 
     def _enter_page(self, data: bytes, base: i64, page: i64) -> i64:
-        """Parse a page's header and the rest of a record after it. Returns ``page`` if more bytes are needed."""
+        """Parse a page's header and the rest of a record that follows it, and return the LSN after them.
+
+        Returns ``page``, the page's own LSN, if more bytes are needed. ``base`` is the LSN of ``data``.
+        """
         at = page - base
         header: i64 = SHORT_HEADER if page % self._segment_size else LONG_HEADER
         if page + header > self._received:
@@ -137,6 +156,10 @@ class WalSplitter:
         return position
 
     def _report(self, data: bytes, at: i64, length: i64, start: i64, end: i64) -> i64:
+        """Pass a complete record to `record`, unless it begins before the LSN that `seek` was given.
+
+        Returns the LSN at which the parsing continues. After a switch record, that is the end of the segment.
+        """
         if data[at + 17] == 0 and data[at + 16] & 0xF0 == _XLOG_SWITCH:
             end += -end % self._segment_size
         if start >= self._first:
@@ -150,4 +173,5 @@ class WalSplitter:
 
 
 def invalid_wal(position: int) -> Damaged:
+    """Build the error that reports invalid WAL at the LSN ``position``."""
     return Damaged(f"invalid WAL at {Lsn(position)}", hint="run `threefold verify` for a full report")

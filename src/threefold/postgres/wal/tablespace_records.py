@@ -19,18 +19,24 @@ _OID_BYTES: Final = 4
 
 
 def tablespace_oid(found: WholeRecord) -> int:
-    """The tablespace that a record creates or drops."""
+    """Return the OID of the tablespace that a WAL record creates or drops."""
     return int.from_bytes(found.data[:_OID_BYTES], "little")
 
 
 def location(create: WholeRecord) -> str:
-    """The folder on the original's machine, also of a rewritten record; empty for a tablespace in place."""
+    """Return the folder that a CREATE TABLESPACE record names on the original's machine, even after a rewrite.
+
+    Returns "" for a tablespace in place, which has no folder outside the data folder.
+    """
     path = create.data[_OID_BYTES:-1]
     return f"/{os.fsdecode(path[1:])}" if path else ""
 
 
 def keep_inside(wal: bytearray, create: WholeRecord, *, start: int, segment_size: int) -> None:
-    """Rewrite one record in ``wal``."""
+    """Empty the path of one CREATE TABLESPACE record in ``wal``, so that a replay uses ``pg_tblspc/OID`` instead.
+
+    ``wal`` begins at the LSN ``start``, and is changed in place.
+    """
     if location(create):
         raw = create.with_data(b"\0" + create.data[_OID_BYTES + 1 :])
         for at, data in patches(create.record, raw, segment_size):
@@ -38,7 +44,10 @@ def keep_inside(wal: bytearray, create: WholeRecord, *, start: int, segment_size
 
 
 def keep_tablespaces_inside(wal: bytearray, *, start: int, segment_size: int) -> bool:
-    """Rewrite the complete records in ``wal``, which begins with the page at ``start``. True: there are some."""
+    """Empty the paths of all complete CREATE TABLESPACE records in ``wal``, and return whether there are any.
+
+    ``wal`` begins with the page at ``start``, and is changed in place.
+    """
     found = list(find_records(wal, [CREATE_TABLESPACE], start=start, segment_size=segment_size))
     for create in found:
         keep_inside(wal, create, start=start, segment_size=segment_size)
@@ -46,10 +55,11 @@ def keep_tablespaces_inside(wal: bytearray, *, start: int, segment_size: int) ->
 
 
 def same_but_for_tablespaces(one: bytes, other: bytes, *, start: int, segment_size: int) -> bool:
-    """Whether two copies of the WAL from ``start`` on are equal, although one may have rewritten records.
+    """Return whether two copies of the WAL from ``start`` on are equal, apart from rewritten paths of tablespaces.
 
-    Records cannot be found before the first page header. So the bytes before the second one are compared only if
-    little follows them: diverged histories differ in their last bytes.
+    A record that begins before the first page header cannot be found, and its rewritten bytes may reach into that page.
+    So if the copies have more than two pages from that header on, they are compared only from the second header on.
+    That is enough, because diverged histories differ in their last bytes.
     """
     skipped = -start % PAGE_BYTES
     if one == other or len(one) <= skipped:

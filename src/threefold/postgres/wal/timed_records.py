@@ -61,9 +61,10 @@ _TYPES: Final = (
 
 @dataclass(frozen=True, slots=True)
 class TimedRecord:
-    """A WAL record with its timestamp. ``name``: the name of a restore point. ``next_xid``: of a checkpoint.
+    """A WAL record with its timestamp.
 
-    ``shutdown``: the checkpoint of a shutdown, or of a start after a crash.
+    ``name`` is set for a restore point, and ``next_xid`` for a checkpoint. ``shutdown`` marks the checkpoint of a
+    shutdown, or of a start after a crash.
     """
 
     kind: TimedKind
@@ -79,7 +80,7 @@ class TimedRecord:
 def timed_records(
     data: bytes | memoryview, *, start: Lsn, segment_size: int, until: Lsn | None = None
 ) -> Iterator[TimedRecord]:
-    """The records with a timestamp that begin in ``data`` and below ``until``.
+    """Yield the complete records with a timestamp that begin in ``data`` and below ``until``, in WAL order.
 
     ``data`` is WAL from ``start`` on, which has to be the start of a page.
     """
@@ -90,7 +91,10 @@ def timed_records(
 
 
 def timed_backwards(data: bytes, *, start: Lsn, segment_size: int, until: int | None = None) -> Iterator[TimedRecord]:
-    """As `timed_records`, but the last one first. Earlier pages are parsed only when their records are asked for."""
+    """Yield the records with a timestamp as `timed_records` does, but the last one first.
+
+    Earlier pages are parsed only when their records are asked for.
+    """
     end = start + len(data) if until is None else min(until, start + len(data))
     for begin in reversed(range(start, end, _BACKWARD_BYTES)):
         behind = min(begin + _BACKWARD_BYTES, end)
@@ -100,6 +104,7 @@ def timed_backwards(data: bytes, *, start: Lsn, segment_size: int, until: int | 
 
 
 def _timed_on_page(wal: bytes, page: int, start: int, segment_size: int) -> Iterator[TimedRecord]:
+    """Yield the complete records with a timestamp that begin on the page at the LSN ``page``."""
     for record in records_on_page(wal, page, start=start, segment_size=segment_size):
         if _kind(record) is not None:
             found = timed(WholeRecord(record, record_bytes(wal, record, start=start, segment_size=segment_size)))
@@ -108,18 +113,22 @@ def _timed_on_page(wal: bytes, page: int, start: int, segment_size: int) -> Iter
 
 
 def commit_times(data: bytes | memoryview, *, start: Lsn, segment_size: int) -> list[datetime]:
-    """The times of all commits in ``data``, in WAL order. The times of concurrent commits may be out of order."""
+    """Return the times of all commits in ``data``, in WAL order. Those of concurrent commits may be out of order."""
     found = timed_records(data, start=start, segment_size=segment_size)
     return [record.at for record in found if record.kind is TimedKind.COMMIT]
 
 
 def may_have_timed(data: bytes, *, start: Lsn, segment_size: int) -> bool:
-    """Whether a record with a timestamp may begin in ``data``. A record whose header ends after ``data`` is missed."""
+    """Return whether a record with a timestamp may begin in ``data``, without parsing any record.
+
+    A record whose header ends after ``data`` is missed.
+    """
     pages = pages_with(data, _TYPES, start=start, until=start + len(data), segment_size=segment_size)
     return next(pages, None) is not None
 
 
 def _kind(record: Record) -> TimedKind | None:
+    """Return which kind of record with a timestamp this is, such as a commit, or None if it has no timestamp."""
     if record.resource_manager == _RM_XACT:
         return _OF_TRANSACTIONS.get(record.info & 0x70)
     if record.resource_manager == _RM_XLOG:
@@ -135,7 +144,7 @@ def _kind(record: Record) -> TimedKind | None:
 
 
 def timed(whole: WholeRecord) -> TimedRecord | None:
-    """The record with its timestamp; None if it has none."""
+    """Decode the timestamp and the details of a WAL record, or return None if it has no valid timestamp."""
     record, data = whole.record, whole.data
     kind = _kind(record)
     if kind is None or len(data) < (at := _TIME_OFFSETS.get(kind, 0)) + 8:

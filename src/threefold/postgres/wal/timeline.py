@@ -31,7 +31,10 @@ class History:
 
 
 def parse_history(timeline: int, content: bytes | None) -> History:
-    """Parse the content of ``{timeline}.history``; None for timeline 1, which has no such file. Raises Damaged."""
+    """Parse the content of a timeline's ``.history`` file. Raises Damaged if it is invalid.
+
+    ``content`` is None for timeline 1, which has no such file.
+    """
     switches: list[TimelineSwitch] = []
     for line in (content or b"").decode(errors="replace").splitlines():
         words = line.split(maxsplit=2)
@@ -52,7 +55,10 @@ def parse_history(timeline: int, content: bytes | None) -> History:
 
 
 def lines_before(content: bytes, timeline: int) -> bytes:
-    """The history file of an ancestor ``timeline``: the lines of ``content`` before its own."""
+    """Derive the history file of the ancestor ``timeline`` from ``content``, that of one of its descendants.
+
+    It consists of the lines before the ancestor's own line.
+    """
     lines = []
     for line in content.splitlines(keepends=True):
         if line.split(maxsplit=1)[:1] == [b"%d" % timeline]:
@@ -62,11 +68,12 @@ def lines_before(content: bytes, timeline: int) -> bytes:
 
 
 def history_name(timeline: int) -> str:
+    """Return the name of a timeline's history file, such as ``00000002.history``."""
     return f"{timeline:08X}.history"
 
 
 def timeline_at(history: History, lsn: int) -> int:
-    """The timeline that wrote the byte at ``lsn``."""
+    """Return the timeline of this history that wrote the byte at ``lsn``."""
     for switch in history.switches:
         if lsn < switch.at:
             return switch.timeline
@@ -74,12 +81,12 @@ def timeline_at(history: History, lsn: int) -> int:
 
 
 def begins_at(history: History) -> Lsn:
-    """The LSN where the timeline forked off its parent; 0 for timeline 1."""
+    """Return the LSN where the history's own timeline forked off its parent, or 0 for timeline 1."""
     return history.switches[-1].at if history.switches else Lsn(0)
 
 
 def fork_point(history: History, timeline: int) -> Lsn | None:
-    """The LSN where this history forked off the ancestor ``timeline``. None: it is no ancestor."""
+    """Return the LSN where this history forked off the ancestor ``timeline``, or None if that is no ancestor."""
     for switch in history.switches:
         if switch.timeline == timeline:
             return switch.at
@@ -87,10 +94,11 @@ def fork_point(history: History, timeline: int) -> Lsn | None:
 
 
 def contains(history: History, timeline: int, lsn: int) -> bool:
-    """Whether ``history`` has every byte that ``timeline`` has below ``lsn``.
+    """Return whether ``history`` has every byte of WAL that ``timeline`` has below ``lsn``.
 
-    Where the fork is below ``lsn``, the bytes in between may still contain no complete record. The caller checks that
-    with `wal.first_whole_record_after`.
+    For example, if timeline 2 forked off timeline 1 at 0/5000, it contains timeline 1 up to 0/5000, but not up to
+    0/6000. The bytes between such a fork and ``lsn`` may still contain no complete record. The caller checks that with
+    `first_whole_record_after` (layout.py). For the history's own timeline, ``lsn`` must not be before its beginning.
     """
     if timeline == history.timeline:
         return lsn >= begins_at(history)
