@@ -83,7 +83,7 @@ class Wire:
         return results
 
     async def collect(self, results: list[pq.abc.PGresult]) -> None:
-        """Append the server's results, up to the end of the command or the start of a COPY."""
+        """Wait for the server's results up to the end of the command or the start of a COPY, and append them."""
         while True:
             while self.pg.is_busy():
                 await self.readable()

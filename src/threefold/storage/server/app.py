@@ -52,14 +52,14 @@ _FILE_MEMORY_BYTES = 4 << 20  # the memory that one large put may use
 
 @dataclass(frozen=True, slots=True)
 class AppOptions:
-    """``object_bytes_max``: size limit of an object. ``memory_bytes_max``: limit for all bodies being read."""
+    """The size limits of the S3 API: for one object, and for all request bodies in memory at the same time."""
 
     object_bytes_max: int = 5 << 30
     memory_bytes_max: int = 128 << 20
 
 
 class App:
-    """The handler of `http.Server`."""
+    """The S3 API, as the request handler of `HttpServer`."""
 
     def __init__(
         self, engine: Engine, credentials: Mapping[str, Credentials], clock: Clock, options: AppOptions
@@ -74,6 +74,7 @@ class App:
         self._memory = 0
 
     async def __call__(self, request: Request) -> HttpResponse:
+        """Authenticate and execute one S3 request, and convert its errors to S3's error responses."""
         try:
             signed = self._verifier.verify(
                 request.method, request.path, request.query, request.headers, self._clock.now()
@@ -96,10 +97,11 @@ class App:
         return reply
 
     def handle_nowait(self, request: Request, answer: Callable[[HttpResponse], None]) -> bool:
-        """Fast path for small creates, for which every commit waits: verify and journal them without a task.
+        """Verify and journal a small create without a task, and return whether the request was taken.
 
-        True: ``answer`` is called when the object is durable. False: nothing was done, and the caller uses the normal
-        path. The fast path never rejects a request, and accepts only requests that the normal path would accept too.
+        This is the fast path, for which every commit waits. If it returns True, ``answer`` is called when the object is
+        durable or the journal has failed. If it returns False, nothing was done, and the caller uses the normal path.
+        The fast path never rejects a request, and accepts only requests that the normal path would accept too.
         """
         headers = request.headers
         if request.method != "PUT" or request.query or headers.get("if-none-match") != "*":
@@ -120,6 +122,7 @@ class App:
             return False
 
         def on_durable(failure: ThreefoldError | None) -> None:
+            """Answer the create with 200 now that its object is durable, or with 503 if the journal has failed."""
             if failure is None:
                 answer(HttpResponse(200, (("etag", f'"{signed}"'),)))
             else:
@@ -128,6 +131,7 @@ class App:
         return self._engine.create_nowait(bucket, key, body, sha256.digest(), on_durable)
 
     async def _reject_signature(self, request: Request, error: SignatureError) -> HttpResponse:
+        """Return the error response for a bad signature, after a delay if the client's address has failed often."""
         delay = self._throttle.failed(request.address, self._clock.monotonic())
         if delay and self._held >= HELD_MAX:
             return _error(request, slow_down())
@@ -140,6 +144,7 @@ class App:
         return _error(request, S3Error(403, error.code, error.message, error.details))
 
     async def _route(self, request: Request, signed: str) -> HttpResponse:
+        """Pass an authenticated request to its S3 operation. ``signed`` is its ``x-amz-content-sha256``."""
         bucket, key = s3.split_path(request.path)
         query = s3.parse_query(request.query)
         method = request.method
@@ -163,6 +168,7 @@ class App:
         return await self._route_upload(request, signed, bucket, key, query)
 
     async def _route_bucket(self, request: Request, signed: str, bucket: str, query: dict[str, str]) -> HttpResponse:
+        """Execute a request to a bucket: list its objects, delete many of them, check that it exists, or create it."""
         method = request.method
         if method == "GET" and query.get("list-type") == "2":
             return await self._list(bucket, query)
@@ -182,6 +188,7 @@ class App:
     async def _route_upload(
         self, request: Request, signed: str, bucket: str, key: str, query: dict[str, str]
     ) -> HttpResponse:
+        """Execute a request of a multipart upload: begin it, add a part, complete it, or abort it."""
         method = request.method
         if method == "POST" and "uploads" in query:
             lock = s3.parse_lock(request.headers, self._clock.now())
@@ -211,6 +218,7 @@ class App:
         raise _not_supported()
 
     async def _get(self, request: Request, bucket: str, key: str) -> HttpResponse:
+        """Answer a GET or HEAD request for an object, and start again if the object is replaced during the read."""
         while True:
             entry = await self._engine.find(bucket, key)
             try:
@@ -221,6 +229,7 @@ class App:
                     raise
 
     async def _get_entry(self, request: Request, entry: CatalogEntry) -> HttpResponse:
+        """Build the response to a GET or HEAD for the object ``entry``, with the request's conditions and range."""
         etag = f'"{entry.etag}"'
         if (match := request.headers.get("if-match")) is not None and match.strip('"') not in {"*", entry.etag}:
             raise s3.precondition_failed()
@@ -246,7 +255,7 @@ class App:
         return HttpResponse(status, tuple(headers), _joined(first, blocks), length=end - start)
 
     async def _retention(self, request: Request, signed: str, bucket: str, key: str) -> HttpResponse:
-        """GetObjectRetention and PutObjectRetention. The latter can extend a lock, but not shorten it."""
+        """Return an object's retention lock (GetObjectRetention), or set or extend it (PutObjectRetention)."""
         if request.method == "GET":
             entry = await self._engine.find(bucket, key)
             if not entry.lock_mode:
@@ -259,6 +268,7 @@ class App:
         return HttpResponse(200)
 
     async def _put(self, request: Request, signed: str, bucket: str, key: str) -> HttpResponse:
+        """Receive and verify the body of PutObject, and store it durably: in the journal if small, else in a file."""
         headers = request.headers
         if "x-amz-copy-source" in headers:
             raise _not_supported()
@@ -295,6 +305,7 @@ class App:
         return HttpResponse(200, (("etag", f'"{entry.etag}"'), *payload.reply_headers()))
 
     async def _list(self, bucket: str, query: dict[str, str]) -> HttpResponse:
+        """Answer ListObjectsV2 with one page of the bucket's keys."""
         prefix, delimiter = query.get("prefix", ""), query.get("delimiter", "")
         token, start_after = query.get("continuation-token", ""), query.get("start-after", "")
         limit_text, encoding = query.get("max-keys", "1000"), query.get("encoding-type", "")
@@ -305,6 +316,7 @@ class App:
         page = await self._engine.list(bucket, prefix=prefix, after=after, delimiter=delimiter, limit=limit)
 
         def name(text: str) -> str:
+            """Return a key or prefix as the listing shows it: percent-encoded if the client has asked for that."""
             return quote(text, safe="/") if encoding else text
 
         more = page.more and limit > 0
@@ -319,6 +331,7 @@ class App:
         return HttpResponse(200, (_XML,), s3.list_xml(fields, contents, map(name, page.prefixes)))
 
     async def _delete_many(self, bucket: str, document: bytes) -> HttpResponse:
+        """Delete the keys that the XML ``document`` of DeleteObjects names, and report the result for each."""
         keys, quiet = s3.parse_delete(document)
         answers = await self._engine.delete_many(bucket, keys)
         errors = []
@@ -332,11 +345,15 @@ class App:
         return HttpResponse(200, (_XML,), s3.deleted_xml(deleted, errors))
 
     def _payload(self, request: Request, signed: str) -> Payload:
+        """Create the object that decodes the request's body and verifies its signature and checksums."""
         signer = self._verifier.chunk_signer(request.headers) if signed in SIGNED_CHUNKS else None
         return Payload(signed, request.headers, secure=request.secure, signer=signer)
 
     async def _document(self, request: Request, signed: str, *, checked: bool = True) -> bytes:
-        """Read and verify a small body. ``checked``: whether the checksums in the headers belong to the body."""
+        """Read and verify a small request body, such as an XML document.
+
+        ``checked`` says whether the checksums in the headers belong to this body.
+        """
         size = _object_size(request)
         if size > _DOCUMENT_BYTES_MAX:
             raise bad_request("the body is too large", "MaxMessageLengthExceeded")
@@ -359,27 +376,31 @@ class App:
 
 
 def _not_supported() -> S3Error:
+    """Build the error 501 for an S3 operation that this server does not implement."""
     return S3Error(501, "NotImplemented", "this S3 operation is not supported")
 
 
 def _unavailable(failure: ThreefoldError) -> S3Error:
+    """Convert a failure of the journal or the disk to the error 503 for the client."""
     # The path of the data folder is only logged, and not sent to the client.
     message = "this store has lost its data folder" if isinstance(failure, Vanished) else failure.message
     return S3Error(503, "ServiceUnavailable", message)
 
 
 def _incomplete() -> S3Error:
+    """Build the error 400 for a body whose length differs from the announced one."""
     return bad_request("the length of the body differs from the one in the headers", "IncompleteBody")
 
 
 def _error(request: Request, error: S3Error) -> HttpResponse:
+    """Build the HTTP response for an S3 error. It has an XML body unless the request is a HEAD."""
     if request.method == "HEAD":
         return HttpResponse(error.status)
     return HttpResponse(error.status, (_XML,), s3.error_xml(error, request.path))
 
 
 def _object_size(request: Request) -> int:
-    """The size of the object from the headers, without the framing of `aws-chunked`."""
+    """Return the object's size from the headers, without the framing of `aws-chunked`. Raises S3Error without one."""
     decoded = request.headers.get("x-amz-decoded-content-length")
     size = request.length if decoded is None else int(decoded) if decoded.isdecimal() else None
     if size is None:
@@ -388,6 +409,7 @@ def _object_size(request: Request) -> int:
 
 
 async def _read(request: Request, size: int) -> bytes:
+    """Read the whole body of a request into memory. Raises S3Error if it is too long for an object of ``size``."""
     if request.length is not None and request.length <= wire_bytes_max(size):
         return await request.read()
     body = bytearray()
@@ -399,7 +421,7 @@ async def _read(request: Request, size: int) -> bytes:
 
 
 def _attributes(headers: Mapping[str, str]) -> bytes:
-    """The headers that are stored and returned with the object, encoded as JSON."""
+    """Select the request headers that are stored and returned with an object, and encode them as JSON."""
     names = [name for name in headers if name in _KEPT_HEADERS or name.startswith("x-amz-meta-")]
     if not names:
         return b""
@@ -421,6 +443,7 @@ def _attributes(headers: Mapping[str, str]) -> bytes:
 
 
 def _object_headers(entry: CatalogEntry) -> list[tuple[str, str]]:
+    """Return the response headers that describe an object: its stored headers, its type and its retention lock."""
     described: list[tuple[str, str]] = list(json.loads(entry.attributes).items()) if entry.attributes else []
     if not any(name == "content-type" for name, _ in described):
         described.append(("content-type", _DEFAULT_TYPE))
@@ -431,20 +454,24 @@ def _object_headers(entry: CatalogEntry) -> list[tuple[str, str]]:
 
 
 def _http_date(moment_ms: int) -> str:
+    """Format a time in milliseconds since 1970 as the date of an HTTP header."""
     return f"{datetime.fromtimestamp(moment_ms // 1000, UTC):%a, %d %b %Y %H:%M:%S} GMT"
 
 
 async def _joined(first: bytes, rest: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    """Yield the block ``first``, which was read ahead, and then the remaining blocks of a response body."""
     yield first
     async for block in rest:
         yield block
 
 
 def _to_token(last: str) -> str:
+    """Encode the last key or prefix of a listing's page as the continuation token for the next page."""
     return urlsafe_b64encode(last.encode()).decode()
 
 
 def _from_token(token: str) -> str:
+    """Decode a continuation token to the key after which the listing continues. Raises S3Error if it is invalid."""
     try:
         return urlsafe_b64decode(token.encode()).decode()
     except ValueError:

@@ -23,7 +23,7 @@ _EMPTY: Final = hashlib.sha256().hexdigest()
 
 @dataclass(slots=True)
 class ChunkSigner:
-    """Verifies chunk signatures. ``last``: the previous signature, which the next one covers."""
+    """Verifies the chain of signatures of a chunked body. ``last`` is the signature that the next one covers."""
 
     key: bytes
     date: str
@@ -35,9 +35,11 @@ class ChunkSigner:
         self._verify("PAYLOAD", f"{_EMPTY}\n{sha256}", signature)
 
     def trailer(self, lines: str, signature: str) -> None:
+        """Verify the signature of the trailer ``lines`` after the last chunk. Raises S3Error if it does not match."""
         self._verify("TRAILER", hashlib.sha256(lines.encode("latin-1")).hexdigest(), signature)
 
     def _verify(self, what: str, signed: str, signature: str) -> None:
+        """Check the next signature of the chain, of a chunk or the trailer, and remember it. Raises S3Error."""
         text = f"{sigv4.ALGORITHM}-{what}\n{self.date}\n{self.scope}\n{self.last}\n{signed}"
         expected = sigv4.signature(self.key, text)
         if not compare_digest(expected.encode(), signature.encode("latin-1")):
@@ -46,7 +48,7 @@ class ChunkSigner:
 
 
 class Chunks:
-    """Decodes a body piece by piece. ``signer``: verifies the chunks; None if they are unsigned."""
+    """A decoder that takes an aws-chunked body piece by piece. ``signer`` verifies the chunks, if they are signed."""
 
     def __init__(self, signer: ChunkSigner | None = None) -> None:
         self._signer = signer
@@ -59,7 +61,7 @@ class Chunks:
         self._done = False
 
     def feed(self, data: bytes) -> bytes:
-        """Decode ``data`` and return the object's bytes in it."""
+        """Decode the next piece of the body, and return the object's bytes in it, without the chunks' framing."""
         self._buffer += data
         out = []
         while self._buffer:
@@ -83,7 +85,10 @@ class Chunks:
         return b"".join(out)
 
     def trailers(self) -> dict[str, str]:
-        """The trailers after the last chunk. Raises S3Error if the body is incomplete or their signature is wrong."""
+        """Return the trailer headers that follow the last chunk, once the whole body was fed.
+
+        Raises S3Error if the body is incomplete, or the signature of the trailers is wrong.
+        """
         if not self._done and not (self._in_trailer and not self._buffer):
             raise bad_request("the body ends before its last chunk", "IncompleteBody")
         signature = self._trailers.pop("x-amz-trailer-signature", "")
@@ -92,6 +97,7 @@ class Chunks:
         return self._trailers
 
     def _line(self) -> bool:
+        """Consume the next line in the buffer, a chunk's header or a trailer. Returns False if it is incomplete."""
         line, found, rest = self._buffer.partition(b"\r\n")
         if len(line) > _LINE_MAX:
             raise bad_request("a chunk's header is too long", "InvalidChunkSizeError")
@@ -110,6 +116,7 @@ class Chunks:
         return True
 
     def _begin(self, line: bytes) -> None:
+        """Begin a chunk by parsing its header ``line``, with its size and signature. The size 0 ends the chunks."""
         length, _, extension = line.partition(b";")
         try:
             size = int(length, 16)
@@ -124,6 +131,7 @@ class Chunks:
             self._verify_chunk()
 
     def _verify_chunk(self) -> None:
+        """Verify the signature of the chunk that has just ended, if the body is signed."""
         if self._signer is not None:
             self._signer.chunk(self._sha256.hexdigest(), self._signature)
             self._sha256 = hashlib.sha256()

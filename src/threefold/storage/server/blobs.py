@@ -29,7 +29,7 @@ _THREADS = 4
 
 
 class Blobs:
-    """The folder ``objects``."""
+    """The folder ``objects``, which has one file for each large object."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -37,6 +37,7 @@ class Blobs:
 
     @classmethod
     def open(cls, data_dir: Path) -> Blobs:
+        """Open the folder of large objects in ``data_dir``, and durably create it and its 256 subfolders if needed."""
         folder = data_dir / "objects"
         make_folder(folder)
         for missing in {f"{first:02x}" for first in range(256)} - {path.name for path in folder.iterdir()}:
@@ -50,14 +51,17 @@ class Blobs:
             return await asyncio.to_thread(step, *args, **kwargs)
 
     def path(self, file_id: bytes) -> Path:
+        """Return the path of the file of the large object with this id."""
         name = file_id.hex()
         return self._folder / name[:2] / name
 
     def create(self) -> BlobWriter:
+        """Create an empty file with a random id for a new large object, and return its writer. Blocks on the disk."""
         file_id = os.urandom(len(INLINE))
         return BlobWriter(file_id, self.path(file_id))
 
     async def remove(self, file_id: bytes) -> None:
+        """Delete the file of a large object, if it exists."""
         await self.run_in_thread(self.path(file_id).unlink, missing_ok=True)
 
     def delete_unreferenced(self, named: Iterable[bytes]) -> int:
@@ -90,7 +94,10 @@ class Blobs:
 
 
 class BlobWriter:
-    """Writes one new file. Its methods block on the disk: call them through `Blobs.act`, one at a time."""
+    """Writes the file of one new large object, and computes the checksum of each block.
+
+    Its methods block on the disk: call them through `Blobs.run_in_thread`, one at a time.
+    """
 
     def __init__(self, file_id: bytes, path: Path) -> None:
         self._file = BulkFile(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL)
@@ -103,6 +110,7 @@ class BlobWriter:
         self._checksums: list[bytes] = []
 
     def write(self, data: bytes) -> None:
+        """Append bytes to the object. They reach the file in whole blocks, and the rest in `finish`."""
         while data:
             piece = data[: BLOCK_BYTES - self._block_bytes]
             self._crc = google_crc32c.extend(self._crc, piece)
@@ -113,6 +121,7 @@ class BlobWriter:
             data = data[len(piece) :]
 
     def _end_block(self) -> None:
+        """Write the collected block to the file, and keep its checksum."""
         self._file.write(self._block, self.size)
         self._checksums.append(self._crc.to_bytes(4, "little"))
         self.size += self._block_bytes
@@ -139,5 +148,6 @@ class BlobWriter:
 
 
 def _checksum(block: bytes) -> bytes:
+    """Return the CRC-32C of a block in the form in which the journal stores it."""
     crc: int = google_crc32c.value(block)
     return crc.to_bytes(4, "little")

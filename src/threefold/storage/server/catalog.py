@@ -21,7 +21,10 @@ _SLACK = 10_000
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """A page of objects and common prefixes. ``last``: the last one in sort order. ``more``: others follow it."""
+    """One page of a bucket's objects and common prefixes.
+
+    ``last`` is the key or prefix of the page that sorts last. ``more`` is true if others follow it.
+    """
 
     objects: tuple[tuple[str, CatalogEntry], ...]
     prefixes: tuple[str, ...]
@@ -39,7 +42,7 @@ class Bucket:
         self._in_order = True
 
     def put(self, key: str, entry: CatalogEntry) -> CatalogEntry | None:
-        """Add an entry and return the one that it replaces."""
+        """Store the entry of an object under ``key``, and return the entry that it replaces, if any."""
         before = self.objects.get(key)
         self.objects[key] = entry
         if before is None:
@@ -50,9 +53,11 @@ class Bucket:
         return before
 
     def delete(self, key: str) -> CatalogEntry | None:
+        """Remove an object from the bucket, and return its entry, or None if it did not exist."""
         return self.objects.pop(key, None)
 
     def _keys_from(self, start: str) -> Iterator[str]:
+        """Yield the keys of the bucket's objects in sorted order, from ``start`` on."""
         if not self._in_order:
             self._ordered.sort()  # fast, because it is nearly sorted: a merge of two runs
             self._in_order = True
@@ -94,7 +99,7 @@ class Bucket:
 
 
 def _past(prefix: str) -> str:
-    """The first string that sorts after all strings with ``prefix``."""
+    """Return the first string that sorts after all strings with ``prefix``, such as ``log0`` for ``log/``."""
     return prefix[:-1] + chr(ord(prefix[-1]) + 1)
 
 
@@ -108,6 +113,7 @@ class Catalog:
         self.lengthened_batch = 0  # the newest batch that extends a lock
 
     def make_bucket(self, name: str, place: JournalPosition) -> None:
+        """Add a bucket whose journal record is at ``place``. For an existing bucket, only update that position."""
         bucket = self.buckets.get(name)
         if bucket is None:
             self.buckets[name] = Bucket(place)
@@ -117,7 +123,7 @@ class Catalog:
         self.live_bytes += place.record_bytes
 
     def put(self, bucket: str, key: str, entry: CatalogEntry) -> CatalogEntry | None:
-        """Add an entry and return the one that it replaces."""
+        """Store the entry of an object, update the count of live bytes, and return the replaced entry, if any."""
         before = self.buckets[bucket].put(key, entry)
         self.live_bytes += entry.place.record_bytes
         if before is not None:
@@ -125,6 +131,7 @@ class Catalog:
         return before
 
     def delete(self, bucket: str, key: str, batch: int) -> CatalogEntry | None:
+        """Remove an object whose delete record is in the journal's ``batch``, and return its entry, if it had one."""
         before = self.buckets[bucket].delete(key)
         self.vanished_batch = batch
         if before is not None:
@@ -132,10 +139,12 @@ class Catalog:
         return before
 
     def extend_lock(self, entry: CatalogEntry, mode: int, until_ms: int, batch: int) -> None:
+        """Extend an object's retention lock, and note the journal's ``batch`` that makes the extension durable."""
         entry.extend_lock(mode, until_ms)
         self.lengthened_batch = batch
 
     def entry(self, bucket: str, key: str) -> CatalogEntry | None:
+        """Return the entry of an object, durable or not, or None if the object or its bucket does not exist."""
         there = self.buckets.get(bucket)
         return there.objects.get(key) if there else None
 

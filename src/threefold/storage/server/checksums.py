@@ -29,7 +29,10 @@ class Checksum(Protocol):
 
 
 class _Crc:
-    """``step``: computes the new value from a piece and the previous value."""
+    """A CRC of ``size`` bytes with hashlib's interface.
+
+    ``step`` computes its new value from a piece and the old one.
+    """
 
     def __init__(self, step: Callable[[bytes, int], int], size: int) -> None:
         self._step, self._size, self._value = step, size, 0
@@ -42,7 +45,7 @@ class _Crc:
 
 
 def start(kind: str) -> Checksum:
-    """Start a checksum. ``kind``: one of `KINDS`. Raises S3Error for an unknown one."""
+    """Return a new running checksum of one of the `KINDS`. Raises S3Error for any other kind."""
     if kind == "crc32":
         return _Crc(zlib.crc32, 4)
     if kind == "crc32c":
@@ -57,11 +60,12 @@ def start(kind: str) -> Checksum:
 
 
 def encoded(digest: bytes) -> str:
+    """Encode a digest in Base64, as S3's checksum headers have it."""
     return b64encode(digest).decode()
 
 
 def composite(kind: str, parts: Iterable[bytes]) -> str:
-    """The checksum of a multipart upload: the checksum of its parts' checksums, and the number of parts."""
+    """Compute S3's checksum of a multipart upload: the checksum of its parts' checksums, and the number of parts."""
     whole, count = start(kind), 0
     for digest in parts:
         whole.update(digest)

@@ -29,12 +29,15 @@ _FILES_KEPT = 4
 
 
 def is_due(journal: Journal, catalog: Catalog, *, file_bytes: int) -> bool:
-    """Whether more than half of the journal is dead, and at least one file can be freed."""
+    """Decide whether to compact: more than half of the journal is dead, and at least one file can be freed."""
     return len(journal.files) > 1 and journal.bytes_used > 2 * catalog.live_bytes + _FILES_KEPT * file_bytes
 
 
 async def compact_oldest(journal: Journal, catalog: Catalog) -> None:
-    """Raises NoNextFile, or the error that stopped the journal. In both cases the data stays intact."""
+    """Copy the live records of the oldest journal file to the end of the journal, and then remove that file.
+
+    Raises NoNextFile, or the error that stopped the journal. In both cases the data stays intact.
+    """
     number = min(journal.files)
     file = journal.files[number]
     names = await asyncio.to_thread(_names, file)
@@ -52,7 +55,10 @@ async def compact_oldest(journal: Journal, catalog: Catalog) -> None:
 
 
 def _names(file: JournalFile) -> list[tuple[str, str]] | None:
-    """Bucket and key of each put in the file. An empty key is the bucket itself. None if records are unreadable."""
+    """Read a journal file, and return the bucket and the key of each object that it has a put for.
+
+    An empty key stands for the record of the bucket itself. Returns None if some records are unreadable.
+    """
     result = scan(file.path.read_bytes(), file.header.salt, continued=True)
     if result.lost:
         return None
@@ -66,7 +72,10 @@ def _names(file: JournalFile) -> list[tuple[str, str]] | None:
 
 
 def _names_from_catalog(catalog: Catalog, number: int) -> list[tuple[str, str]]:
-    """The live objects of a file, found by checking every catalog entry."""
+    """Return the bucket and the key of each live object in the journal file ``number``, by searching the catalog.
+
+    This replaces `_names` for a damaged file. Every bucket is included, with an empty key.
+    """
     names = [(name, "") for name in catalog.buckets]
     for name, bucket in catalog.buckets.items():
         names += [(name, key) for key, entry in bucket.objects.items() if entry.place.file == number]
@@ -74,7 +83,10 @@ def _names_from_catalog(catalog: Catalog, number: int) -> list[tuple[str, str]]:
 
 
 def _move(journal: Journal, catalog: Catalog, file: JournalFile, bucket: str, key: str) -> int:
-    """Copy the record if its live version is in this file. Returns the number of bytes written."""
+    """Copy the record of an object to the end of the journal, if its live version is in ``file``.
+
+    An empty ``key`` stands for the bucket itself. Returns the number of bytes written.
+    """
     number = file.header.number
     if not key:
         if catalog.buckets[bucket].place.file != number:
@@ -91,6 +103,10 @@ def _move(journal: Journal, catalog: Catalog, file: JournalFile, bucket: str, ke
 
 
 def _body(file: JournalFile, entry: CatalogEntry, bucket: str, key: str) -> tuple[RecordKind, bytes]:
+    """Return the record kind and the body with which a small object is copied out of an old journal file.
+
+    If the body is damaged, this marks the entry as damaged, and returns PUT_DAMAGED without a body.
+    """
     body = file.read(entry.place)
     if body is not None and not entry.damaged:
         return RecordKind.PUT, body

@@ -47,6 +47,7 @@ def from_file(path: Path) -> dict[str, Credentials]:
 
 
 def from_environment(environment: Mapping[str, str]) -> dict[str, Credentials]:
+    """Read the server's one access key from environment variables. Raises BadInput if it is missing or invalid."""
     key, secret = environment.get(ENV_KEY, "").strip(), environment.get(ENV_SECRET, "").strip()
     if not key or not secret:
         raise BadInput("credentials are required", hint=f"use a credentials file, or set {ENV_KEY} and {ENV_SECRET}")
@@ -54,6 +55,7 @@ def from_environment(environment: Mapping[str, str]) -> dict[str, Credentials]:
 
 
 def _checked(key: str, secret: str) -> Credentials:
+    """Return the credentials of an access key. Raises BadInput if its id has a slash or its secret is too short."""
     if "/" in key or len(secret) < _SECRET_CHARS_MIN:
         raise BadInput(
             f"invalid key {key}",

@@ -39,19 +39,23 @@ def make_folder(folder: Path) -> None:
 
 
 def write_all(fd: int, data: bytes, position: int) -> None:
+    """Write all of ``data`` to the file at ``position``, and continue after a partial write."""
     done = os.pwrite(fd, data, position)
     while done < len(data):
         done += os.pwrite(fd, memoryview(data)[done:], position + done)
 
 
 def fill_with_zeros(fd: int, start: int, end: int) -> None:
-    """Write zeros instead of only allocating space: the first write to an unwritten extent also changes metadata."""
+    """Write zeros to the bytes [start, end) of a file, so that later writes there change no metadata.
+
+    Only allocating the space is not enough: the first write to an unwritten extent also changes metadata.
+    """
     for at in range(start, end, len(_ZEROS)):
         write_all(fd, _ZEROS[: min(len(_ZEROS), end - at)], at)
 
 
 def free_bytes(folder: Path) -> int:
-    """The free space that is available to an unprivileged process."""
+    """Return the free space on the folder's file system that is available to an unprivileged process."""
     stat = os.statvfs(folder)
     return stat.f_bavail * stat.f_frsize
 

@@ -10,7 +10,8 @@ happen in one event-loop iteration, so that no other request can intervene. The 
 may not be durable yet, so the response waits for them too. A create gets status 412 only when the existing object is
 durable, and a new object can be read only when it is durable.
 
-Small objects have up to 256 KiB. A start removes unfinished uploads. Keys never become file names.
+By default, an object is small if it has up to 256 KiB. A start removes unfinished uploads. Keys never become file
+names.
 """
 
 from __future__ import annotations
@@ -57,9 +58,11 @@ _TICK_S = 1.0
 
 @dataclass(frozen=True, slots=True)
 class EngineOptions:
-    """``journal_file_bytes``: size of one journal file. ``inline_bytes_max``: larger objects get a file.
+    """The size limits of the storage engine.
 
-    ``min_free_bytes``: with less free space, puts are refused. Deletes, compaction and restarts use the reserve.
+    ``journal_file_bytes`` is the size of one journal file. An object larger than ``inline_bytes_max`` gets a file of
+    its own. With less free space than ``min_free_bytes``, puts are refused. Deletes, compaction and restarts use that
+    reserve.
     """
 
     journal_file_bytes: int = 16 << 20
@@ -68,9 +71,13 @@ class EngineOptions:
 
 
 class Engine:
-    """Used from one event loop."""
+    """The buckets and objects of one data folder, with durable operations on them. Use it from one event loop only."""
 
     def __init__(self, data_dir: Path, clock: Clock, options: EngineOptions) -> None:
+        """Lock the data folder, replay its journal, delete leftover files, and start the maintenance task.
+
+        Raises Refused if another process uses the folder, and Damaged if the journal has lost acknowledged records.
+        """
         self.options = options
         self.data_dir = data_dir
         self._clock = clock
@@ -98,9 +105,11 @@ class Engine:
         self._tender = asyncio.create_task(self._maintenance_loop())
 
     def _entries(self) -> list[CatalogEntry]:
+        """Return the catalog entries of all objects in all buckets."""
         return [entry for bucket in self._catalog.buckets.values() for entry in bucket.objects.values()]
 
     async def close(self) -> None:
+        """Stop the maintenance, close the journal durably, and release the data folder."""
         await cancel_and_wait(self._tender)
         await self.journal.close()
         self._lock.release()
@@ -120,11 +129,15 @@ class Engine:
         return made
 
     async def buckets(self) -> list[str]:
+        """Return the names of all buckets, after waiting until the journal's current records are durable."""
         await self.journal.durable(self.journal.newest_batch)
         return list(self._catalog.buckets)
 
     def bucket(self, name: str) -> Bucket:
-        """Raises S3Error if the bucket does not exist. It is not created on use, so an emptied disk is noticed."""
+        """Return the bucket ``name``, or raise S3Error if it does not exist.
+
+        A bucket is not created on use, so that an emptied disk is noticed.
+        """
         bucket = self._catalog.buckets.get(name)
         if bucket is None:
             raise no_such_bucket()
@@ -133,7 +146,10 @@ class Engine:
     # reading
 
     async def find(self, bucket: str, key: str) -> CatalogEntry:
-        """The object's entry, when it is durable. Raises S3Error if the object does not exist."""
+        """Look an object up, and return its catalog entry once that is durable.
+
+        Raises S3Error if the object does not exist, but only when all earlier deletes are durable.
+        """
         while (entry := self.bucket(bucket).objects.get(key)) is not None:
             if (batch := self._required_batch(entry)) <= self.journal.durable_batch:
                 break
@@ -145,7 +161,10 @@ class Engine:
         return entry
 
     async def read_small(self, entry: CatalogEntry) -> bytes:
-        """The bytes of an object in the journal, right after `find`. Raises Damaged."""
+        """Read and verify the bytes of an object that is stored in the journal. Raises Damaged if they are wrong.
+
+        Call this right after `find`, before compaction can move the object.
+        """
         file, place = self.journal.files[entry.place.file], entry.place
         body = None if entry.damaged else file.read_cached(place)
         if body is None and not entry.damaged:
@@ -155,9 +174,11 @@ class Engine:
         return body
 
     def read_file(self, entry: CatalogEntry, start: int, end: int) -> AsyncIterator[bytes]:
+        """Yield the verified bytes [start, end) of a large object, from its file. Raises Damaged for a bad block."""
         return self.blobs.read(entry, start, end)
 
     async def list(self, bucket: str, *, prefix: str, after: str, delimiter: str, limit: int) -> Listing:
+        """Return a page of a bucket's keys, once all changes that the page reflects are durable."""
         listing = self.bucket(bucket).list(prefix=prefix, after=after, delimiter=delimiter, limit=limit)
         await self.journal.durable(self.journal.newest_batch)
         return listing
@@ -165,7 +186,11 @@ class Engine:
     # writing
 
     async def admit(self, bucket: str, key: str, condition: Precondition, size: int) -> None:
-        """Raises S3Error if the put must be refused. If this returns without waiting, append before any other await."""
+        """Check that a put is allowed by its precondition, the existing object's lock and the free space.
+
+        Raises S3Error if it is not, once the state that causes the refusal is durable. If the put is allowed, this
+        returns without waiting. The result then holds only if the caller appends its record before any other await.
+        """
         before = self.bucket(bucket).objects.get(key)
         if not condition.holds(before.etag if before else None):
             await self.journal.durable(before.place.batch if before else self._catalog.vanished_batch)
@@ -174,7 +199,7 @@ class Engine:
         self.check_room(size)
 
     def check_room(self, size: int) -> None:
-        """Raises S3Error if the disk is nearly full."""
+        """Check that ``size`` more bytes fit on the disk besides the reserve, and raise S3Error if they do not."""
         if self._room < size:
             self._measure()
             if self._room < size:
@@ -197,9 +222,10 @@ class Engine:
         return entry
 
     def create_nowait(self, bucket: str, key: str, body: bytes, sha256: bytes, callback: DurableCallback) -> bool:
-        """Create a small object if the key is free. ``callback`` is called when it is durable.
+        """Create a small object without a task if its key is free, and return whether that was done.
 
-        False: nothing was done. The caller then uses `put_small`, which creates the object or reports the reason.
+        ``callback`` is called when the object is durable or the journal has failed. After False, nothing was done. The
+        caller then uses `put_small`, which creates the object or reports the reason.
         """
         appended = self.append_new(bucket, key, body, sha256)
         if appended:
@@ -207,7 +233,11 @@ class Engine:
         return appended
 
     def append_new(self, bucket: str, key: str, body: bytes, sha256: bytes) -> bool:
-        """As `create_nowait`. The caller answers only when the journal's newest batch is durable."""
+        """Append a new small object to the journal if its key is free, and return whether that was done.
+
+        The object is not durable yet, so the caller answers only when the journal's newest batch is. After False,
+        nothing was done: the bucket is missing, the key is taken, the disk is full, or the journal has failed.
+        """
         found = self._catalog.buckets.get(bucket)
         if found is None or key in found.objects or self._room < len(body) or self.journal.failure is not None:
             return False
@@ -233,7 +263,10 @@ class Engine:
         attributes: bytes,
         lock: tuple[str, int],
     ) -> CatalogEntry:
-        """Store a large object, whose file is written, durably. After an S3Error, the caller deletes the file."""
+        """Store a large object whose bytes ``writer`` has received: make its file durable, and then its record.
+
+        After an S3Error, the caller deletes the file.
+        """
         checksums = await self.blobs.run_in_thread(writer.finish)
         entry = self._entry(writer.size, sha256, writer.file_id, checksums, attributes, lock)
         await self._commit(bucket, key, entry, RecordKind.PUT_FILE, b"", condition)
@@ -252,7 +285,11 @@ class Engine:
         await self._discard(before)
 
     async def delete_many(self, bucket: str, keys: Sequence[str]) -> Sequence[BaseException | None]:
-        """As `delete` for each key; returns what it raises. A log entry needs no task: there is one for each commit."""
+        """Delete several objects durably, and return for each key the error that `delete` would raise, or None.
+
+        Small objects without a lock are deleted without a task each. Log entries are such objects, and there is one for
+        each commit.
+        """
         objects, others = self.bucket(bucket).objects, []
         for key in keys:
             entry = objects.get(key)
@@ -279,6 +316,10 @@ class Engine:
     async def _commit(
         self, bucket: str, key: str, entry: CatalogEntry, kind: RecordKind, body: bytes, condition: Precondition
     ) -> None:
+        """Record a put in the journal and the catalog if `admit` allows it, and wait until it is durable.
+
+        Then the file of the object that it replaces is deleted.
+        """
         await self.admit(bucket, key, condition, entry.size)
         entry.place = self._append(kind, encode_put(bucket, key, entry), body)
         before = self._catalog.put(bucket, key, entry)
@@ -299,6 +340,7 @@ class Engine:
     def _entry(
         self, size: int, sha256: bytes, file_id: bytes, checksums: bytes, attributes: bytes, lock: tuple[str, int]
     ) -> CatalogEntry:
+        """Build the catalog entry of a new object, modified now and not yet placed in the journal."""
         return CatalogEntry(
             size=size,
             modified_ms=int(self._clock.now().timestamp() * 1000),
@@ -312,16 +354,20 @@ class Engine:
         )
 
     async def _check_lock(self, entry: CatalogEntry | None) -> None:
-        """Returns without waiting, or raises S3Error once the lock is durable."""
+        """Refuse to delete or overwrite ``entry`` if its retention lock has not ended, by raising S3Error.
+
+        The error is raised once the lock is durable. Without a lock, this returns without waiting.
+        """
         if entry is not None and entry.locked_until_ms > self._clock.now().timestamp() * 1000:
             await self.journal.durable(self._required_batch(entry))
             raise locked()
 
     def _required_batch(self, entry: CatalogEntry) -> int:
-        """The batch that must be durable before a response may depend on the entry."""
+        """Return the batch of the journal that must be durable before a response may depend on the entry."""
         return max(entry.place.batch, self._catalog.lengthened_batch) if entry.lock_mode else entry.place.batch
 
     def _append(self, kind: RecordKind, meta: bytes, body: bytes = b"") -> JournalPosition:
+        """Append a record to the journal and return its position. A full disk raises S3's error 507."""
         try:
             return self.journal.append(kind, meta, body)
         except DiskFull:
@@ -330,6 +376,7 @@ class Engine:
     # upkeep
 
     def _measure(self) -> None:
+        """Measure how many bytes may still be stored: the disk's free space without the reserve."""
         self._room = free_bytes(self.data_dir) - self.options.min_free_bytes
 
     async def _maintenance_loop(self) -> None:

@@ -28,7 +28,7 @@ LOCK_MODES = ("", "GOVERNANCE", "COMPLIANCE")
 
 @dataclass(slots=True)
 class JournalPosition:
-    """The position of a record and its body in the journal. ``batch``: the group commit that makes it durable."""
+    """Where a record and its body are in the journal. ``batch`` is the group commit that makes it durable."""
 
     file: int
     position: int
@@ -41,7 +41,10 @@ class JournalPosition:
 
 @dataclass(slots=True)
 class CatalogEntry:
-    """One object. In the catalog, only its ``place`` changes (by compaction) and its lock (by `extend_lock`)."""
+    """The metadata of one object, and where its bytes are.
+
+    In the catalog, only its lock changes (by `extend_lock`), and its ``place`` and ``damaged`` (by compaction).
+    """
 
     size: int
     modified_ms: int
@@ -55,15 +58,17 @@ class CatalogEntry:
     damaged: bool = False
 
     def extend_lock(self, mode: int, until_ms: int) -> None:
+        """Extend the object's retention lock. Neither its mode nor its end can become weaker."""
         self.lock_mode, self.locked_until_ms = max(self.lock_mode, mode), max(self.locked_until_ms, until_ms)
 
     @property
     def etag(self) -> str:
+        """Return the object's ETag, which is its SHA-256 in hexadecimal."""
         return self.sha256.hex()
 
 
 def encode_put(bucket: str, key: str, entry: CatalogEntry) -> bytes:
-    """Encode the meta. It does not contain ``entry.place``."""
+    """Encode an object's name and entry as the meta of a journal record for a put. ``entry.place`` is left out."""
     bucket_name, key_name = bucket.encode(), key.encode()
     return (
         _PUT.pack(
@@ -86,7 +91,7 @@ def encode_put(bucket: str, key: str, entry: CatalogEntry) -> bytes:
 
 
 def decode_put(meta: bytes, place: JournalPosition, *, damaged: bool) -> tuple[str, str, CatalogEntry]:
-    """Bucket, key, entry."""
+    """Decode the meta of the journal record of a put at ``place``, and return the bucket, the key and the entry."""
     size, modified, until, sha256, file_id, mode, bucket_len, key_len, attr_len, blocks = _PUT.unpack_from(meta)
     key_at = _PUT.size + bucket_len
     attr_at = key_at + key_len
@@ -107,20 +112,23 @@ def decode_put(meta: bytes, place: JournalPosition, *, damaged: bool) -> tuple[s
 
 
 def encode_delete(bucket: str, key: str) -> bytes:
+    """Encode an object's bucket and key as the meta of a DELETE record."""
     name = bucket.encode()
     return bytes([len(name)]) + name + key.encode()
 
 
 def decode_delete(meta: bytes) -> tuple[str, str]:
+    """Decode the meta of a DELETE record, and return the bucket and the key."""
     key_at = 1 + meta[0]
     return meta[1:key_at].decode(), meta[key_at:].decode()
 
 
 def encode_lock(bucket: str, key: str, mode: int, until_ms: int) -> bytes:
+    """Encode an object's name and its new retention lock as the meta of a LOCK record."""
     return _LOCK.pack(until_ms, mode) + encode_delete(bucket, key)
 
 
 def decode_lock(meta: bytes) -> tuple[str, str, int, int]:
-    """Bucket, key, mode, end of the lock in ms."""
+    """Decode the meta of a LOCK record, and return the bucket, the key, the lock's mode and its end in ms."""
     until_ms, mode = _LOCK.unpack_from(meta)
     return (*decode_delete(meta[_LOCK.size :]), mode, until_ms)

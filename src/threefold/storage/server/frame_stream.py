@@ -43,7 +43,10 @@ class FrameStreams:
         self._body_bytes_max = min(engine.options.inline_bytes_max, object_bytes_max)
 
     def upgrade(self, request: Request, transport: asyncio.Transport) -> FrameStream | None:
-        """Switch the connection to frames. None: nothing was done, and the normal handler rejects the request."""
+        """Switch a connection to a frame stream, if ``request`` is an authenticated upgrade for an existing bucket.
+
+        Returns None otherwise. Nothing was done then, and the normal handler rejects the request.
+        """
         if (request.method, request.query, request.headers.get("upgrade")) != ("GET", frames.QUERY, frames.PROTOCOL):
             return None
         try:
@@ -64,7 +67,7 @@ class FrameStreams:
 
 
 class FrameStream:
-    """One connection, for one bucket."""
+    """The server's side of one connection on which a client creates small objects in one bucket with frames."""
 
     def __init__(
         self, engine: Engine, transport: asyncio.Transport, bucket: str, session: bytes, body_bytes_max: int
@@ -105,7 +108,11 @@ class FrameStream:
             self._transport.close()
 
     def _take(self, data: bytes) -> tuple[bytes, int]:
-        """Journal the frames. Returns their answers and the size of the accepted ones. Raises ValueError."""
+        """Append the objects of the complete frames in ``data`` to the journal, and keep the rest for later.
+
+        Returns the answers to these frames, and the size in bytes of the accepted ones. Raises ValueError for an
+        invalid frame.
+        """
         answers, at, size = [], 0, 0
         while len(data) - at >= _HEAD_BYTES:
             body_bytes, key_bytes, tag = frames.HEAD.unpack_from(data, at)
@@ -125,6 +132,10 @@ class FrameStream:
         return b"".join(answers), size
 
     def _create(self, key: bytes, body: bytes, tag: bytes) -> bool:
+        """Authenticate one frame by its tag, and append its object to the journal. Returns False to decline it.
+
+        Raises ValueError if the tag is wrong.
+        """
         digest = sha256(body).digest()
         if not compare_digest(frames.tag(self._session, self._number, key, digest), tag):
             raise ValueError("the tag of a frame does not match")
@@ -139,6 +150,10 @@ class FrameStream:
         )
 
     def _answer(self, answers: bytes, size: int, failure: ThreefoldError | None) -> None:
+        """Send the answers to frames whose ``size`` bytes have become durable, or abort after a journal ``failure``.
+
+        A client that leaves too many answers unread is disconnected.
+        """
         transport = self._transport
         if failure is not None or transport.is_closing():
             transport.abort()

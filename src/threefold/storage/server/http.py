@@ -56,9 +56,11 @@ class HttpServer:
         upgrade: UpgradeHandler = lambda _request, _transport: None,
         announcement: str = "",
     ) -> None:
-        """``handle_nowait``: called first for requests that arrived completely. If it accepts, no task is created.
+        """Set up a server whose requests are answered by ``handler``.
 
-        ``announcement``: a header line for every response.
+        ``handle_nowait`` is tried first for a request that has arrived completely, and no task is created if it
+        accepts. ``upgrade`` may switch a connection to another protocol. ``announcement`` is a header line for every
+        response.
         """
         self.upgrade = upgrade
         self._announcement = announcement
@@ -71,7 +73,10 @@ class HttpServer:
         self.requests = 0
 
     def common_lines(self) -> str:
-        """The Date header (RFC 9110, 6.6.1) and the announcement, made once a second."""
+        """Return the header lines that every response has: the Date (RFC 9110, 6.6.1) and the announcement.
+
+        They are formatted once a second.
+        """
         now = self.clock.now()
         second = int(now.timestamp())
         if self._date[0] != second:
@@ -87,7 +92,10 @@ class HttpServer:
                 connection.end_if_slow(now)
 
     def has_room(self) -> bool:
-        """Make room for a connection. At the limit, closes an idle one: first those without a successful request."""
+        """Return whether a new connection may be accepted, and at the limit close an idle one to make room.
+
+        Connections without a successful request are closed first.
+        """
         if len(self.connections) < CONNECTIONS_MAX:
             return True
         idle = [connection for connection in self.connections if connection.idle]
@@ -111,7 +119,7 @@ class HttpServer:
 
 
 class Connection(asyncio.Protocol):
-    """One client."""
+    """The connection of one HTTP client. It parses the requests, runs their handlers in order, and responds."""
 
     def __init__(self, server: HttpServer, *, secure: bool) -> None:
         self.secure = secure
@@ -121,8 +129,8 @@ class Connection(asyncio.Protocol):
         self._parser: Any = httptools.HttpRequestParser(self)
         self._transport: asyncio.Transport | None = None
         self._url = b""
-        self._arriving: Request | None = None  # its head or body is being parsed
-        self._waiting: deque[Request] = deque()  # their heads are complete, the handler has not started
+        self._arriving: Request | None = None  # the request whose head or body is being parsed
+        self._waiting: deque[Request] = deque()  # pipelined requests whose handlers have not started
         self._serving: Request | None = None
         self._new = False  # the handler of `_serving` has not started
         self._task: asyncio.Task[None] | None = None
@@ -139,6 +147,7 @@ class Connection(asyncio.Protocol):
     # asyncio.Protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Register a new connection with the server, or drop it if the server is full or closing."""
         self._transport = transport  # type: ignore[assignment]  # create_server hands out transports that read and write
         peer = transport.get_extra_info("peername")
         self.address = str(peer[0]) if peer else ""
@@ -148,6 +157,7 @@ class Connection(asyncio.Protocol):
         self._server.connections.add(self)
 
     def connection_lost(self, _exc: Exception | None) -> None:
+        """Unregister the connection, and raise Disconnected in a handler that waits to read or to write."""
         self._server.connections.discard(self)
         self._transport = None
         self._parser = None  # it refers to this connection, and the server rarely collects cycles (serve.py)
@@ -156,6 +166,7 @@ class Connection(asyncio.Protocol):
                 waiter.set_exception(Disconnected())
 
     def data_received(self, data: bytes) -> None:
+        """Parse the client's bytes and start the handler of a new request, or pass them to the upgraded protocol."""
         if self._upgraded is not None:
             self._upgraded.received(data)
             self._since = self._server.clock.monotonic()
@@ -178,12 +189,15 @@ class Connection(asyncio.Protocol):
                 self._begin()
 
     def eof_received(self) -> bool:
+        """Let asyncio close the connection when the client has stopped sending."""
         return False
 
     def pause_writing(self) -> None:
+        """Make responses wait, because the client has not read the earlier ones and the send buffer is full."""
         self._drained = self._loop.create_future()
 
     def resume_writing(self) -> None:
+        """Let a waiting response continue, because the send buffer has room again."""
         if self._drained is not None and not self._drained.done():
             self._drained.set_result(None)
         self._drained = None
@@ -191,14 +205,17 @@ class Connection(asyncio.Protocol):
     # httptools
 
     def on_message_begin(self) -> None:
+        """Begin a new request, whose first bytes the parser has found."""
         self._arriving = Request(self)
         self._url = b""
         self._in_head = True
 
     def on_url(self, url: bytes) -> None:
+        """Collect a piece of the request's URL."""
         self._url += url
 
     def on_header(self, name: bytes, value: bytes) -> None:
+        """Add a header to the arriving request. The values of a repeated header are joined with commas."""
         request = self._arriving
         if request is None or not self._in_head:  # ignore HTTP trailers: no signature covers them
             return
@@ -208,6 +225,7 @@ class Connection(asyncio.Protocol):
         request.headers[key] = text
 
     def on_headers_complete(self) -> None:
+        """Complete the head of the arriving request, and make it the current one, or queue it behind that."""
         request = self._arriving
         if request is None:
             return
@@ -227,6 +245,7 @@ class Connection(asyncio.Protocol):
             self._pause_reading()
 
     def on_body(self, piece: bytes) -> None:
+        """Buffer a piece of the body for the request's handler, and stop reading if too much is buffered."""
         request = self._arriving
         self._unbounded_bytes = 0
         if request is None or request.discarded:
@@ -239,6 +258,7 @@ class Connection(asyncio.Protocol):
             self._notify_reader()
 
     def on_message_complete(self) -> None:
+        """Mark the request's body as complete and wake its handler, or close if the request was answered early."""
         request = self._arriving
         if request is None:
             return
@@ -283,6 +303,7 @@ class Connection(asyncio.Protocol):
             self._serving, self._new, self._authenticated = None, False, True
 
     def _begin(self) -> None:
+        """Start to handle the current request: without a task if the fast handler takes it, otherwise in a task."""
         request = self._serving
         self._new = False
         self._continue_sent = False
@@ -295,7 +316,7 @@ class Connection(asyncio.Protocol):
         self._task = self._loop.create_task(self._answer(request))
 
     def _write_nowait(self, request: Request, reply: HttpResponse) -> None:
-        """``reply`` has its body in memory."""
+        """Send the response of the fast handler, which has its body in memory, and go on to the next request."""
         if self._transport is None:
             return
         try:
@@ -310,6 +331,7 @@ class Connection(asyncio.Protocol):
             self.abort()
 
     async def _answer(self, request: Request) -> None:
+        """Run the handler for a request and send its response, or the status 500 if the handler raises an error."""
         try:
             try:
                 reply = await self._server.handler(request)
@@ -327,6 +349,7 @@ class Connection(asyncio.Protocol):
             self.abort()
 
     async def _write(self, request: Request, reply: HttpResponse) -> None:
+        """Send a response, which may be streamed, as fast as the client reads. Then go on to the next request."""
         transport = self._transport
         if transport is None:
             raise Disconnected
@@ -352,6 +375,7 @@ class Connection(asyncio.Protocol):
         self._finished(request, close=last)
 
     def _finished(self, request: Request, *, close: bool) -> None:
+        """Go on after a response: discard an unread body, close the connection, or take the next request."""
         self._serving = None
         self._since = self._server.clock.monotonic()
         if self._transport is None:
@@ -378,16 +402,19 @@ class Connection(asyncio.Protocol):
                 self.abort()
 
     def _pause_reading(self) -> None:
+        """Stop reading from the socket, so that the client cannot fill the server's memory."""
         if self._reading and self._transport is not None:
             self._reading = False
             self._transport.pause_reading()
 
     def _resume_reading(self) -> None:
+        """Read from the socket again after `_pause_reading`."""
         if not self._reading and self._transport is not None:
             self._reading = True
             self._transport.resume_reading()
 
     def _notify_reader(self) -> None:
+        """Wake the handler if it is waiting for more of its request's body."""
         if self._wake is not None and not self._wake.done():
             self._wake.set_result(None)
 
@@ -395,14 +422,16 @@ class Connection(asyncio.Protocol):
 
     @property
     def idle(self) -> bool:
+        """Return whether no request is being handled and no response waits for the client."""
         return self._serving is None and self._drained is None
 
     @property
     def eviction_order(self) -> tuple[bool, float]:
-        """The order in which idle connections are closed at the limit: the lowest first."""
+        """Return the sort key for closing idle connections at the limit: unauthenticated first, then the oldest."""
         return self._authenticated, self._since
 
     def end_if_slow(self, now: float) -> None:
+        """Abort the connection if the client has made no progress for longer than its current state allows."""
         quiet = now - self._since
         if self._wake is not None or self._drained is not None:
             limit = STALL_TIMEOUT_S
@@ -415,6 +444,7 @@ class Connection(asyncio.Protocol):
             self.abort()
 
     def end_when_idle(self) -> None:
+        """Close the connection for a shutdown if it is idle. A busy one closes after its response."""
         if self._upgraded is not None:
             self._upgraded.end_when_idle()
         elif self._serving is None and self._transport is not None:

@@ -48,6 +48,8 @@ _END_BYTES = record_bytes(8, 0)
 
 @dataclass(slots=True)
 class _Batch:
+    """The records of one group commit, to be written at ``start`` of ``file``, and the callbacks that wait for it."""
+
     number: int
     file: JournalFile
     start: int
@@ -67,7 +69,10 @@ class JournalState:
 
 
 class Journal:
-    """The journal. Use it from one event loop only. Its thread accesses only closed batches."""
+    """Appends records to the journal's files, and makes them durable in batches.
+
+    Use it from one event loop only. Its thread accesses only closed batches.
+    """
 
     def __init__(
         self,
@@ -78,7 +83,10 @@ class Journal:
         clock: Clock,
         quick_s: float = _QUICK_S,
     ) -> None:
-        """``quick_s``: the event loop writes a batch itself only if the last write took no longer than this."""
+        """Continue the journal from the ``state`` that the replay has found, and start its writing thread.
+
+        The event loop writes a batch itself only if the last write took no longer than ``quick_s``.
+        """
         self._folder = folder
         self._clock = clock
         self.quick_s = quick_s
@@ -89,7 +97,7 @@ class Journal:
         self._end = state.end
         self._first = state.first
         self._open_batch = _Batch(state.batch + 1, self._active, state.end)
-        self._in_flight: list[_Batch] = []  # closed; the first of them is being written if `_writing`
+        self._in_flight: list[_Batch] = []  # closed batches, not yet durable; if `_writing`, the first is being written
         self._writing = False
         self.corked = False  # set by a caller that appends records and then calls `uncork`, without an await between
         self._write_seconds = 0.0  # seconds that the last write took
@@ -130,7 +138,10 @@ class Journal:
         return JournalPosition(file.number, position, position + len(head), len(body), body_crc, batch.number, size)
 
     def uncork(self) -> None:
-        """Write the appended records now. This saves an event-loop iteration."""
+        """Start to write the records that were appended while ``corked`` was set.
+
+        This saves the event-loop iteration for which `append` would otherwise wait.
+        """
         self.corked = False
         self._send()
 
@@ -157,20 +168,24 @@ class Journal:
 
     @property
     def newest_batch(self) -> int:
-        """The number of the newest batch with records."""
+        """Return the number of the newest batch with records. Once it is durable, all appended records are."""
         return self._open_batch.number if self._open_batch.parts else self._open_batch.number - 1
 
     @property
     def bytes_used(self) -> int:
-        """The size of all files. The active one counts up to its last record."""
+        """Return the size of all journal files, counting the active one only up to its last record."""
         return sum(file.size for file in self.files.values()) - self._active.size + self._end
 
     @property
     def active_number(self) -> int:
+        """Return the number of the journal file to which records are being appended."""
         return self._active.header.number
 
     def check_linked(self) -> None:
-        """Stop the journal and raise Vanished if the data folder was emptied."""
+        """Check that the active journal file still exists, and otherwise stop the journal and raise Vanished.
+
+        If the journal has already stopped, this raises the error that stopped it.
+        """
         if self.failure is not None:
             raise self.failure
         try:
@@ -189,6 +204,11 @@ class Journal:
         self.on_failure()
 
     def _send(self) -> None:
+        """Start to write the next batch to the disk, unless a write is in progress or there are no records.
+
+        The event loop writes the batch itself if at most one request waits and the disk is fast. Otherwise the thread
+        does.
+        """
         if self._writing or self.failure is not None:
             return
         if not self._in_flight:
@@ -203,11 +223,17 @@ class Journal:
             self._queue.put(batch)
 
     def _close_batch(self) -> None:
+        """Queue the open batch for writing, and open a new one for later records."""
         batch = self._open_batch
         self._in_flight.append(batch)
         self._open_batch = _Batch(batch.number + 1, self._active, self._end)
 
     def _begin_next_file(self, needed: int) -> None:
+        """End the active journal file with an END record, and continue in the spare file.
+
+        ``needed`` is the size of the record that did not fit. Raises NoNextFile or DiskFull if the spare file could not
+        be created.
+        """
         if needed + _END_BYTES + PAGE > self._file_bytes:
             raise ValueError("a record must fit into a journal file")
         try:
@@ -232,12 +258,14 @@ class Journal:
         self._prepare_spare()
 
     def _prepare_spare(self) -> None:
+        """Start to create the next journal file in a background thread, so that it is ready when it is needed."""
         header = FileHeader(self._active.header.number + 1, os.urandom(SALT_BYTES), self._first)
         self._spare = self._maker.submit(JournalFile.make, self._folder, header, self._file_bytes)
 
     # the thread
 
     def _commit_batches(self) -> None:
+        """Run the journal's thread: write each queued batch and report it to the event loop, until closed or failed."""
         while (batch := self._queue.get()) is not None:
             failure = self._write(batch)
             self._loop.call_soon_threadsafe(self._committed, batch, failure)
@@ -245,7 +273,10 @@ class Journal:
                 return
 
     def _write(self, batch: _Batch) -> ThreefoldError | None:
-        """Make a batch durable. Runs in the thread or the event loop; `_writing` ensures that only one writes."""
+        """Write a batch and sync it to the disk. Returns None if it is durable, and otherwise the error.
+
+        This runs in the thread or in the event loop. `_writing` ensures that only one of them writes.
+        """
         began = self._clock.monotonic()
         try:
             write_all(batch.file.fd, b"".join(batch.parts), batch.start)
@@ -262,6 +293,7 @@ class Journal:
         return None
 
     def _committed(self, batch: _Batch, failure: ThreefoldError | None) -> None:
+        """Handle the end of a batch's write: notify its callbacks and start the next, or stop after a ``failure``."""
         if failure is not None:
             self.fail(failure)
         if self.failure is not None:
@@ -299,6 +331,7 @@ class Journal:
 
 
 def _notify(batch: _Batch, failure: ThreefoldError | None) -> None:
+    """Tell all callbacks that wait for a batch that it is durable, or pass them the journal's ``failure``."""
     for callback in batch.waiting:
         try:
             callback(failure)
@@ -307,6 +340,7 @@ def _notify(batch: _Batch, failure: ThreefoldError | None) -> None:
 
 
 def _settle(answer: asyncio.Future[None], failure: ThreefoldError | None) -> None:
+    """Complete the future on which `Journal.durable` waits: with success, or with the journal's ``failure``."""
     if answer.done():  # the caller was cancelled
         return
     if failure is None:
@@ -316,6 +350,7 @@ def _settle(answer: asyncio.Future[None], failure: ThreefoldError | None) -> Non
 
 
 def _remove(folder: Path, paths: list[Path]) -> None:
+    """Delete journal files that are no longer needed, and sync their folder."""
     for path in paths:
         path.unlink(missing_ok=True)
     sync_folder(folder)

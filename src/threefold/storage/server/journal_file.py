@@ -18,6 +18,7 @@ _NOWAIT: Final[int] = getattr(os, "RWF_NOWAIT", 0)  # Linux: EAGAIN instead of w
 
 
 def path_of(folder: Path, number: int) -> Path:
+    """Return the path of the journal file with this number."""
     return folder / f"{number:016x}.journal"
 
 
@@ -54,7 +55,7 @@ class JournalFile:
         return cls(path, header)
 
     def check_linked(self) -> None:
-        """Raises Vanished if the file was unlinked, because data written to it would be lost."""
+        """Check that the file still has a name, and raise Vanished if not, because data written to it would be lost."""
         if link_count(self.fd) == 0:
             raise Vanished(
                 f"{self.path} was removed while the server ran",
@@ -62,7 +63,10 @@ class JournalFile:
             )
 
     def read_cached(self, place: JournalPosition) -> bytes | None:
-        """The record's body from the page cache. None if this would block on the disk, or if the body is damaged."""
+        """Read and verify a record's body from the page cache, without blocking.
+
+        Returns None if the read would have to wait for the disk, or if the body is damaged.
+        """
         if not _NOWAIT:
             return None
         body = bytearray(place.body_bytes)
@@ -76,6 +80,6 @@ class JournalFile:
         return data if google_crc32c.value(data) == place.body_crc else None
 
     def read(self, place: JournalPosition) -> bytes | None:
-        """The record's body, or None if it is damaged."""
+        """Read and verify a record's body, which may block on the disk. Returns None if the body is damaged."""
         data = os.pread(self.fd, place.body_bytes, place.body_at)
         return data if google_crc32c.value(data) == place.body_crc else None

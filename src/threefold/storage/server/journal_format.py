@@ -60,6 +60,8 @@ class RecordKind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class FileHeader:
+    """The header of a journal file. ``first`` is the oldest file that was still needed when this one was created."""
+
     number: int
     salt: bytes
     first: int
@@ -67,7 +69,7 @@ class FileHeader:
 
 @dataclass(frozen=True, slots=True)
 class ScannedRecord:
-    """A record with an intact head and meta. ``whole``: its body is intact too."""
+    """A record that was read from a file, with an intact head and meta. If ``whole``, its body is intact too."""
 
     kind: int
     position: int
@@ -100,13 +102,14 @@ class Scan:
 
 
 def encode_file_header(header: FileHeader) -> bytes:
-    """Encode the header, padded to a page."""
+    """Encode the header of a journal file, with its CRC, padded to a page."""
     packed = _FILE_HEADER.pack(_MAGIC, 0, header.number, header.salt, header.first)
     crc = google_crc32c.value(packed[12:])
     return _FILE_HEADER.pack(_MAGIC, crc, header.number, header.salt, header.first).ljust(PAGE, b"\0")
 
 
 def decode_file_header(page: bytes) -> FileHeader | None:
+    """Decode the header of a journal file, or return None if it is truncated or its magic or CRC is wrong."""
     if len(page) < _FILE_HEADER.size:
         return None
     magic, crc, number, salt, first = _FILE_HEADER.unpack_from(page)
@@ -116,19 +119,22 @@ def decode_file_header(page: bytes) -> FileHeader | None:
 
 
 def record_bytes(meta_bytes: int, body_bytes: int) -> int:
-    """The size of a record in the file."""
+    """Return how many bytes a record takes in the file, with its header and its padding."""
     return (HEADER_BYTES + meta_bytes + body_bytes + 7) & ~7
 
 
 def encode(salt: bytes, kind: int, batch: int, position: int, batch_start: int, meta: bytes, body: bytes) -> bytes:  # noqa: PLR0917 - the fields of a record
-    """Header and meta; the body follows it, then zeros up to ``record_bytes``."""
+    """Encode the header and the meta of a journal record, with their CRCs.
+
+    The caller writes the body after them, and then zeros up to `record_bytes`.
+    """
     head = _HEADER.pack(salt, 0, google_crc32c.value(body), batch, position, batch_start, len(body), len(meta), kind)
     crc: int = google_crc32c.value(head[12:] + meta)
     return head[:8] + crc.to_bytes(4, "little") + head[12:] + meta
 
 
 def decode_at(data: bytes, salt: bytes, position: int) -> ScannedRecord | None:
-    """The record at ``position``, or None if its head or meta is damaged."""
+    """Decode the record at ``position`` of a file's ``data``, or return None if its head or meta is damaged."""
     if position + HEADER_BYTES > len(data):
         return None
     mark, head_crc, body_crc, batch, own, start, body_bytes, meta_bytes, kind = _HEADER.unpack_from(data, position)
@@ -144,6 +150,7 @@ def decode_at(data: bytes, salt: bytes, position: int) -> ScannedRecord | None:
 
 
 def _walk(data: bytes, salt: bytes) -> Iterator[ScannedRecord | Gap]:
+    """Yield the records of a journal file in order, and a `Gap` for each stretch of invalid bytes before the zeros."""
     position = PAGE
     while position < len(data):
         found = decode_at(data, salt, position)
@@ -162,7 +169,10 @@ def _walk(data: bytes, salt: bytes) -> Iterator[ScannedRecord | Gap]:
 
 
 def scan(data: bytes, salt: bytes, *, continued: bool) -> Scan:
-    """Check a whole file. ``continued``: later files have records, so damage in this one is not a torn tail."""
+    """Read all records of a journal file, and decide whether its bad bytes are a torn tail or lost records.
+
+    ``continued`` is true if later files have records. Damage in this file is then never a torn tail.
+    """
     parts = list(_walk(data, salt))
     found = [part for part in parts if isinstance(part, ScannedRecord)]
     newest = max((record.batch for record in found), default=0)

@@ -21,7 +21,7 @@ _statx: Final = getattr(ctypes.CDLL(None), "statx", None) if sys.platform == "li
 
 
 def link_count(fd: int) -> int:
-    """The number of names that the file has. Raises OSError."""
+    """Return the number of names that an open file has, which is 0 once it was deleted. Raises OSError."""
     buffer = _Buffer()
     if _statx is not None and _statx(fd, b"", _AT_EMPTY_PATH, _STATX_NLINK, buffer) == 0:
         mask, links = _MASK_AND_LINKS.unpack_from(buffer)

@@ -24,7 +24,7 @@ class Disconnected(Exception):
 
 @dataclass(frozen=True, slots=True)
 class HttpResponse:
-    """A response. ``length``: the size of a streamed ``body``, or of the body that a HEAD response omits."""
+    """An HTTP response. ``length`` is the size of a streamed ``body``, or of the body that a HEAD response omits."""
 
     status: int
     headers: tuple[tuple[str, str], ...] = ()
@@ -60,20 +60,22 @@ class Request:
 
     @property
     def secure(self) -> bool:
+        """Return whether the request has arrived over TLS."""
         return self.connection.secure
 
     @property
     def address(self) -> str:
+        """Return the client's IP address."""
         return self.connection.address
 
     @property
     def length(self) -> int | None:
-        """The Content-Length, or None for a chunked body."""
+        """Return the body's length from Content-Length (0 without that header), or None for a chunked body."""
         return None if "transfer-encoding" in self.headers else int(self.headers.get("content-length", 0))
 
     @property
     def received(self) -> bytes:
-        """The part of the body that has arrived and was not read yet."""
+        """Return the part of the body that has arrived and was not read yet, without consuming it."""
         return self.pieces[0] if len(self.pieces) == 1 else b"".join(self.pieces)
 
     async def chunks(self) -> AsyncIterator[bytes]:
@@ -95,20 +97,22 @@ class Request:
 
 
 Handler = Callable[[Request], Awaitable[HttpResponse]]
-# Called for a request that has arrived completely. True: it calls the second argument with the reply, at once or later.
-# False: it did nothing, and `Handler` is called.
+# Called for a request that has arrived completely. If it returns True, it calls the second argument with the reply, at
+# once or later. If it returns False, it has done nothing, and `Handler` is called.
 NowaitHandler = Callable[[Request, Callable[[HttpResponse], None]], bool]
 
 
 class Upgraded(Protocol):
     """The protocol to which a connection has switched."""
 
-    def received(self, data: bytes) -> None: ...
+    def received(self, data: bytes) -> None:
+        """Handle bytes that the client has sent after the upgrade."""
 
-    def end_when_idle(self) -> None: ...
+    def end_when_idle(self) -> None:
+        """Close the connection for a shutdown, once the work in progress has been answered."""
 
 
-# Called for a request with an Upgrade header. None: it did nothing, and `Handler` is called.
+# Called for a request with an Upgrade header. If it returns None, it has done nothing, and `Handler` is called.
 UpgradeHandler = Callable[[Request, asyncio.Transport], Upgraded | None]
 
 
@@ -118,7 +122,11 @@ def header_name(raw: bytes) -> str:
 
 
 def encode_head(reply: HttpResponse, common: str, *, last: bool) -> bytes:
-    """Encode status line and headers. ``common``: the lines of every response. ``last``: the connection then closes."""
+    """Encode the status line and the headers of a response.
+
+    ``common`` has the header lines of every response. If ``last`` is true, the head announces that the connection
+    closes.
+    """
     length = len(reply.body) if isinstance(reply.body, bytes) and reply.length is None else reply.length
     head = [_STATUS_LINES[reply.status], common]
     head += [f"{name}: {value}\r\n" for name, value in reply.headers]

@@ -18,11 +18,14 @@ REQUESTS = Metric("threefold_storage_requests_total", "HTTP requests. A frame st
 
 
 class StorageMetrics:
+    """Reports the request count, the disk space and the readiness of a running storage server."""
+
     def __init__(self, engine: Engine, server: HttpServer) -> None:
         self._engine = engine
         self._server = server
 
     def samples(self) -> Iterator[Sample]:
+        """Yield the current values of the server's metrics. Those of the disk are left out if it cannot be read."""
         yield REQUESTS.of(self._server.requests)
         yield RESERVE.of(self._engine.options.min_free_bytes)
         with suppress(OSError):
@@ -31,6 +34,7 @@ class StorageMetrics:
             yield SIZE.of(disk.total)
 
     def not_ready(self) -> str:
+        """Return why the server cannot accept writes, such as a full disk, or "" if it is ready."""
         try:
             return "" if free_bytes(self._engine.data_dir) > self._engine.options.min_free_bytes else "the disk is full"
         except OSError as error:

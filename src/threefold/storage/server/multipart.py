@@ -22,7 +22,7 @@ from threefold.storage.server.uploads import MultipartUpload, MultipartUploads, 
 
 
 class Multipart:
-    """The upload requests of S3."""
+    """The four operations of S3's multipart upload: begin, add a part, complete and abort."""
 
     def __init__(self, engine: Engine, clock: Clock, object_bytes_max: int) -> None:
         self._engine = engine
@@ -71,7 +71,10 @@ class Multipart:
         condition: Precondition,
         expected: Mapping[str, str],
     ) -> CatalogEntry:
-        """Join the parts into one durable object. ``expected``: checksums of the whole object, by kind."""
+        """Join the ``named`` parts of an upload, given by number and ETag, into one durable object.
+
+        ``expected`` has the client's checksums of the whole object, by kind.
+        """
         upload = self._uploads.find(bucket, key, upload_id, self._clock.monotonic())
         size = sum(part.size for part in upload.parts.values())
         if size > self._object_bytes_max:
@@ -92,15 +95,20 @@ class Multipart:
         return entry
 
     async def abort(self, bucket: str, key: str, upload_id: str) -> None:
+        """End an upload without creating its object, and delete its parts."""
         upload: MultipartUpload = self._uploads.find(bucket, key, upload_id, self._clock.monotonic())
         await self._remove(self._uploads.end(upload))
 
     async def _remove(self, folder: Path) -> None:
+        """Delete the folder with the parts of an upload that has ended, and ignore errors."""
         await asyncio.to_thread(shutil.rmtree, folder, ignore_errors=True)
 
 
 def _join(parts: list[Part], writer: BlobWriter, expected: Mapping[str, str]) -> bytes:
-    """Write the parts and return the SHA-256 of the whole object. Raises S3Error if a checksum does not match."""
+    """Copy the parts of an upload into ``writer``, and return the SHA-256 of the whole object.
+
+    Raises S3Error if one of the ``expected`` checksums does not match.
+    """
     sha256 = hashlib.sha256()
     running = {kind: checksums.start(kind) for kind, value in expected.items() if "-" not in value}
     for part in parts:
@@ -123,6 +131,7 @@ def _join(parts: list[Part], writer: BlobWriter, expected: Mapping[str, str]) ->
 
 
 def _write(fd: int, data: bytes) -> None:
+    """Write all of ``data`` to a part's file, and continue after a partial write."""
     view = memoryview(data)
     while view:
         view = view[os.write(fd, view) :]

@@ -20,7 +20,7 @@ _NO_CHECKSUMS: Final = {f"{PREFIX}type", f"{PREFIX}algorithm", f"{PREFIX}mode"}
 
 
 def named(headers: Mapping[str, str]) -> dict[str, str]:
-    """The checksums in a request's headers, by kind."""
+    """Return the checksums that a request's ``x-amz-checksum-*`` headers state, by kind, such as ``crc32``."""
     return {
         name.removeprefix(PREFIX): value
         for name, value in headers.items()
@@ -29,10 +29,10 @@ def named(headers: Mapping[str, str]) -> dict[str, str]:
 
 
 class Payload:
-    """Decodes a body piece by piece and verifies it at the end.
+    """Decodes a request's body piece by piece, and verifies it at the end.
 
-    ``signer``: verifies the chunks of a body that is signed in chunks. ``checksums``: the body's checksums by
-    kind, available after `finish`.
+    ``signed`` is the request's ``x-amz-content-sha256``. ``signer`` verifies the chunks of a body that is signed in
+    chunks. After `finish`, ``checksums`` has the body's checksums by kind.
     """
 
     def __init__(
@@ -56,7 +56,7 @@ class Payload:
         self.checksums: dict[str, bytes] = {}
 
     def feed(self, data: bytes) -> bytes:
-        """Decode ``data`` and return the object's bytes in it."""
+        """Decode the next piece of the request's body, add it to the checksums, and return the object's bytes in it."""
         if self._chunks is not None:
             data = self._chunks.feed(data)
         self._sha256.update(data)
@@ -65,7 +65,10 @@ class Payload:
         return data
 
     def finish(self) -> bytes:
-        """The object's SHA-256. Raises S3Error if the body does not match its signature or checksums."""
+        """Verify the complete body, and return the object's SHA-256.
+
+        Raises S3Error if the body does not match its signature or its checksums.
+        """
         if self._chunks is not None:
             for name, value in self._chunks.trailers().items():
                 self._expected[name.removeprefix(PREFIX)] = value
@@ -82,5 +85,5 @@ class Payload:
         return self._sha256.digest()
 
     def reply_headers(self) -> tuple[tuple[str, str], ...]:
-        """The verified checksums as response headers, as S3 returns them."""
+        """Return the verified checksums as response headers, as S3 returns them."""
         return tuple((f"{PREFIX}{kind}", checksums.encoded(digest)) for kind, digest in self.checksums.items())

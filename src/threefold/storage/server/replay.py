@@ -44,7 +44,7 @@ _HINT = (
 
 @dataclass(slots=True)
 class Replayed:
-    """The result of `open_journal`."""
+    """What the replay of the journal has found: the catalog, where the journal continues, and the damaged objects."""
 
     catalog: Catalog
     state: JournalState
@@ -52,7 +52,10 @@ class Replayed:
 
 
 def open_journal(folder: Path, *, file_bytes: int) -> Replayed:
-    """Open and replay the journal. Raises Damaged if unknown acknowledged records are missing."""
+    """Replay the journal in ``folder``, or create an empty one, and return the catalog and the journal's state.
+
+    Raises Damaged if acknowledged records are missing, and it is unknown which objects they were for.
+    """
     for draft in folder.glob("*.new"):
         draft.unlink()
     numbers = sorted(int(path.stem, 16) for path in folder.glob("*.journal"))
@@ -75,6 +78,7 @@ def open_journal(folder: Path, *, file_bytes: int) -> Replayed:
 
 
 def _open(folder: Path, number: int) -> JournalFile:
+    """Open the journal file ``number`` and check its header. Raises Damaged if that is unreadable or misplaced."""
     path = path_of(folder, number)
     with path.open("rb") as file:
         header = decode_file_header(file.read(PAGE))
@@ -84,6 +88,11 @@ def _open(folder: Path, number: int) -> JournalFile:
 
 
 def _replay(files: dict[int, JournalFile]) -> Replayed:
+    """Apply the records of the journal's files to a new catalog, and determine where the journal continues.
+
+    This also writes the last batch again, and zeroes a torn tail. Raises Damaged if acknowledged records or a file are
+    missing.
+    """
     catalog = Catalog()
     damaged: dict[tuple[str, str], None] = {}
     first = max(file.header.first for file in files.values())
@@ -124,11 +133,16 @@ def _replay(files: dict[int, JournalFile]) -> Replayed:
 
 
 def _unused(file: JournalFile) -> bool:
+    """Return whether nothing was ever written to a journal file after its header."""
     result = scan(file.path.read_bytes(), file.header.salt, continued=False)
     return not result.records and not result.torn
 
 
 def _settle_end(file: JournalFile, data: bytes, result: Scan) -> None:
+    """Write the last valid batch of the journal again, overwrite a torn tail with zeros, and sync the file.
+
+    The batch may have existed only in the page cache, and responses are about to depend on it.
+    """
     start = result.records[-1].batch_start if result.records else PAGE
     written = len(data.rstrip(b"\0")) if result.torn else result.end
     write_all(file.fd, data[start : result.end] + bytes(max(0, written - result.end)), start)
@@ -136,6 +150,7 @@ def _settle_end(file: JournalFile, data: bytes, result: Scan) -> None:
 
 
 def _apply(catalog: Catalog, number: int, record: ScannedRecord, damaged: dict[tuple[str, str], None]) -> None:
+    """Apply one record of the journal file ``number`` to the catalog, and update the set of ``damaged`` objects."""
     place = JournalPosition(
         file=number,
         position=record.position,

@@ -23,7 +23,7 @@ _NOT_IN_XML = re.compile("[\x00-\x08\x0a-\x1f\ufffe\uffff]")  # XML 1.0 cannot r
 
 
 class S3Error(Exception):
-    """An error response. ``details``: additional elements of its XML."""
+    """An error that is sent to the client as an S3 error response. ``details`` are further elements of its XML."""
 
     def __init__(self, status: int, code: str, message: str, details: tuple[tuple[str, str], ...] = ()) -> None:
         super().__init__(message)
@@ -34,42 +34,51 @@ class S3Error(Exception):
 
 
 def bad_request(message: str, code: str = "InvalidArgument") -> S3Error:
+    """Build the error 400 for an invalid request, with S3's error ``code``."""
     return S3Error(400, code, message)
 
 
 def no_such_bucket() -> S3Error:
+    """Build the error 404 for a missing bucket."""
     return S3Error(
         404, "NoSuchBucket", "the bucket does not exist: check its name, and whether the server's disk was emptied"
     )
 
 
 def no_such_key() -> S3Error:
+    """Build the error 404 for a missing object."""
     return S3Error(404, "NoSuchKey", "the key does not exist")
 
 
 def precondition_failed() -> S3Error:
+    """Build the error 412 for a request whose If-None-Match or If-Match does not hold."""
     return S3Error(412, "PreconditionFailed", "the object exists already, or its ETag is not the expected one")
 
 
 def locked() -> S3Error:
+    """Build the error 403 for a request that an object's retention lock forbids."""
     return S3Error(403, "AccessDenied", "the object is under retention lock")
 
 
 def disk_full() -> S3Error:
+    """Build the error 507 for a write that the disk has no room for."""
     return S3Error(507, "InsufficientStorage", "the disk is nearly full: reads and deletes still work")
 
 
 def slow_down() -> S3Error:
+    """Build the error 503 that tells a client to retry later, because the server is at one of its limits."""
     return S3Error(503, "SlowDown", "too many concurrent requests: retry later")
 
 
 def check_bucket(name: str) -> str:
+    """Return ``name`` if it is a valid bucket name, and raise S3Error otherwise."""
     if not _BUCKET.fullmatch(name) or ".." in name:
         raise bad_request("invalid bucket name: use 3 to 63 characters of a-z, 0-9, - and .", "InvalidBucketName")
     return name
 
 
 def check_key(key: str) -> str:
+    """Return ``key`` if it is a valid object key. Raises S3Error if it is empty, too long, or unfit for XML."""
     if not key:
         raise bad_request("the key is empty")
     if len(key.encode()) > KEY_BYTES_MAX:
@@ -80,7 +89,7 @@ def check_key(key: str) -> str:
 
 
 def decode(raw: str) -> str:
-    """Decode a part of the URL. Raises S3Error if it is not UTF-8."""
+    """Decode the percent-encoding of a part of the URL. Raises S3Error if the result is not UTF-8."""
     if "%" not in raw and raw.isascii():
         return raw
     try:
@@ -96,6 +105,7 @@ def split_path(raw: str) -> tuple[str, str]:
 
 
 def parse_query(raw: str) -> dict[str, str]:
+    """Parse a URL's query string into its decoded parameters. Of a repeated name, the last value counts."""
     query = {}
     for part in raw.split("&") if raw else ():
         name, _, value = part.partition("=")
@@ -104,7 +114,11 @@ def parse_query(raw: str) -> dict[str, str]:
 
 
 def parse_range(header: str | None, size: int) -> tuple[int, int] | None:
-    """The requested range as [start, end), or None for the whole object (RFC 9110, 14.1.2)."""
+    """Parse a Range header for an object of ``size`` bytes, and return the range as [start, end).
+
+    Returns None for the whole object, if the header is missing or invalid (RFC 9110, 14.1.2). Raises S3Error if the
+    range has no byte of the object.
+    """
     match = _RANGE.fullmatch(header) if header else None
     if match is None or match.groups() == ("", ""):
         return None
@@ -122,22 +136,23 @@ def parse_range(header: str | None, size: int) -> tuple[int, int] | None:
 
 @dataclass(frozen=True, slots=True)
 class Precondition:
-    """The If-None-Match and If-Match of a write.
+    """The condition of a write, from its headers If-None-Match and If-Match.
 
-    ``create``: only if the object does not exist. ``etag``: only if the object has this ETag; "*" matches any.
+    With ``create``, the object must not exist. With ``etag``, the object must have this ETag, and "*" matches any.
     """
 
     create: bool = False
     etag: str | None = None
 
     def holds(self, etag: str | None) -> bool:
-        """Whether the condition is true for an object with this ETag. None: the object does not exist."""
+        """Return whether the write is allowed if the existing object has this ETag, which is None if there is none."""
         if self.create:
             return etag is None
         return self.etag is None or (etag is not None and self.etag in {"*", etag})
 
 
 def put_condition(headers: Mapping[str, str]) -> Precondition:
+    """Parse the headers If-None-Match and If-Match of a write. Raises S3Error for an If-None-Match other than *."""
     none_match, match = headers.get("if-none-match"), headers.get("if-match")
     if none_match is not None and none_match.strip() != "*":
         raise S3Error(501, "NotImplemented", "a write supports only * in if-none-match")
@@ -145,7 +160,10 @@ def put_condition(headers: Mapping[str, str]) -> Precondition:
 
 
 def parse_lock(headers: Mapping[str, str], now: datetime) -> tuple[str, int]:
-    """The lock's mode and its end in ms, or ("", 0) without a lock."""
+    """Parse the retention lock that a put's headers request, and return its mode and its end in ms since 1970.
+
+    Returns ("", 0) without a lock. Raises S3Error for an invalid lock, and for a legal hold.
+    """
     mode = headers.get("x-amz-object-lock-mode", "")
     until = headers.get("x-amz-object-lock-retain-until-date", "")
     if headers.get("x-amz-object-lock-legal-hold", "OFF") != "OFF":
@@ -183,25 +201,30 @@ def parse_retention(document: bytes, now: datetime) -> tuple[str, int]:
 
 
 def retention_xml(mode: str, until_ms: int) -> bytes:
+    """Build the XML response to GetObjectRetention, with the lock's mode and its end."""
     until = f"<Mode>{mode}</Mode><RetainUntilDate>{iso(until_ms)}</RetainUntilDate>"
     return f'<?xml version="1.0" encoding="UTF-8"?><Retention xmlns="{_NAMESPACE}">{until}</Retention>'.encode()
 
 
 def no_lock() -> S3Error:
+    """Build the error 404 for a request for the retention lock of an object that has none."""
     return S3Error(404, "NoSuchObjectLockConfiguration", "the object has no retention lock")
 
 
 def iso(moment_ms: int) -> str:
+    """Format a time in milliseconds since 1970 as S3 does, such as ``2026-01-31T12:00:00.000Z``."""
     moment = datetime.fromtimestamp(moment_ms / 1000, UTC)
     return f"{moment:%Y-%m-%dT%H:%M:%S}.{moment_ms % 1000:03d}Z"
 
 
 def error_xml(error: S3Error, resource: str) -> bytes:
+    """Build the XML body of an error response. ``resource`` is the path of the failed request."""
     fields = (("Code", error.code), ("Message", error.message), ("Resource", resource), *error.details)
     return _document("Error", fields, namespace=False)
 
 
 def _document(root: str, fields: Iterable[tuple[str, str]], inner: str = "", *, namespace: bool = True) -> bytes:
+    """Build an XML document whose ``root`` has an element for each of ``fields``, and then the XML text ``inner``."""
     text = "".join(f"<{name}>{escape(value)}</{name}>" for name, value in fields)
     spec = f' xmlns="{_NAMESPACE}"' if namespace else ""
     return f'<?xml version="1.0" encoding="UTF-8"?>\n<{root}{spec}>{text}{inner}</{root}>'.encode()
@@ -210,7 +233,10 @@ def _document(root: str, fields: Iterable[tuple[str, str]], inner: str = "", *, 
 def list_xml(
     fields: Iterable[tuple[str, str]], contents: Iterable[tuple[str, int, int, str]], prefixes: Iterable[str]
 ) -> bytes:
-    """``contents``: key, modification time in ms, size, ETag."""
+    """Build the XML response to ListObjectsV2.
+
+    ``contents`` has the key, the modification time in ms, the size and the ETag of each object.
+    """
     inner = "".join(
         f"<Contents><Key>{escape(key)}</Key><LastModified>{iso(modified)}</LastModified>"
         f"<ETag>&quot;{etag}&quot;</ETag><Size>{size}</Size><StorageClass>STANDARD</StorageClass></Contents>"
@@ -221,6 +247,7 @@ def list_xml(
 
 
 def buckets_xml(names: Iterable[str]) -> bytes:
+    """Build the XML response to ListBuckets."""
     inner = "".join(
         f"<Bucket><Name>{name}</Name><CreationDate>{iso(0)}</CreationDate></Bucket>" for name in sorted(names)
     )
@@ -228,10 +255,12 @@ def buckets_xml(names: Iterable[str]) -> bytes:
 
 
 def upload_xml(root: str, bucket: str, key: str, *fields: tuple[str, str]) -> bytes:
+    """Build the XML response to the start or the completion of a multipart upload, with the element ``root``."""
     return _document(root, (("Bucket", bucket), ("Key", key), *fields))
 
 
 def deleted_xml(deleted: Iterable[str], errors: Iterable[tuple[str, S3Error]]) -> bytes:
+    """Build the XML response to DeleteObjects, with the deleted keys and the keys that failed."""
     inner = "".join(f"<Deleted><Key>{escape(key)}</Key></Deleted>" for key in deleted)
     inner += "".join(
         f"<Error><Key>{escape(key)}</Key><Code>{error.code}</Code><Message>{escape(error.message)}</Message></Error>"
@@ -241,7 +270,7 @@ def deleted_xml(deleted: Iterable[str], errors: Iterable[tuple[str, S3Error]]) -
 
 
 def parse_delete(body: bytes) -> tuple[list[str], bool]:
-    """The keys to delete, and whether the response lists only errors."""
+    """Parse the body of DeleteObjects. Returns the keys, and whether the response is to list only errors."""
     root = _parse(body)
     keys = [_text(item, "Key") for item in root if _local(item) == "Object"]
     if not keys or len(keys) > _DELETE_MAX:
@@ -250,7 +279,7 @@ def parse_delete(body: bytes) -> tuple[list[str], bool]:
 
 
 def parse_complete(body: bytes) -> list[tuple[int, str]]:
-    """Part numbers and ETags, in the order of the document."""
+    """Parse the body of CompleteMultipartUpload, and return the number and the ETag of each part, in order."""
     try:
         parts = [
             (int(_text(item, "PartNumber")), _text(item, "ETag").strip('"'))
@@ -265,6 +294,7 @@ def parse_complete(body: bytes) -> list[tuple[int, str]]:
 
 
 def _parse(body: bytes) -> ET.Element:
+    """Parse an XML request body. Raises S3Error if it is invalid or has declarations, which could define entities."""
     try:
         text = body.decode()
         # Reject document types, so that no entity is expanded or fetched. Reject NUL, because the parser would detect
@@ -277,10 +307,12 @@ def _parse(body: bytes) -> ET.Element:
 
 
 def _local(element: ET.Element) -> str:
+    """Return the name of an XML element without its namespace."""
     return element.tag.rpartition("}")[2]
 
 
 def _text(element: ET.Element, name: str) -> str:
+    """Return the text of the XML element's child ``name``. Raises S3Error if there is no such child."""
     for child in element:
         if _local(child) == name:
             return child.text or ""

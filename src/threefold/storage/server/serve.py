@@ -48,14 +48,16 @@ PublishMetrics = Callable[[StorageMetrics, int], contextlib.AbstractAsyncContext
 class ServeConfig:
     """The configuration of a storage server.
 
-    ``data_dir``: created if it is missing; only one process can use it. ``host``, ``port``: port 0 selects a free one.
-    ``credentials_file``: a line per key, ``ACCESS_KEY_ID SECRET_ACCESS_KEY``, mode 0600; None: from
-    THREEFOLD_STORAGE_ACCESS_KEY_ID and THREEFOLD_STORAGE_SECRET_ACCESS_KEY. ``tls_cert``, ``tls_key``: PEM files,
-    both or neither; they are read again when they change. Without them, the server accepts only loopback addresses
-    unless ``allow_http`` is set: without TLS, an attacker on the network could answer "stored" in its place, and
-    request signatures do not prevent that.
-    ``engine.min_free_bytes``: with less free space, puts get status 507; reads and deletes still work.
-    Any region is accepted: the signature covers the one that the client names.
+    - ``data_dir`` is created if it is missing. Only one process can use it.
+    - A ``port`` of 0 selects a free one.
+    - ``credentials_file`` has a line for each key, ``ACCESS_KEY_ID SECRET_ACCESS_KEY``, and the mode 0600. If it is
+      None, the key comes from THREEFOLD_STORAGE_ACCESS_KEY_ID and THREEFOLD_STORAGE_SECRET_ACCESS_KEY.
+    - ``tls_cert`` and ``tls_key`` are PEM files, given both or neither. They are read again when they change.
+    - Without TLS, the server listens only on a loopback address unless ``allow_http`` is set. An attacker on the
+      network could answer "stored" in the server's place, and request signatures do not prevent that.
+    - With less free space than ``engine.min_free_bytes``, puts get the status 507. Reads and deletes still work.
+
+    Any region is accepted, because the signature covers the one that the client names.
     """
 
     data_dir: Path
@@ -107,6 +109,7 @@ def create_bucket(data_dir: Path, bucket: str, *, options: EngineOptions | None 
         raise BadInput(error.message) from None
 
     async def make() -> bool:
+        """Open the data folder, create the bucket durably, and close the folder again."""
         engine = Engine(data_dir, SystemClock(), options or EngineOptions())
         try:
             return await engine.make_bucket(bucket)
@@ -124,6 +127,10 @@ async def _serve(
     on_ready: Callable[[str, int], None],
     publish: PublishMetrics,
 ) -> None:
+    """Open the data folder and serve requests until a signal arrives or the journal fails. Then shut down.
+
+    Raises the journal's failure after the shutdown. ``owners`` has the access keys by their ids.
+    """
     loop = asyncio.get_running_loop()
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -165,7 +172,10 @@ async def _serve(
 
 
 def tls_context(config: ServeConfig) -> ServerCertificate | None:
-    """None for plain HTTP. Raises BadInput, and Refused if the address requires TLS."""
+    """Load the server's TLS certificate, or return None if the configuration allows plain HTTP.
+
+    Raises BadInput for a missing or unusable certificate or key, and Refused if the address requires TLS.
+    """
     if config.tls_cert is None and config.tls_key is None:
         if not config.allow_http and not _is_loopback(config.host):
             raise Refused(
@@ -180,6 +190,7 @@ def tls_context(config: ServeConfig) -> ServerCertificate | None:
 
 
 def _is_loopback(host: str) -> bool:
+    """Return whether ``host`` is localhost or a loopback address, which only this machine can reach."""
     try:
         return host == "localhost" or ipaddress.ip_address(host).is_loopback
     except ValueError:

@@ -52,13 +52,14 @@ class Credentials:
 
 
 def canonical_path(raw: str) -> str:
-    """The encoded path. A path that is already encoded in the canonical way is returned as it is."""
+    """Return a request's path percent-encoded as its signature covers it. A path in that form is unchanged."""
     if _PLAIN_PATH.fullmatch(raw):
         return raw
     return quote(unquote_to_bytes(raw.encode("latin-1")), safe="/-._~")
 
 
 def canonical_query(raw: str) -> str:
+    """Return a request's query string as its signature covers it: sorted, and percent-encoded in one way."""
     if not raw:
         return ""
     pairs = []
@@ -69,6 +70,7 @@ def canonical_query(raw: str) -> str:
 
 
 def _canonical_part(raw: str) -> str:
+    """Decode the name or value of a query parameter, and percent-encode it again as signatures require."""
     return quote(unquote_to_bytes(raw.encode("latin-1")), safe="-._~")
 
 
@@ -83,7 +85,7 @@ class _Authorization:
     scope: str  # the credential scope, without the access key id
     day: str
     names: tuple[str, ...]  # of the signed headers
-    host: bool
+    host: bool  # the Host header is among them
 
 
 class Verifier:
@@ -135,21 +137,26 @@ class Verifier:
         return payload
 
     def chunk_signer(self, headers: Mapping[str, str]) -> ChunkSigner:
-        """The verifier for the chunks of a request that `verify` has accepted."""
+        """Return the verifier for the signed chunks in the body of a request that `verify` has accepted."""
         terms, signature = _parse(headers["authorization"])
         return ChunkSigner(self._key(terms), headers["x-amz-date"], terms.scope, signature)
 
     def signing_key(self, headers: Mapping[str, str]) -> bytes:
-        """The signing key of a request that `verify` has accepted."""
+        """Return the signing key of a request that `verify` has accepted. A frame stream derives its key from it."""
         return self._key(_parse(headers["authorization"])[0])
 
     def _dates(self, now: datetime) -> tuple[str, str]:
+        """Return the earliest and the latest ``x-amz-date`` that the server accepts at ``now``, as text."""
         second = now.replace(microsecond=0)
         if self._window is None or self._window[0] != second:
             self._window = (second, (second - SKEW).strftime(DATE_FORMAT), (second + SKEW).strftime(DATE_FORMAT))
         return self._window[1], self._window[2]
 
     def _key(self, terms: _Authorization) -> bytes:
+        """Return the cached signing key for a request's access key and scope.
+
+        Raises SignatureError for an unknown id.
+        """
         key = self._keys.get(terms.credential)
         if key is None:
             access_key_id, *scope = terms.credential.split("/")

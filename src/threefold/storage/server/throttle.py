@@ -18,13 +18,16 @@ HELD_MAX = 256
 
 
 class Throttle:
-    """Failures by address."""
+    """Counts the recent failed authentications of each client address, and computes how long to delay the next."""
 
     def __init__(self) -> None:
         self._failures: OrderedDict[str, tuple[int, float]] = OrderedDict()
 
     def failed(self, address: str, now: float) -> float:
-        """Record a failure and return the delay of its response in seconds. ``now``: from a monotonic clock."""
+        """Record a failed authentication from ``address``, and return how many seconds its response is delayed.
+
+        ``now`` is the time of a monotonic clock.
+        """
         count, last = self._failures.pop(address, (0, now))
         count = 1 if now - last > EXPIRY_S else count + 1
         self._failures[address] = (count, now)

@@ -15,19 +15,23 @@ _FRAMING_BYTES_MIN = 64 << 10
 
 
 def wire_bytes_max(size: int) -> int:
-    """The largest accepted body for an object of ``size`` bytes, including the framing of `aws-chunked`."""
+    """Return the largest accepted body for an object of ``size`` bytes, including the framing of `aws-chunked`."""
     return size + size // 8 + _FRAMING_BYTES_MIN
 
 
 async def receive(
     request: Request, payload: Payload, write: Callable[[bytes], None], engine: Engine, *, bytes_max: int
 ) -> int:
-    """Write the body and return the size of the object. Raises S3Error if it is too long or the disk is nearly full."""
+    """Stream a request's body through ``payload`` into ``write``, and return the size of the decoded object.
+
+    Raises S3Error if the body is too long for ``bytes_max``, or the disk is nearly full.
+    """
     received = written = 0
     pieces: list[bytes] = []
     held = 0
 
     def step(pieces: list[bytes]) -> int:
+        """Decode, hash and write some pieces of the body in a thread, and return their decoded size."""
         own_bytes = 0
         for piece in pieces:
             own = payload.feed(piece)

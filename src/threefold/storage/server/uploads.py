@@ -23,11 +23,14 @@ EXPIRES_AFTER_S = 24 * 3600.0
 
 
 def no_such_upload() -> S3Error:
+    """Build the error 404 for a multipart upload that does not exist or has ended."""
     return S3Error(404, "NoSuchUpload", "the upload does not exist: it was completed, aborted, or the server restarted")
 
 
 @dataclass(frozen=True, slots=True)
 class Part:
+    """One received part of a multipart upload, in a file of its own."""
+
     path: Path
     size: int
     etag: str
@@ -57,13 +60,14 @@ class MultipartUploads:
 
     @classmethod
     def open(cls, data_dir: Path) -> MultipartUploads:
-        """Removes the uploads that an earlier process left."""
+        """Start with no uploads and an empty folder for their parts, deleting those that an earlier process left."""
         folder = data_dir / "uploads"
         shutil.rmtree(folder, ignore_errors=True)
         make_folder(folder)
         return cls(folder)
 
     def begin(self, bucket: str, key: str, *, attributes: bytes, lock: tuple[str, int], now: float) -> MultipartUpload:
+        """Register a new upload with a random id and a folder for its parts. Raises S3Error if there are too many."""
         if len(self._uploads) >= UPLOADS_MAX:
             raise slow_down()
         upload_id = os.urandom(16).hex()
@@ -74,6 +78,7 @@ class MultipartUploads:
         return upload
 
     def find(self, bucket: str, key: str, upload_id: str, now: float) -> MultipartUpload:
+        """Return an upload in progress and postpone its expiry. Raises S3Error if this key has no such upload."""
         upload = self._uploads.get(upload_id)
         if upload is None or (upload.bucket, upload.key) != (bucket, key):
             raise no_such_upload()
@@ -81,6 +86,7 @@ class MultipartUploads:
         return upload
 
     def part_path(self, upload: MultipartUpload, number: int) -> Path:
+        """Return a new, unique path for the file of the part ``number``. Raises S3Error for an invalid number."""
         if not 1 <= number <= PARTS_MAX:
             raise bad_request(f"invalid part number: use 1 to {PARTS_MAX}")
         return upload.folder / f"{number}-{os.urandom(8).hex()}"
@@ -94,7 +100,10 @@ class MultipartUploads:
         return before
 
     def take(self, upload: MultipartUpload, named: list[tuple[int, str]]) -> list[Part]:
-        """End the upload and return the parts to join."""
+        """End an upload, and return its ``named`` parts, given by number and ETag, so that the caller can join them.
+
+        Raises S3Error, and keeps the upload, if a part is missing or the numbers are not ascending.
+        """
         numbers = [number for number, _ in named]
         if numbers != sorted(set(numbers)):
             raise bad_request("the parts are not in ascending order", "InvalidPartOrder")
@@ -117,4 +126,5 @@ class MultipartUploads:
         return upload.folder
 
     def expired(self, now: float) -> list[MultipartUpload]:
+        """Return the uploads that have not been used for `EXPIRES_AFTER_S`."""
         return [upload for upload in self._uploads.values() if now - upload.used > EXPIRES_AFTER_S]

@@ -218,6 +218,7 @@ class _Protocol(asyncio.Protocol):
         self._step(data)
 
     def connection_lost(self, _exc: Exception | None) -> None:
+        """Fail the handshake if it is still open, and tell the stream that its connection has ended."""
         self._decide(b"")
         self._lost(self._transport)
 

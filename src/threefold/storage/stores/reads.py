@@ -43,7 +43,7 @@ class _Hedges:
         self._saved = _MAX_SAVED_HEDGES
 
     def earn(self) -> None:
-        """Add one read's share to the budget."""
+        """Add the share of one read to the budget for hedged requests, so that twenty reads allow one more."""
         self._saved = min(self._saved + _HEDGE_SHARE, _MAX_SAVED_HEDGES)
 
     def spend(self) -> bool:

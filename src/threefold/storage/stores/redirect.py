@@ -61,7 +61,10 @@ class Redirects:
         self._config, self._bucket, self._trusted, self._reopen = config, bucket, trusted, reopen
 
     async def resolve(self, failure: Failure) -> Clients | Failure:
-        """Return clients for the correct address, or the failure, if possible with a better explanation."""
+        """Find out whether ``failure`` was caused by a redirect, by sending one request without credentials.
+
+        Returns clients for the bucket's real address, or else the failure, if possible with a better explanation.
+        """
         url = f"{endpoint_of(self._config).rstrip('/')}/{self._bucket}/?list-type=2&max-keys=1"
         request = Request("GET", url, tls=self._trusted(self._config), proxy=asks_through_proxy(self._config))
         asked_at = SystemClock().now()
