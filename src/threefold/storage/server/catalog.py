@@ -109,8 +109,8 @@ class Catalog:
     def __init__(self) -> None:
         self.buckets: dict[str, Bucket] = {}
         self.live_bytes = 0
-        self.vanished_batch = 0  # the newest batch with a delete: "not found" is returned only when it is durable
-        self.lengthened_batch = 0  # the newest batch that extends a lock
+        self.newest_delete_batch = 0  # "not found" is returned only when this batch of the journal is durable
+        self.newest_lock_batch = 0  # the newest batch that extends a lock
 
     def make_bucket(self, name: str, place: JournalPosition) -> None:
         """Add a bucket whose journal record is at ``place``. For an existing bucket, only update that position."""
@@ -133,7 +133,7 @@ class Catalog:
     def delete(self, bucket: str, key: str, batch: int) -> CatalogEntry | None:
         """Remove an object whose delete record is in the journal's ``batch``, and return its entry, if it had one."""
         before = self.buckets[bucket].delete(key)
-        self.vanished_batch = batch
+        self.newest_delete_batch = batch
         if before is not None:
             self.live_bytes -= before.place.record_bytes
         return before
@@ -141,7 +141,7 @@ class Catalog:
     def extend_lock(self, entry: CatalogEntry, mode: int, until_ms: int, batch: int) -> None:
         """Extend an object's retention lock, and note the journal's ``batch`` that makes the extension durable."""
         entry.extend_lock(mode, until_ms)
-        self.lengthened_batch = batch
+        self.newest_lock_batch = batch
 
     def entry(self, bucket: str, key: str) -> CatalogEntry | None:
         """Return the entry of an object, durable or not, or None if the object or its bucket does not exist."""

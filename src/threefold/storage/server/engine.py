@@ -155,7 +155,7 @@ class Engine:
                 break
             await self.journal.durable(batch)  # then look it up again: it may have changed or moved
         if entry is None:
-            await self.journal.durable(self._catalog.vanished_batch)
+            await self.journal.durable(self._catalog.newest_delete_batch)
             raise no_such_key()
         self.journal.files[entry.place.file].check_linked()
         return entry
@@ -193,7 +193,7 @@ class Engine:
         """
         before = self.bucket(bucket).objects.get(key)
         if not condition.holds(before.etag if before else None):
-            await self.journal.durable(before.place.batch if before else self._catalog.vanished_batch)
+            await self.journal.durable(before.place.batch if before else self._catalog.newest_delete_batch)
             raise no_such_key() if before is None else precondition_failed()
         await self._check_lock(before)
         self.check_room(size)
@@ -276,7 +276,7 @@ class Engine:
         """Delete the object durably; a missing one is accepted. Raises S3Error for a locked object."""
         before = self.bucket(bucket).objects.get(key)
         if before is None:
-            await self.journal.durable(self._catalog.vanished_batch)
+            await self.journal.durable(self._catalog.newest_delete_batch)
             return
         await self._check_lock(before)
         place = self._append(RecordKind.DELETE, encode_delete(bucket, key))
@@ -299,7 +299,7 @@ class Engine:
                     continue
             others.append(key)
         answers = await asyncio.gather(*(self.delete(bucket, key) for key in others), return_exceptions=True)
-        await self.journal.durable(self._catalog.vanished_batch)
+        await self.journal.durable(self._catalog.newest_delete_batch)
         errors = dict(zip(others, answers, strict=True))
         return [errors.get(key) for key in keys]
 
@@ -364,7 +364,7 @@ class Engine:
 
     def _required_batch(self, entry: CatalogEntry) -> int:
         """Return the batch of the journal that must be durable before a response may depend on the entry."""
-        return max(entry.place.batch, self._catalog.lengthened_batch) if entry.lock_mode else entry.place.batch
+        return max(entry.place.batch, self._catalog.newest_lock_batch) if entry.lock_mode else entry.place.batch
 
     def _append(self, kind: RecordKind, meta: bytes, body: bytes = b"") -> JournalPosition:
         """Append a record to the journal and return its position. A full disk raises S3's error 507."""
