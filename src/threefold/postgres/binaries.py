@@ -286,7 +286,7 @@ def _copy(packages: Path, to: Path) -> None:
     to.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
     to.parent.chmod(0o755)
     with _locked(to.parent), tempfile.TemporaryDirectory(prefix=".copying-", dir=to.parent) as temporary:
-        if _fingerprint(to) == _fingerprint(packages):  # another process has made the copy meanwhile
+        if _fingerprint(to) == _fingerprint(packages):  # another process has already made the copy
             return
         draft = Path(temporary, "new")
         for tree in (each for each in _WHEEL_TREES if (packages / each).is_dir()):

@@ -206,7 +206,7 @@ class ReplicationLink:
             return state
         command = f'CREATE_REPLICATION_SLOT "{name}" PHYSICAL (RESERVE_WAL)'
         results = await self._wire.run(command)
-        if results[-1].status == pq.ExecStatus.FATAL_ERROR and sqlstate(results[-1]) != "42710":  # created meanwhile
+        if results[-1].status == pq.ExecStatus.FATAL_ERROR and sqlstate(results[-1]) != "42710":  # it already exists
             raise refusal("creating the replication slot", results[-1])
         created = await self._slot(name)
         if created is None:

@@ -90,7 +90,7 @@ def segment_name(timeline: int, segno: int, size: int) -> str:
 
 
 def parse_segment_name(name: str, size: int) -> tuple[int, int]:
-    """Return the timeline and the segment number that the name of a WAL file stands for.
+    """Parse the name of a WAL file, and return its timeline and its segment number.
 
     Raises BadInput for other names, including those of ``.partial`` files.
     """

@@ -57,7 +57,7 @@ async def compact_oldest(journal: Journal, catalog: Catalog) -> None:
 def _names(file: JournalFile) -> list[tuple[str, str]] | None:
     """Read a journal file, and return the bucket and the key of each object that it has a put for.
 
-    An empty key stands for the record of the bucket itself. Returns None if some records are unreadable.
+    An empty key means the record of the bucket itself. Returns None if some records are unreadable.
     """
     result = scan(file.path.read_bytes(), file.header.salt, continued=True)
     if result.lost:
@@ -85,7 +85,7 @@ def _names_from_catalog(catalog: Catalog, number: int) -> list[tuple[str, str]]:
 def _move(journal: Journal, catalog: Catalog, file: JournalFile, bucket: str, key: str) -> int:
     """Copy the record of an object to the end of the journal, if its live version is in ``file``.
 
-    An empty ``key`` stands for the bucket itself. Returns the number of bytes written.
+    An empty ``key`` means the bucket itself. Returns the number of bytes written.
     """
     number = file.header.number
     if not key:

@@ -82,7 +82,7 @@ class FrameStream:
                 self._timer = self._loop.call_later(self._timeout_s, self._check_overdue)
 
     def close(self) -> None:
-        """End the stream for good. The listener receives Unknown for every unanswered create."""
+        """End the stream permanently. The listener receives Unknown for every unanswered create."""
         self._retry_at = float("inf")
         if self._connecting is not None:
             self._connecting.cancel()

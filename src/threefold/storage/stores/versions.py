@@ -85,7 +85,7 @@ class Folder:
 class BucketVersions:
     """Lists, reads and adds the object versions below one store's prefix.
 
-    All methods raise RequestFailed if a request fails for good.
+    All methods raise RequestFailed if a request fails after its retries.
     """
 
     def __init__(self, config: StoreConfig, *, retries: bool = True) -> None:
@@ -251,7 +251,7 @@ class BucketVersions:
         return answer
 
     def _failed(self, permission: str, failure: Failure) -> RequestFailed:
-        """Build the error for a request that has failed for good, and that needs the S3 ``permission``."""
+        """Build the error for a request that is not retried again, and that needs the S3 ``permission``."""
         return RequestFailed(self.name, permission, failure)
 
 
