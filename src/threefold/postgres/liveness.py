@@ -119,7 +119,8 @@ async def answers_new_connection(connection: psycopg.AsyncConnection[Any]) -> bo
     """
     info = connection.info
     address = {"host": info.host, "port": str(info.port)} | ({"hostaddr": info.hostaddr} if info.hostaddr else {})
-    conninfo = make_conninfo(info.dsn, password=info.password, **address)
+    # A shorter connect_timeout in the dsn would end the attempt with an error, which counts as an answer.
+    conninfo = make_conninfo(info.dsn, password=info.password, connect_timeout=0, **address)
     try:
         async with asyncio.timeout(_NEW_CONNECTION_TIMEOUT_S):
             await (await psycopg.AsyncConnection.connect(conninfo)).close()

@@ -38,6 +38,14 @@ def test_a_reinstalled_application_is_not_stored_until_the_printed_command_ran(t
     assert not file.exists()
 
 
+def test_a_hold_stays_if_the_recovered_files_vanish_and_only_their_folders_exist(tmp_path: Path) -> None:
+    write_files(tmp_path, RECOVERED | {"docs/.keep": b"", "docs/a/sample": b"new"})
+    assert _held(tmp_path, "docs") is not None
+    shutil.rmtree(tmp_path / "aside")
+    with pytest.raises(Refused, match="until it has the recovered files"):
+        check_hold(tmp_path / "hold", tmp_path / "docs", 2)
+
+
 def test_files_that_have_survived_are_not_held(tmp_path: Path) -> None:
     write_files(tmp_path, RECOVERED)
     shutil.copytree(tmp_path / "aside/docs", tmp_path / "docs")

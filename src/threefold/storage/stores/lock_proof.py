@@ -29,6 +29,9 @@ _SETUP_HINT: Final = (
     "enable Object Lock on the bucket, and allow these credentials to put and get an object's retention "
     "(docs/howto/lock-the-copies.md); or set `lock = false` for this store"
 )
+_GOVERNANCE_HINT: Final = (
+    'set mode = "compliance", or remove the permission to bypass governance retention from these credentials'
+)
 _NO_PROTECTION_HINT: Final = (
     "locks on this store protect nothing: set `lock = false` for it, and lock the other two stores"
 )
@@ -48,7 +51,7 @@ class LockProof:
     hides: bool = False
 
 
-async def probe_lock(store: ObjectStore, clock: Clock) -> LockProof:  # noqa: C901 - the steps of the proof, in their order
+async def probe_lock(store: ObjectStore, clock: Clock) -> LockProof:  # noqa: C901, PLR0911 - the steps of the proof, in their order
     """Test whether the store keeps a locked object when it is asked to delete, overwrite or unlock it.
 
     The test takes about ten requests. Store failures are reported in the result and not raised.
@@ -78,17 +81,17 @@ async def probe_lock(store: ObjectStore, clock: Clock) -> LockProof:  # noqa: C9
     erased = await store.erase(key)
     if not isinstance(erased, Locked):
         return failed("a locked object was deleted" if erased is None else f"a delete failed: {erased.reason}")
-    if await store.lock(key, clock.now() + _TOLERANCE) is None and not _is_locked_until(
-        await store.locked_until(key), until
-    ):
-        return failed(
-            "a lock was shortened",
-            'set mode = "compliance", or remove the permission to bypass governance retention from these credentials',
-        )
+    if await store.lock(key, clock.now() + _TOLERANCE) is None:
+        if isinstance(left := await store.locked_until(key), Unknown):
+            return _unproven(store, left)
+        if not _is_locked_until(left, until):
+            return failed("a lock was shortened", _GOVERNANCE_HINT)
     changed = ""
     for change, what in ((_overwrite, "overwritten"), (_delete, "deleted")):
         await change(store, key)
-        if await store.read(key) != body:
+        if isinstance(found := await store.read(key), Unknown):
+            return _unproven(store, found)
+        if found != body:
             changed = changed or what
     if changed and not erased.version:
         return failed(f"a locked object was {changed}")
@@ -103,7 +106,13 @@ async def probe_lock(store: ObjectStore, clock: Clock) -> LockProof:  # noqa: C9
     return LockProof(store.name, locked=True, detail="locked: deletion refused")
 
 
-def _is_locked_until(held: datetime | Unknown | None, until: datetime) -> bool:
+def _unproven(store: ObjectStore, answer: Unknown) -> LockProof:
+    """Return the result for a test in which a read got no answer, which says nothing about the lock (invariant 7)."""
+    detail = f"its locks could not be tested, because a read failed ({answer.reason})"
+    return LockProof(store.name, locked=False, detail=detail, hint="run the command again when the store answers")
+
+
+def _is_locked_until(held: datetime | None, until: datetime) -> bool:
     """Return whether the store's answer ``held`` shows a lock that lasts to ``until``, within the tolerance."""
     return isinstance(held, datetime) and held >= until - _TOLERANCE
 

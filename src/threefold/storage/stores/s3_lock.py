@@ -71,7 +71,8 @@ class S3Locks:
         found = _failure(response)
         if isinstance(response, Failure) or (found is not None and not found.past_the_end):
             return found or Failure("sent an empty response")
-        return response.headers.get("x-amz-version-id", "").replace("null", "")
+        version = response.headers.get("x-amz-version-id", "")
+        return "" if version == "null" else version
 
     async def delete_version(self, key: str, version: str, seconds: float) -> Failure | None:
         """Delete an object version permanently. Without ``version``, this is a normal delete."""
