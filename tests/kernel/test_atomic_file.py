@@ -9,7 +9,7 @@ import stat
 import pytest
 
 from threefold.kernel import file_lock
-from threefold.kernel.atomic_file import PRIVATE, READABLE, replace_file
+from threefold.kernel.atomic_file import PRIVATE, READABLE, Owner, replace_file
 
 
 @pytest.mark.parametrize(("mode", "expected"), [(PRIVATE, 0o600), (READABLE, 0o644), (None, 0o640)])
@@ -48,3 +48,14 @@ def test_a_lock_excludes_others_until_its_file_is_closed(tmp_path) -> None:
         assert not file_lock.try_lock(second)
         assert file_lock.is_locked(path)
     assert not file_lock.is_locked(path)
+
+
+def test_a_file_that_cannot_be_given_away_is_written_only_on_request(tmp_path, monkeypatch) -> None:
+    def unmapped(*_) -> None:
+        raise OSError(errno.EINVAL, "Invalid argument")
+
+    monkeypatch.setattr(os, "fchown", unmapped)
+    with pytest.raises(OSError, match="Invalid"):
+        replace_file(tmp_path / "a", "text", owner=Owner(4711, 4711))
+    replace_file(tmp_path / "a", "text", owner=Owner(4711, 4711), requires_owner=False)
+    assert (tmp_path / "a").read_text() == "text"

@@ -66,6 +66,18 @@ async def test_a_failed_job_is_reported_and_repeated(tmp_path: Path) -> None:
     assert warnings[0].startswith("snapshot: no quorum (hint: start a store); next attempt 20")
 
 
+async def test_an_unexpected_error_of_one_job_stops_no_job(tmp_path: Path) -> None:
+    ran: list[str] = []
+
+    async def execute(job: Job) -> str:
+        ran.append(job.verb)
+        raise KeyError("due")
+
+    warnings = await _run(tmp_path / "schedule.json", execute, hours=25)
+    assert {"snapshot", "prune", "drill run"} <= set(ran)
+    assert "unexpected error: KeyError: 'due'" in warnings[0]
+
+
 @pytest.mark.parametrize("text", ["", "[]", '{"prune": 1}', '{"prune": "2999-01-01T00:00:00+00:00"}'])
 async def test_a_damaged_file_or_a_wrong_clock_delays_no_job(tmp_path: Path, text: str) -> None:
     (tmp_path / "schedule.json").write_text(text)

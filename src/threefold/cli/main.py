@@ -20,7 +20,7 @@ from functools import partial
 from importlib import import_module
 from inspect import Signature, iscoroutinefunction
 from pkgutil import resolve_name
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, ClassVar, Final
 
 import typer
 
@@ -28,7 +28,7 @@ from threefold.assembly.bootstrap.crm_plugin import installed_crm, required_crm
 from threefold.cli.shared.help import VerbCommand, VerbGroup
 from threefold.cli.shared.log_mode import LOG_MODE, log_mode
 from threefold.cli.shared.options import Options
-from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
 
 _EPILOG: Final = "Documentation: docs/tutorial/first-evening.md. Begin with: threefold {verb}"
@@ -59,6 +59,12 @@ _GROUPS: Final = {
     "calls": "Move telephone calls to the second contact centre, and back.",
     "crm": "Run and administer the included CRM.",
 }
+
+
+class _MailStays(Unavailable):
+    """`crm mail-in` without the CRM. After any exit code but this one, a mail server would return the message."""
+
+    exit_code: ClassVar[int] = 75
 
 
 def make_app(verb: str = "") -> typer.Typer:
@@ -97,9 +103,14 @@ def commands_of(verb: str) -> dict[str, type[Options]]:
 
 def _options_module(verb: str) -> str:
     """Name the module that has a verb's options. Raises BadInput for a verb of the CRM if that is not installed."""
-    if verb in _VERBS_OF_THE_CRM:
+    if verb not in _VERBS_OF_THE_CRM:
+        return f"threefold.cli.{verb.replace('-', '_')}.options"
+    try:
         return required_crm(f"`threefold {verb}`").verbs()[verb]
-    return f"threefold.cli.{verb.replace('-', '_')}.options"
+    except BadInput as missing:
+        if "mail-in" in sys.argv:
+            raise _MailStays(missing.message, hint=missing.hint) from None
+        raise
 
 
 def _callback(options: type[Options]) -> Callable[..., None]:

@@ -82,8 +82,9 @@ def _git(*arguments: str) -> str:
 
 
 def _source_digest() -> str:
+    """Return a short digest of the source files of this package and, if it is there, of the CRM's."""
     digest = sha256()
-    for path in sorted(_PACKAGE.rglob("*")):
+    for path in sorted(_PACKAGE.parent.glob(f"{_PACKAGE.name}*/**/*")):
         if path.is_file() and path.suffix not in {".pyc", ".so"}:
-            digest.update(f"{path.relative_to(_PACKAGE)}\0".encode() + sha256(path.read_bytes()).digest())
+            digest.update(f"{path.relative_to(_PACKAGE.parent)}\0".encode() + sha256(path.read_bytes()).digest())
     return digest.hexdigest()[:8]

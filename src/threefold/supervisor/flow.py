@@ -42,6 +42,9 @@ class PrimarySteps(Protocol):
     async def take_first_snapshot(self, stack: Stack, schedule: Schedule | None) -> None:
         """Take a snapshot if a recovery would have none to begin with."""
 
+    async def start_application(self, stack: Stack) -> None:
+        """Start what needs a protected database and does not run yet, such as the included CRM."""
+
     async def finish(self, stack: Stack, due: dict[str, datetime]) -> list[SetupItem]:
         """Take the last steps and print the state. Returns what the system needs before it can be left alone."""
 
@@ -77,6 +80,7 @@ async def bring_up(
     if not (AS_SERVICE in os.environ and stack.home.owns_primary):  # the services have timers
         schedule = Schedule(stack.home.folder / "schedule.json", settings.system.name, SystemClock(), reports)
     await primary.take_first_snapshot(stack, schedule)
+    await primary.start_application(stack)
     background = []
     try:
         if schedule:

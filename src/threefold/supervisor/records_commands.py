@@ -15,4 +15,4 @@ def api_database(settings: Settings) -> str | None:
 
 def watches(settings: Settings) -> bool:
     """Whether `records watch` runs."""
-    return api_database(settings) is not None or "alerts" in settings.model_fields_set
+    return bool(settings.crm and settings.records_token is not None) or "alerts" in settings.model_fields_set

@@ -94,6 +94,8 @@ class Schedule:
                 outcome = await execute(job)
             except (ThreefoldError, OSError) as error:
                 self.failed(name, error)
+            except Exception as error:  # noqa: BLE001 - it would end the other jobs too
+                self.failed(name, ThreefoldError(f"{name}: unexpected error: {type(error).__name__}: {error}"))
             else:
                 self.done(name)
                 report(self._reports.note, f"{name}: {outcome}; next run {shown(self.due[name])}")

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from threefold.assembly.bootstrap.crm_plugin import runs_crm
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.process import Server
@@ -58,7 +59,7 @@ def _listeners(home: Home, running: list[Running]) -> Iterator[Listener]:
         addresses.append(("primary", f"127.0.0.1:{home.primary_port}", "port in [system] dsn"))
     if standby_folder(home) is not None:
         addresses.append(("standby's PostgreSQL", settings.recovery.listen, "listen in [recovery]"))
-    if settings.crm is not None:
+    if settings.crm and runs_crm(settings):
         addresses.append(("crm", settings.crm.listen, "listen and public_url in [crm]"))
     if api_database(settings):
         addresses.append(("records", settings.records_listen, "records_url in [crm]"))
@@ -80,7 +81,9 @@ def _folders(home: Home, new_store: str | None) -> Iterator[Obstacle]:
         for store in home.local_stores
         if store.name != new_store and home.has_storage(store.name)
     ]
-    needed += [home.settings.path(home.settings.crm.erasures).parent] if home.settings.crm else []
+    needed += (
+        [home.settings.path(home.settings.crm.erasures).parent] if home.settings.crm and runs_crm(home.settings) else []
+    )
     for folder in needed:
         # A missing folder will be created, so the nearest existing parent has to be writable.
         place = next(each for each in (folder, *folder.parents) if os.path.lexists(each))
@@ -94,7 +97,7 @@ def _files(home: Home, *, stores_only: bool) -> Iterator[Obstacle]:
     """The stores need no key, and hold its copies. So only a new log needs the wrapped key, as in a trial."""
     settings = home.settings
     references = [each for store in settings.store for each in (store.access_key_id, store.secret_access_key)]
-    references += [settings.system.password, settings.crm.password if settings.crm else None]
+    references += [settings.system.password, settings.crm.password if settings.crm and runs_crm(settings) else None]
     references.append(settings.records_token if api_database(settings) else None)
     references += [f"file:secrets/{SUPERUSER}.password", settings.keys.wrapped] if home.owns_primary else []
     if not stores_only and not any(os.environ.get(name) for name in ("THREEFOLD_PASSPHRASE", "THREEFOLD_SHARE_FILES")):

@@ -26,7 +26,6 @@ from threefold.operations.drill.copy import Copy, Login, rows_of
 from threefold.operations.drill.result import Check
 from threefold.operations.drill.sandbox import Sandbox
 from threefold.operations.drill.setup import PlanExport
-from threefold.operations.offsite_plan.stored_plan import read_plan
 from threefold_crm.edge.device_client import DeviceClient
 from threefold_crm.edge.invitations import first_administrator
 from threefold_crm.readiness.outreach.audience import count_reachable
@@ -55,12 +54,6 @@ class CrmChecks:
     def database(self) -> str:
         named = conninfo_to_dict(self.dsn)
         return str(named.get("dbname") or named.get("user") or "")
-
-    async def stored_plan(self) -> PlanExport | None:
-        with suppress(ThreefoldError):
-            export = await read_plan(self.parts.stores, self.parts.keyring, self.parts.clock)
-            return export["plan"] if export else None
-        return None
 
     async def check_application(self, copy: Copy, say: Callable[[str], None]) -> tuple[Check, ...]:
         login = await self._login(copy)

@@ -81,6 +81,7 @@ async def test_a_database_and_its_files_are_protected_and_recovered_without_the_
         assert "demo" not in await run("threefold --help")
         for command in ("demo", "crm serve", "init crm"):
             assert "needs the included CRM, which is not installed" in await run(f"threefold {command}", 2)
+        await run("threefold crm mail-in", 75)  # a mail server keeps the message
 
         stores = " ".join(
             f"--store 's3://crm-dr/crm?endpoint=http://127.0.0.1:{each.port}'" for each in here.stores.values()

@@ -6,6 +6,7 @@ import getpass
 import os
 import socket
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -36,10 +37,10 @@ from threefold.operations.drill.criteria import Terms
 from threefold.operations.drill.disaster import DisasterWatch
 from threefold.operations.drill.result import Participant, Scope
 from threefold.operations.drill.sandbox import Sandbox
-from threefold.operations.drill.setup import CrmPart, DrillSetup
+from threefold.operations.drill.setup import CrmPart, DrillSetup, PlanExport
 from threefold.operations.drill.workspace import Workspace
 from threefold.operations.offsite_plan.stored_entries import StoredEntries
-from threefold.operations.offsite_plan.stored_plan import StoredPlan
+from threefold.operations.offsite_plan.stored_plan import StoredPlan, read_plan
 from threefold.operations.offsite_plan.timeline import merged
 from threefold.postgres.conninfo import database_name
 
@@ -72,7 +73,9 @@ def drill_setup(parts: Components, plan: DrillPlan, prices: Prices, *, from_stor
     crm = _crm_part(parts, plan, sandbox)
     missing_crm = [_NO_CRM] if settings.crm and not crm else []
     source = _source(settings, with_roles=plan.url is not None)
-    database = crm.database if crm else source.database if source else database_name(settings.system.dsn)
+    database = database_name(settings.system.dsn) if source is None else source.database
+    if settings.crm is not None:
+        database = crm.database if crm else database_name(settings.crm.dsn)
     first, second = settings.sites()
     sets = referenced_sets(parts, [first, second] if second.data_dir else [first])
     scope = Scope(settings.system.name, plan.name, socket.gethostname(), tuple(parts.stores), threefold=version())
@@ -100,6 +103,7 @@ def drill_setup(parts: Components, plan: DrillPlan, prices: Prices, *, from_stor
             folder=settings.folder,
         ),
         crm=crm,
+        stored_plan=partial(_stored_plan, parts) if settings.crm else None,
         promote_source=partial(_promote, source, parts.clock) if source else None,
         not_checked=(_SHEET_LIMIT if from_stores else _kept_here(parts), *_local_stores(parts), *missing_crm),
         file_sets=sets,
@@ -167,6 +171,14 @@ def _user() -> str:
         return os.environ.get("SUDO_USER") or getpass.getuser()
     except (KeyError, OSError):
         return f"user {os.geteuid()}"
+
+
+async def _stored_plan(parts: Components) -> PlanExport | None:
+    """Read the disaster plan, whose objectives a drill has to meet. Returns None if the stores have no readable one."""
+    with suppress(ThreefoldError):
+        export = await read_plan(parts.stores, parts.keyring, parts.clock)
+        return export["plan"] if export else None
+    return None
 
 
 def _crm_part(parts: Components, plan: DrillPlan, sandbox: Sandbox) -> CrmPart | None:

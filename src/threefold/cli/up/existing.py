@@ -151,6 +151,9 @@ class ExistingPrimarySteps:
             await self._check(stack, refuse=False)
         await self.primary.until_confirming([APPLICATION_NAME], self._clock, self._output.note)
 
+    async def start_application(self, stack: Stack) -> None:
+        """Start nothing: the application of an existing database runs already."""
+
     async def finish(self, stack: Stack, due: dict[str, datetime]) -> list[SetupItem]:
         return await self._show(stack, due, await self._last_step())
 

@@ -7,7 +7,7 @@ import os
 import shlex
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
 from pathlib import Path
@@ -49,6 +49,7 @@ class OwnPrimary:
     stays: bool = True  # keep running when PostgreSQL, the DRaaS server or the CRM ends
     lists_setup: bool = True  # end the report with what the system still needs
     prepare: Callable[[Stack], Awaitable[None]] | None = None  # a last step before the report
+    _people: dict[str, Any] = field(default_factory=dict, init=False)  # the CRM's users, with links that enrol devices
 
     @property
     def reports(self) -> RestartCallbacks:
@@ -81,14 +82,16 @@ class OwnPrimary:
             if schedule:
                 schedule.done("snapshot")
 
-    async def finish(self, stack: Stack, due: dict[str, datetime]) -> list[SetupItem]:  # noqa: ARG002 - not shown
-        home, output = stack.home, self.output
-        console = UpConsole(stack, output)
-        await console.start()
-        people = await _start_crm(stack, output)
+    async def start_application(self, stack: Stack) -> None:
+        await UpConsole(stack, self.output).start()
+        self._people.update(await _start_crm(stack, self.output))
         await stack.start_alerts(self.reports)
         if self.prepare is not None:
             await self.prepare(stack)
+
+    async def finish(self, stack: Stack, due: dict[str, datetime]) -> list[SetupItem]:  # noqa: ARG002 - not shown
+        home, output, people = stack.home, self.output, self._people
+        console = UpConsole(stack, output)
         links = await console.facts()
         port = stack.primary.place.port
         crm = home.settings.crm if runs_crm(home.settings) else None

@@ -9,6 +9,7 @@ import asyncio
 from pathlib import Path
 
 from threefold.assembly.bootstrap.components import Components, journal_of
+from threefold.assembly.bootstrap.crm_plugin import runs_crm
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.console.actions.action import Action, Fields, Preview
 from threefold.console.actions.production_folder import choose_folder, folder_warnings
@@ -101,7 +102,7 @@ async def _prepare(visit: Visit, fields: Fields) -> Preview:
             "to": to,
             "may_follow": may_follow,
             "files": "later" * later,
-            "crm": command_text(["crm", "serve"], str(visit.system.config.absolute())) if settings.crm else "",
+            "crm": command_text(["crm", "serve"], str(visit.system.config.absolute())) if runs_crm(settings) else "",
         },
     )
 

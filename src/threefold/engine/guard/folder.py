@@ -17,7 +17,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, fields
 from datetime import datetime
-from functools import partial
 from pathlib import Path
 from typing import Any, Final, Literal
 
@@ -92,11 +91,9 @@ class GuardFolder:
     def _write(self, path: Path, record: object) -> None:
         self.create()
         # The guard, a DRaaS server and a command of root may write the same file at the same time.
-        write = partial(replace_file, path, json.dumps(record), mode=None, draft_name=f"{path.name}.{os.getpid()}")
-        try:
-            write(owner=owner_of(self.path) if os.geteuid() == 0 else None)
-        except PermissionError:  # root in a container may be unable to give a file away
-            write()
+        draft_name = f"{path.name}.{os.getpid()}"
+        owner = owner_of(self.path) if os.geteuid() == 0 else None
+        replace_file(path, json.dumps(record), mode=None, owner=owner, requires_owner=False, draft_name=draft_name)
 
 
 def standing_from(record: dict[str, Any]) -> Standing:

@@ -30,10 +30,6 @@ class CrmPart(Protocol):
     @property
     def database(self) -> str: ...
 
-    async def stored_plan(self) -> PlanExport | None:
-        """The plan in the stores. None: they have none, or it is not readable."""
-        ...
-
     async def check_application(self, copy: Copy, say: Callable[[str], None]) -> tuple[Check, ...]: ...
 
     async def check_contact_centre(self, copy: Copy, stored: PlanExport | None) -> tuple[PlanExport, tuple[Check, ...]]:
@@ -60,6 +56,7 @@ class DrillSetup:
     terms: Terms
     application: ApplicationCheck
     crm: CrmPart | None = None
+    stored_plan: Callable[[], Awaitable[PlanExport | None]] | None = None  # reads the disaster plan from the stores
     promote_source: Callable[[Copy], Awaitable[Promotion]] | None = None
     not_checked: tuple[str, ...] = ()
     file_sets: tuple[ReferencedSet, ...] = ()

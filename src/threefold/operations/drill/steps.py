@@ -121,7 +121,7 @@ class Steps:
         """The first step. Raises NoRoom."""
         setup = self._setup
         with self._step("estimate"):
-            self._stored_plan = await setup.crm.stored_plan() if setup.crm else None
+            self._stored_plan = await setup.stored_plan() if setup.stored_plan else None
             if self._stored_plan is not None:
                 self.result = setup.terms.completed_by(self._stored_plan, "as the stores had it").applied_to(
                     self.result

@@ -7,7 +7,6 @@ look must not disturb a living site, so `up` refuses a primary that a DRaaS serv
 
 from __future__ import annotations
 
-import os
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -80,8 +79,6 @@ def replace_settings(config: Path, text: str) -> None:
     """Replace the settings file atomically, with its owner and mode. Raises BadInput."""
     file = config.resolve()
     try:
-        before = file.stat()
-        may_keep = os.geteuid() == 0 or (before.st_uid == os.geteuid() and before.st_gid in os.getgroups())
-        replace_file(file, text, mode=before.st_mode, owner=owner_of(file) if may_keep else None)
+        replace_file(file, text, mode=file.stat().st_mode, owner=owner_of(file), requires_owner=False)
     except OSError as error:
         raise BadInput(f"cannot write {file}: {error.strerror}", hint="run the command as its owner") from None

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import errno
 import json
+import locale
 import os
 import shutil
 from collections.abc import Collection, Iterator, Mapping
@@ -344,9 +345,10 @@ def refuse_running(data_dir: Path) -> None:
 def write_durably(path: Path, text: str) -> None:
     """Create or replace a file atomically and sync it to disk. An existing file keeps its owner."""
     owner = owner_of(path) if os.geteuid() == 0 else None  # PostgreSQL's user has to be able to read the new file
-    replace_file(
-        path, text, owner=owner, draft_name=f"{path.name}.new"
-    )  # the checks for an empty folder know this name
+    # As `Path.read_text` has decoded it, so that the bytes of PostgreSQL's settings survive in any locale.
+    body = text.encode(locale.getpreferredencoding(do_setlocale=False), errors="surrogateescape")
+    draft_name = f"{path.name}.new"  # the checks for an empty folder know this name
+    replace_file(path, body, owner=owner, draft_name=draft_name)
 
 
 @contextmanager
