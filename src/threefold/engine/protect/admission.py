@@ -1,6 +1,8 @@
 """Keeps a DRaaS server from leading for a deposed primary, and says why commits wait.
 
-The rule that safety rests on is in quorum/heirs.py. The clock ends only the wait for an heir that is not ready.
+A catch-up fences the log for a replica that is about to be promoted, its *heir* (catch_up_fence.py). An heir is *ready*
+when it has the whole log. The rule that safety rests on is in quorum/heirs.py. The clock ends only the wait for an heir
+that is not ready.
 """
 
 from __future__ import annotations
@@ -31,24 +33,29 @@ SELECT {STARTED_SQL} AS started,
 
 
 class Barred(Unavailable, kind="Unavailable"):
-    """No epoch may begin for this primary now."""
+    """The fence of a catch-up forbids an epoch for this primary now, so its commits wait."""
 
 
 class Admission:
-    """Decides over all attempts to lead for one site.
+    """Decides for each attempt to lead for one site whether the fence of a catch-up bars the primary.
 
-    ``switch``: the number of the switch that made the site active.
-    ``overrule``: an operator has decided for the primary. That ends the fences that exist at the first check only.
+    ``switch`` is the number of the switch that made the site active; heirs of other switches are ignored. ``overrule``
+    means that an operator has decided for the primary. That ends only the fences that exist at the first check.
     """
 
     def __init__(self, deps: Deployment, switch: int, *, overrule: bool = False) -> None:
         self._deps = deps
         self._switch = switch
+        # Fences up to this epoch are overruled. It is None until the first check has found the existing fences.
         self._overruled_epoch: int | None = None if overrule else 0
         self._wait: tuple[Heir, float] | None = None  # the heir that is not ready, and when the wait began
 
     async def check(self, found: LogState, link: ReplicationLink, decision: Continuation | NewPart) -> Heirs:
-        """The heirs that slot 0 has to repeat. Raises Barred, Unavailable."""
+        """Check that no catch-up bars the primary, and return the heirs that the new slot 0 has to repeat.
+
+        ``found`` is the log, ``link`` the connection to the primary, and ``decision`` the result of comparing the two.
+        Raises Barred if an heir bars the primary, and Unavailable if the primary cannot be asked.
+        """
         if self._overruled_epoch is None:
             self._overruled_epoch = max((each.epoch for each in found.heirs), default=0)
         heirs = tuple(each for each in current_heirs(found) if each.switch == self._switch)
@@ -64,10 +71,14 @@ class Admission:
         return ready_heirs(heirs)
 
     def began(self) -> None:
-        """An epoch streams: what the operator has decided is done."""
+        """Record that an epoch is about to stream, which uses up the operator's permission to overrule a fence."""
         self._overruled_epoch = 0
 
     def _has_waited_for(self, heir: Heir) -> bool:
+        """Decide whether the primary has waited `CATCH_UP_S` for an heir that is not ready, and may continue.
+
+        The time counts from the first call for this heir.
+        """
         now = self._deps.clock.monotonic()
         if self._wait is None or self._wait[0] != heir:
             self._wait = heir, now
@@ -77,7 +88,11 @@ class Admission:
 async def find_bar(
     heirs: Heirs, found: LogState, link: ReplicationLink, decision: Continuation | NewPart
 ) -> tuple[Heir, Barred] | None:
-    """Which of the ``heirs``, at least one, bars the primary, and the error that says so. Raises Unavailable."""
+    """Return the heir that forbids an epoch for the primary at ``link``, with the error to show the operator.
+
+    ``heirs`` must not be empty. Returns None if no heir bars the primary. Raises Unavailable if the primary cannot be
+    asked.
+    """
     lacks, log = isinstance(decision, NewPart) and decision.lacks, timeline_of(found.timeline)
     timeline = (await link.identify()).timeline
     started = await _started(link, timeline) if awaited(heirs, log) or not heirs[-1].ready else ""
@@ -86,9 +101,12 @@ async def find_bar(
 
 
 def current_heirs(found: LogState) -> Heirs:
-    """The heirs of the log, which are no longer awaited once the newest one has written to the log's timeline.
+    """Return the heirs of the log, corrected so that an heir that already writes to the log is not awaited.
 
-    That happens if the timeline had no WAL at the fence. The heir then never learns of it, and takes its number.
+    Normally an heir is awaited until the log is on a later timeline than the heir's. But if the log's timeline had no
+    WAL at the fence, the heir never learns of that timeline, and takes the same number. For example, the log is on an
+    empty timeline 3 and the heir on timeline 2, so its promotion begins timeline 3 again. Once that timeline has
+    entries after the fence, the ready heirs are returned with timeline 2.
     """
     log, ready = timeline_of(found.timeline), ready_heirs(found.heirs)
     if not ready or ready[-1].timeline != log:
@@ -101,6 +119,11 @@ def current_heirs(found: LogState) -> Heirs:
 
 
 def _barred_by(heir: Heir, timeline: int, log: int, *, is_awaited: bool) -> Barred:
+    """Build the error that tells the operator why commits wait because of ``heir``, and how that ends.
+
+    ``timeline`` is the primary's timeline, and ``log`` the log's. ``is_awaited`` says whether the log still waits for
+    the promotion of a ready heir.
+    """
     if not heir.ready:
         return Barred(
             f"commits wait: {heir.name} catches up for its promotion",
@@ -113,7 +136,11 @@ def _barred_by(heir: Heir, timeline: int, log: int, *, is_awaited: bool) -> Barr
 
 
 async def _started(link: ReplicationLink, timeline: int) -> str:
-    """As in `Heir`; empty for a server in recovery. Raises Unavailable if a proxy has chosen another server."""
+    """Ask the primary for the start time of its postmaster, by which an heir is recognised (`Heir.started`).
+
+    Returns "" for a server in recovery. Raises Unavailable if the answering server is not on ``timeline``, as when a
+    proxy has chosen another server.
+    """
     dsn = make_conninfo(link.dsn, replication="database")  # commits that wait for us may hold all other sessions
     async with read_only_session(dsn, application_name="threefold look", timeout_s=_SQL_TIMEOUT_S) as session:
         (row,) = await session.rows(_SERVER_SQL)

@@ -24,7 +24,7 @@ _STOP_TIMEOUT_S = 15.0
 
 @dataclass(frozen=True, slots=True)
 class AgentProgram:
-    """How to start the agent. A running agent holds ``lock``."""
+    """The command that starts the agent, the lock file that a running agent holds, and the agent's log file."""
 
     command: Sequence[str]
     lock: Path
@@ -56,6 +56,7 @@ async def keep_agent(program: AgentProgram, clock: Clock, report: Report) -> Non
 
 
 async def _start(program: AgentProgram) -> asyncio.subprocess.Process:
+    """Start the agent in a session of its own, with its output appended to its log file."""
     program.log.parent.mkdir(parents=True, exist_ok=True)
     with program.log.open("ab") as log:
         return await asyncio.create_subprocess_exec(

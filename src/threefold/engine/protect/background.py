@@ -21,7 +21,10 @@ _RESTART_PAUSE_S: Final = 60.0
 
 @asynccontextmanager
 async def background_tasks(work: Mapping[str, StartTask], clock: Clock, report: Report) -> AsyncIterator[None]:
-    """Run the tasks until the block ends. ``work``: the functions that start them, by the name for the log."""
+    """Run background tasks until the ``async with`` block ends, and restart each task that fails.
+
+    ``work`` maps the name of each task, as the log shows it, to the function that starts the task.
+    """
     tasks = [asyncio.create_task(_restart_on_error(name, start, clock, report)) for name, start in work.items()]
     try:
         yield
@@ -30,6 +33,7 @@ async def background_tasks(work: Mapping[str, StartTask], clock: Clock, report: 
 
 
 async def _restart_on_error(name: str, start: StartTask, clock: Clock, report: Report) -> None:
+    """Run a task until it returns normally. After an error, log the error and start the task again after a pause."""
     while True:
         try:
             await start()

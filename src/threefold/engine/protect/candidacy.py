@@ -66,17 +66,21 @@ from threefold.storage.quorum.start import EpochOpening, opening, opening_of_par
 from threefold.storage.quorum.timelines import open_history, seal_history
 from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
 
-_MAX_SURPLUS_BYTES: Final = 16 * 1024 * 1024  # in one slot 0
-_FIRST_BYTES: Final = 8192  # of a timeline: they hold the record of its promotion, with the time
+_MAX_SURPLUS_BYTES: Final = 16 * 1024 * 1024  # the most WAL that `_completed` adds to one slot 0
+_FIRST_BYTES: Final = 8192  # so many first bytes of a timeline hold the record of its promotion, with the time
 
 
 @dataclass(frozen=True, slots=True)
 class Leadership:
     """An epoch that this process has claimed and begun.
 
-    ``spool_fits``: the log continues in the spool that was found. ``settles_only``: the primary does not continue this
-    part of the log, or its timeline is fenced; the epoch only brings the existing entries to two stores, and ends.
-    ``new_part``: why this epoch began a new part; None if it did not. ``dsn``: of the server that was compared.
+    ``first`` is the epoch's slot 0, ``spans`` are the earlier epochs of its part of the log, and ``earlier`` the parts
+    before that one. ``resumed`` says where the writing of segments continues. ``spool_fits`` says whether the log
+    continues in the spool that was found.
+
+    With ``settles_only``, the epoch only brings the existing entries to two stores, and ends: the primary does not
+    continue this part of the log, or its timeline is fenced. ``new_part`` says why this epoch began a new part, and is
+    None if it did not. ``dsn`` leads to the server that was compared with the log.
     """
 
     scope: Scope
@@ -92,17 +96,17 @@ class Leadership:
 
     @property
     def system_identifier(self) -> int:
-        """That of the database whose WAL this epoch holds."""
+        """Return the system identifier of the database whose WAL this epoch holds."""
         return systems_of(self.scope.codec.log, self.earlier)[-1]
 
     @property
     def part_start(self) -> Lsn:
-        """The first byte of the part of the log that this epoch belongs to."""
+        """Return the LSN at which this epoch's part of the log begins."""
         return self.spans[0].start if self.spans else self.first.header.start
 
     @property
     def counted(self) -> Spans:
-        """The earlier epochs whose entries count, including those of earlier parts of the log."""
+        """Return the earlier epochs whose entries belong to the log, including those of earlier parts."""
         return (*(span for part in self.earlier for span in part.spans), *self.spans)
 
 
@@ -125,9 +129,10 @@ class Candidate:
         own_end: tuple[int, int] | None = None,
         admission: Admission | None = None,
     ) -> None:
-        """``link`` is the connection to the primary of ``active``, which ``comparison`` compares with the log.
+        """Prepare an attempt to lead for the primary of the site ``active``.
 
-        ``own_end``: as in Scope.
+        ``link`` is the connection to that primary, which ``comparison`` compares with the log. ``own_end`` is the epoch
+        and the last settled slot of a blocked epoch that this process wrote (see `Scope`).
         """
         self._stores, self._keyring, self._clock, self._report = deps.stores, deps.keyring, deps.clock, deps.report
         self._log = log
@@ -152,12 +157,14 @@ class Candidate:
 
     @property
     def writer(self) -> str:
+        """Return the random id under which this attempt claims its epoch and writes to the log."""
         return self._scope.writer
 
     async def compare_with_log(self) -> NewPart | None:
-        """Compare the primary with the log and change nothing. Returns why a new part has to begin, or None.
+        """Compare the primary with the log before any claim, and return why a new part has to begin, if one has to.
 
-        Raises Refused for another database system, Barred for a deposed primary.
+        Changes nothing. Returns None if the primary continues the log, or the log has not begun. Raises Refused for
+        another database system, and Barred for a deposed primary.
         """
         decision = await compare(self._driver, self._scope, self._comparison)
         if decision is not None and self._comparison.found is not None:
@@ -167,11 +174,14 @@ class Candidate:
     async def lead(
         self, restart: Lsn, *, may_begin_part: bool = False, claimed: Callable[[int], None] = lambda _: None
     ) -> Leadership:
-        """Claim an epoch, take over, check again and begin. Raises SiteChangedError, Fenced, Refused, Unavailable.
+        """Become the leader: claim an epoch, take over, check the site and the primary again, and create slot 0.
 
-        ``restart``: the oldest LSN that the replication slot keeps. ``may_begin_part``: an earlier `compare_with_log`
-        found that a new part has to begin, and no leader is alive. Without it a new part raises Unavailable, so that
-        the caller repeats those checks. ``claimed``: as in `fence`.
+        ``restart`` is the oldest LSN that the replication slot keeps; a new log begins in that WAL segment.
+        ``may_begin_part`` means that an earlier `compare_with_log` found that a new part has to begin, and that no
+        leader is alive. Without it a new part raises Unavailable, so that the caller repeats those checks. ``claimed``
+        is called with the epoch's number after the claim and before the take-over.
+
+        Raises SiteChangedError, Fenced, Refused or Unavailable if the epoch cannot begin.
         """
         cached = self._cache.count
         epoch, found = await self._driver.run(fence(self._scope, claimed=claimed), timeout_s=READ_TIMEOUT_S)
@@ -215,11 +225,16 @@ class Candidate:
         )
 
     async def _opening_of_log(self, restart: Lsn) -> EpochOpening:
+        """Prepare the very first slot 0 of a log, which begins in the WAL segment that holds ``restart``."""
         await self._comparison.check_first_system()
         timeline, at = await self._segment_start_near(restart)
         return opening(None, await self._free_line(timeline, 0), at)
 
     async def _opening(self, found: LogState, continuation: Continuation | None) -> EpochOpening:
+        """Prepare the slot 0 of an epoch in which the primary continues the log, and store its timeline's history.
+
+        Raises Unavailable if the stores hold another server's history of that timeline.
+        """
         if continuation is None:
             raise ValueError("a log that was found is compared with the primary")
         line, at = line_of(part_of(found.timeline), continuation.timeline), continuation.at
@@ -231,9 +246,10 @@ class Candidate:
         return opening(found, line, at)
 
     async def _end_of_fenced_timeline(self, begin: EpochOpening) -> Lsn | None:
-        """Where the promoted primary left the epoch's timeline, if a catch-up has fenced that.
+        """Return the LSN at which the promoted primary left the epoch's timeline, if a catch-up has fenced it.
 
-        Such an epoch must not stream: after a reconnection, the stream could be the old primary's.
+        An epoch on a fenced timeline must not stream: after a reconnection, the stream could be the old primary's.
+        Returns None if no catch-up has fenced the timeline, or the primary has not left it.
         """
         timeline = timeline_of(begin.timeline)
         if all(each.timeline < timeline for each in begin.heirs):
@@ -242,7 +258,10 @@ class Candidate:
         return fork_point(parse_history(own, await self._link.timeline_history(own)), timeline)
 
     async def _with_first_bytes(self, begin: EpochOpening) -> EpochOpening:
-        """Add the first WAL of a new timeline. Two heirs can have the same number and fork, but not these bytes."""
+        """Add the first WAL of a new timeline to its slot 0, so that the log identifies the promoted server.
+
+        Two heirs can begin a timeline of the same number at the same LSN, but these bytes differ between them.
+        """
         identity = await self._link.identify()
         history = parse_history(identity.timeline, await self._link.timeline_history(identity.timeline))
         left = fork_point(history, timeline_of(begin.timeline))
@@ -250,7 +269,10 @@ class Candidate:
         return await self._completed(begin, min(end, Lsn(max(began, begin.end) + _FIRST_BYTES)))
 
     async def _completed(self, begin: EpochOpening, fork: Lsn) -> EpochOpening:
-        """Add the primary's WAL up to ``fork``, such as what it had received beyond the log before its promotion."""
+        """Extend the WAL in the planned slot 0 with the primary's WAL up to ``fork``, by at most 16 MiB.
+
+        An example is the WAL that a replica had received beyond the end of the log before its promotion.
+        """
         if fork <= begin.end:
             return begin
         end = min(fork, Lsn(begin.end + _MAX_SURPLUS_BYTES))
@@ -258,7 +280,11 @@ class Candidate:
         return replace(begin, wal=begin.wal + surplus)
 
     async def _opening_of_part(self, found: LogState, epoch: int, why: NewPart) -> EpochOpening:
-        """Begin in the segment that the primary writes now: the snapshot that the new part needs is taken later."""
+        """Prepare the slot 0 that begins a new part of the log, and that records why the previous part ended.
+
+        The part begins in the WAL segment that the primary writes now, because the snapshot that it needs is taken
+        later. The newest segment of the previous part is first brought to two stores.
+        """
         flushed = (await self._link.identify()).flushed
         timeline, at = await self._segment_start_near(flushed)
         line = await self._free_line(timeline, part_of(found.timeline) + 1)
@@ -269,25 +295,30 @@ class Candidate:
         return opening_of_part(found, epoch, line, at, ended=ended, reason=reason, successor=why.successor)
 
     async def _free_line(self, timeline: int, part: int) -> int:
-        """Store the timeline's history under the first free name from ``part`` on, and return that line.
+        """Store the timeline's history under the first usable part number from ``part`` on, and return that line.
 
-        An earlier attempt that did not reach slot 0 may have stored another server's history under the same name.
+        A line combines a part and a timeline (quorum/parts.py). A part number is skipped if an earlier attempt, which
+        did not reach slot 0, has stored another server's history under the same name.
         """
         while not await self._put_history(line_of(part, timeline)):
             part += 1
         return line_of(part, timeline)
 
     async def _segment_start_near(self, near: Lsn) -> tuple[int, Lsn]:
-        """The primary's timeline, and the start of the segment that holds ``near``, but not before the timeline."""
+        """Return the primary's timeline, and the start of the WAL segment in which a new log or part can begin.
+
+        That is the segment that holds ``near``, or the timeline's first segment if the timeline began after ``near``.
+        """
         timeline = (await self._link.identify()).timeline
         history = parse_history(timeline, await self._link.timeline_history(timeline))
         size = self._log.format.wal_segment_bytes
         return timeline, segment_start(segment_no(max(near, begins_at(history)), size), size)
 
     async def _check_site_active(self, epoch: int) -> None:
-        """Check that no switch was ordered.
+        """Give the claimed epoch up, by raising SiteChangedError, if a switch to another site was ordered.
 
-        The order of a switch that fenced an epoch below ours is in the journal by now. A later switch will fence ours.
+        This runs after the take-over. The order of a switch that fenced an epoch below ours is in the journal by then.
+        A later switch will fence ours.
         """
         now = await self._read_active_site()
         if not now.is_still(self._active):
@@ -295,7 +326,11 @@ class Candidate:
             raise SiteChangedError
 
     async def _put_history(self, line: int) -> bool:
-        """Put the ``.history`` file on two stores, before any WAL of its timeline. False if another file exists."""
+        """Put the primary's ``.history`` file of a timeline on two stores, before any WAL of that timeline.
+
+        Retries until two stores have the file. Returns False if a store holds a different file under the same name.
+        Timeline 1 has no such file, so the result is True for it.
+        """
         content = await history_file(self._link, timeline_of(line))
         if content is None:
             return True

@@ -64,7 +64,7 @@ _TRY_AGAIN: Final = "try again"
 
 @dataclass(frozen=True, slots=True)
 class FenceDeps:
-    """``site``: the site that the replica belongs to."""
+    """The stores, keys and services that the fence of a catch-up needs. ``site`` is the site of the replica."""
 
     stores: Mapping[str, ObjectStore]
     keyring: Keyring
@@ -77,7 +77,11 @@ class FenceDeps:
 
 @dataclass(frozen=True, slots=True)
 class FencedLog:
-    """``replay_to``: the end of the last whole record. ``ready``: the replica is there, and may be promoted now."""
+    """The log after a fence, and whether the replica has caught up with it.
+
+    ``replay_to`` is the end of the log's last whole record. ``ready`` means that the replica has replayed up to there,
+    and may be promoted now.
+    """
 
     extent: Extent
     ready: bool
@@ -85,12 +89,14 @@ class FencedLog:
 
 
 async def fence_for(deps: FenceDeps, replica: Replica, *, saw: int | None = None) -> FencedLog:
-    """Fence the log for a replica. If it is not ready: give it the WAL, wait for the replay, and fence again.
+    """End the log for the old primary, and name ``replica`` in the log as the server to promote.
 
-    ``saw``: the line of the log when the request was made; a request that is older than a promotion is refused.
+    If the result is not ready, the caller gives the replica the missing WAL, waits for the replay, and fences again.
+    ``saw`` is the line of the log (quorum/parts.py) when the request was made; a request that is older than a promotion
+    is refused.
 
-    Checks the replica before it stops the primary. Raises Refused, NotFound without a log, and Unavailable, after which
-    it can be repeated. It can be cancelled at any point.
+    The replica is checked before the primary is stopped. Raises Refused if the replica must not be promoted, NotFound
+    without a log, and Unavailable, after which the call can be repeated. It can be cancelled at any point.
     """
     try:
         return await _Fence(deps, replica, saw).run()
@@ -99,7 +105,7 @@ async def fence_for(deps: FenceDeps, replica: Replica, *, saw: int | None = None
 
 
 class _Fence:
-    """One attempt."""
+    """One attempt to fence the log for a replica."""
 
     def __init__(self, deps: FenceDeps, replica: Replica, saw: int | None) -> None:
         self._deps = deps
@@ -108,6 +114,11 @@ class _Fence:
         self._driver = Driver(deps.stores, deps.clock)
 
     async def run(self) -> FencedLog:
+        """Check that a fence is possible, fence the log, and return the log with the warnings that apply.
+
+        No fence is attempted while a spool may hold confirmed changes that the log lacks. The first fence of a log also
+        requires that every process knows catch-ups.
+        """
         (scope, incarnations, before), switch, held, declared = await asyncio.gather(
             self._look(),
             self._switch(),
@@ -131,7 +142,10 @@ class _Fence:
         )
 
     async def _switch(self) -> int:
-        """The number of the switch that made our site active. Raises Refused if it is not active."""
+        """Return the number of the switch that made the replica's site active.
+
+        Raises Refused if another site is active, or a switch is under way.
+        """
         active = await self._deps.read_active_site()
         if active.under_way or active.site != self._deps.site:
             why = "a switch to another site is under way" if active.under_way else f"the active site is {active.site}"
@@ -139,7 +153,11 @@ class _Fence:
         return active.switch
 
     async def _look(self) -> tuple[Scope, dict[str, str], Extent]:
-        """Read the log and check the replica. This only avoids stopping a healthy primary for nothing."""
+        """Read the log and check the replica against it, before any epoch is claimed.
+
+        The check only avoids stopping a healthy primary for nothing; `_fence` repeats it. Returns the scope for the
+        fence, the incarnation of each voting store, and the log.
+        """
         deps, named = self._deps, tuple(self._deps.stores)
         membership = await self._driver.run(newest_announcement(named, deps.keyring), timeout_s=READ_TIMEOUT_S)
         voters = ConfiguredStores(named).known(membership) if membership.generation else named
@@ -160,6 +178,11 @@ class _Fence:
         return scope, incarnations, extent
 
     async def _fence(self, scope: Scope, before: Extent, switch: int) -> FencedLog:
+        """Claim an epoch, take over the log, check the replica again, and create the slot 0 that names it as heir.
+
+        ``before`` is the log as `_look` read it. If the replica fails the check, slot 0 is created without the new
+        heir, because the fenced leader waits for that slot.
+        """
         replica = self._replica
         epoch, found = await self._driver.run(fence(scope, CATCH_UP), timeout_s=READ_TIMEOUT_S)
         extent = await self._extent(before.format, scope, found, before)
@@ -168,7 +191,8 @@ class _Fence:
             replay_to = await self._check(extent)
             _check_not_overtaken(replica, before.found, extent.found)
         except (Refused, Unavailable):
-            await self._driver.run(start(scope, epoch, begin), timeout_s=READ_TIMEOUT_S)  # the leader waits for this
+            # The fenced leader waits for this epoch's slot 0 before it leads again (fenced_wait.py).
+            await self._driver.run(start(scope, epoch, begin), timeout_s=READ_TIMEOUT_S)
             raise
         ready = replica.replayed >= replay_to
         heir = Heir(replica.name, replica.started, max(replica.timeline, extent.timeline), ready, epoch, switch)
@@ -177,6 +201,10 @@ class _Fence:
         return FencedLog(replace(extent, found=log_after_start(extent.found, first)), ready, replay_to)
 
     async def _extent(self, log: Format, scope: Scope, found: LogState | None, before: Extent | None = None) -> Extent:
+        """Combine the state of the log, ``found``, with its format and the history files of its timelines.
+
+        The history files of ``before`` are reused if the timeline is the same. Raises NotFound if the log is empty.
+        """
         if found is None:
             raise NotFound("the log is empty: nothing has been protected yet", hint="start `threefold protect`")
         if before is not None and before.found.timeline == found.timeline:
@@ -186,7 +214,11 @@ class _Fence:
         return Extent(log, scope.stores, found, await read_histories(reader, deps.keyring, found), ())
 
     async def _check(self, extent: Extent) -> Lsn:
-        """Raises Refused unless the replica can catch up. Returns the end of the last whole record."""
+        """Check that the replica can catch up with the log, and return the LSN up to which it has to replay.
+
+        That LSN is the end of the log's last whole record. Raises Refused if the replica is another database system,
+        has another history, or is behind the start of the log, and if a server was promoted since the request.
+        """
         replica = self._replica
         check_system(replica, extent.system_identifier)
         newest = ready_heirs(extent.found.heirs)[-1:]
@@ -206,7 +238,7 @@ class _Fence:
 
 
 async def last_record_end(deps: FenceDeps, extent: Extent) -> Lsn:
-    """The end of the last whole record of the log; its start if it has none."""
+    """Return the LSN at which the last whole WAL record of the log ends, or the log's start if it has none."""
     size, begin, data = extent.segment_size, extent.end, b""
     while begin > extent.start:  # a record can span segments
         earlier = max(extent.start, segment_start(segment_no(begin - 1, size), size))
@@ -217,6 +249,7 @@ async def last_record_end(deps: FenceDeps, extent: Extent) -> Lsn:
 
 
 async def _read(deps: FenceDeps, extent: Extent, begin: Lsn, end: Lsn) -> bytes:
+    """Read the log's WAL from ``begin`` to ``end``. Raises Refused if the stores lack a part of that range."""
     parts = read_wal(deps.stores, deps.keyring, deps.clock, extent, start=begin, end=end)
     try:
         return b"".join([data async for _, _, data in parts])
@@ -225,7 +258,10 @@ async def _read(deps: FenceDeps, extent: Extent, begin: Lsn, end: Lsn) -> bytes:
 
 
 def _last_record_end(data: bytes, begin: Lsn, segment_size: int) -> Lsn | None:
-    """Search from the last page that has WAL backwards: parsing a whole segment takes too long."""
+    """Return the end of the last whole record in ``data``, which is WAL from ``begin`` on; None if it has none.
+
+    The search goes backwards from the last page that has WAL, because parsing a whole segment takes too long.
+    """
     used, pages = len(data.rstrip(b"\0")) // PAGE_BYTES, 1
     while True:
         skipped = max(used - pages, 0) * PAGE_BYTES
@@ -236,12 +272,18 @@ def _last_record_end(data: bytes, begin: Lsn, segment_size: int) -> Lsn | None:
 
 
 def _last_appending_epoch(found: LogState) -> int:
-    """A later epoch with entries has drained the spools of earlier ones, or has received their WAL again."""
+    """Return the newest epoch that has appended entries after its slot 0, or 0 if no epoch has.
+
+    The spools of earlier epochs do not matter to a fence: that epoch has drained them, or has received their WAL again.
+    """
     return max((span.epoch for span in found.spans if span.last_slot), default=0)
 
 
 def _check_not_overtaken(replica: Replica, before: LogState, found: LogState) -> None:
-    """A catch-up that was slow may belong to an election that is over: it must not bar the heir of a newer one."""
+    """Raise Unavailable if another replica became the ready heir between the reads ``before`` and ``found``.
+
+    A catch-up that was slow may belong to an election that is over. It must not bar the heir of a newer election.
+    """
     newest = ready_heirs(found.heirs)[-1:]
     if newest and newest != ready_heirs(before.heirs)[-1:] and newest[0].started != replica.started:
         raise Unavailable(f"the log was fenced for {newest[0].name} at the same time", hint=_TRY_AGAIN)

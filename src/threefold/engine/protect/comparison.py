@@ -61,7 +61,10 @@ class HeldBack(Unavailable, kind="Unavailable"):
 
 
 class Comparison:
-    """Compares one primary with one log."""
+    """Compares one primary with one log, to decide whether the primary continues the log.
+
+    After `decide`, ``found`` is the log that was compared, and ``spool`` the spool that continues it, if any.
+    """
 
     def __init__(
         self,
@@ -75,7 +78,10 @@ class Comparison:
         spooling: SpoolManager | None = None,
         gate: FeatureGate = allow_all,
     ) -> None:
-        """``link`` is a connection to the primary; ``dsn`` opens a second one that reads its WAL."""
+        """Prepare the comparison.
+
+        ``link`` is connected to the primary; ``dsn`` opens a second connection for its WAL.
+        """
         self._stores = stores
         self._log = log
         self._keyring = keyring
@@ -88,10 +94,11 @@ class Comparison:
         self.spool: SpoolFile | None = None  # the spool that continues the log, according to the last decision
 
     async def decide(self, found: LogState) -> Continuation | NewPart:
-        """How the primary continues the log. Raises Refused for another system, Unavailable if this is unknown.
+        """Decide where the primary continues the log ``found``, or why a new part of the log has to begin.
 
-        Also raises Unavailable for a server in recovery that does not continue the log: it may still catch up, or be
-        promoted. Raises HeldBack for the first new part while a process does not know parts.
+        Raises Refused for another database system, and Unavailable if the answer is unknown. Also raises Unavailable
+        for a server in recovery that does not continue the log: it may still catch up, or be promoted. Raises HeldBack
+        for the first new part while a process does not know parts.
         """
         decision, self.found = await self._decide(found), found
         if isinstance(decision, NewPart) and await self._link.show("in_hot_standby") == "on":
@@ -112,10 +119,14 @@ class Comparison:
         return decision
 
     async def check_first_system(self) -> None:
-        """For a log that has not begun: raises Refused unless it was initialised for this database system."""
+        """Raise Refused unless a log that has not begun was initialised for the primary's database system."""
         require_same_system(self._log.format.log, (await self._link.identify()).system_id)
 
     async def _decide(self, found: LogState) -> Continuation | NewPart:
+        """Compare the primary's system identifier, timeline history and WAL with those of the log, in that order.
+
+        A spool that continues the log counts as the log's end, if the primary is on the same timeline.
+        """
         identity = await self._link.identify()
         self.spool = await self._spool(found)
         protected = systems_of(self._log.format.log, found.earlier)[-1]
@@ -165,9 +176,10 @@ class Comparison:
         before: int,
         ours: Callable[[Lsn, Lsn], Awaitable[bytes]],
     ) -> NewPart | None:
-        """Compare the last bytes before ``resume`` with the primary's, and check that it can send what follows.
+        """Return why a new part must begin if the primary's WAL differs from the log's, or the next WAL is removed.
 
-        ``ours`` reads the log, which holds [start, resume.at) of the timeline ``before``.
+        Only the last bytes before ``resume.at`` are compared. ``ours`` reads them from the log or the spool, which
+        holds [start, resume.at) of the timeline ``before``. Returns None if the primary can continue at ``resume``.
         """
         at, size = resume.at, self._log.format.wal_segment_bytes
         # Stay within the segment: the slot keeps WAL from ``at`` on, and the previous segment may be gone.
@@ -188,19 +200,24 @@ class Comparison:
         return None
 
     async def _wal(self, begin: Lsn, end: Lsn, timeline: int) -> bytes | None:
-        """Read WAL from the primary; None if the primary has removed it."""
+        """Read a range of WAL from the primary. Returns None if the primary has removed that range."""
         try:
             return await wal_of_primary(self._dsn, self._clock, begin, end, timeline)
         except MissingFile:
             return None
 
     async def _read(self, found: LogState, begin: Lsn, end: Lsn) -> bytes:
+        """Read the WAL from ``begin`` to ``end`` from the log in the stores."""
         extent = Extent(self._log.format, self._log.members, found, {}, ())
         parts = read_wal(self._stores, self._keyring, self._clock, extent, start=begin, end=end)
         return b"".join([data async for _, _, data in parts])
 
     async def _after_fork(self, found: LogState, history: History) -> WholeRecordFrom:
-        """Read the log after the primary's fork, if the primary forked before the end of the log."""
+        """Find out whether the log has a whole record after the LSN at which the primary left the log's timeline.
+
+        The primary would lack such a record. The result is the function ``whole_record_from`` that `continuation`
+        needs. The log is read only if the fork lies within it; otherwise that function returns its argument.
+        """
         fork, size = fork_point(history, timeline_of(found.timeline)), self._log.format.wal_segment_bytes
         if fork is None or not found.start <= fork < found.end:
             return lambda at: at
@@ -215,7 +232,10 @@ class Comparison:
             size_after_fork *= 4  # the fork is within a very long record
 
     async def _spool(self, found: LogState) -> SpoolFile | None:
-        """The spool that continues the log: where both have the last bytes of the log, they are equal."""
+        """Return the local spool if it continues the log ``found``, and otherwise None.
+
+        Where the spool and the log overlap, their last bytes have to be equal.
+        """
         if self._spooling is None:
             return None
         spool = self._spooling.matching_spool(self._log.format.log, found.timeline, found.end)
@@ -227,20 +247,23 @@ class Comparison:
         return spool if same else None
 
     async def _stored_history(self, line: int) -> bytes:
-        """The history file of the log's timeline. Raises Unavailable if no store has an undamaged copy."""
+        """Return the history file that the stores keep for a timeline of the log.
+
+        Raises Unavailable if no store returns an undamaged copy.
+        """
         for content in await stored_histories(self._stores, self._log.members, self._keyring, line):
             return content
         raise Unavailable(f"no store returned the history of timeline {timeline_of(line)}", hint="this is retried")
 
     async def _has_conflicting_history(self, line: int) -> bool:
-        """Whether a store holds a history of this timeline that differs from the primary's."""
+        """Decide whether a store holds a history of this timeline that differs from the primary's."""
         content = await history_file(self._link, timeline_of(line))
         kept = await stored_histories(self._stores, self._log.members, self._keyring, line)
         return any(not same_lineage(timeline_of(line), each, content) for each in kept)
 
 
 async def compare(driver: Driver, scope: Scope, comparison: Comparison) -> Continuation | NewPart | None:
-    """Read the log and compare the primary with it; None if the log has not begun.
+    """Read the log and decide whether the primary continues it. Returns None if the log has not begun.
 
     While another leader appends, the primary may remove WAL that the log has received since it was read. So a new part
     is decided only if the end of the log did not move between two reads, or after `_MAX_ATTEMPTS`.
@@ -261,7 +284,7 @@ async def compare(driver: Driver, scope: Scope, comparison: Comparison) -> Conti
 async def stored_histories(
     stores: Mapping[str, ObjectStore], members: Sequence[str], keyring: Keyring, line: int
 ) -> list[bytes]:
-    """The undamaged copies of a timeline's history file in the stores."""
+    """Read a timeline's history file from each of the ``members``, and return the undamaged copies."""
     answers = await asyncio.gather(*(stores[member].read(object_keys.timeline_key(line)) for member in members))
     kept = []
     for answer in answers:
@@ -271,16 +294,16 @@ async def stored_histories(
 
 
 def same_lineage(timeline: int, one: bytes, other: bytes | None) -> bool:
-    """Whether two history files of a timeline name the same ancestors, with the same switch points."""
+    """Decide whether two history files of a timeline name the same ancestors, with the same switch points."""
     first, second = (parse_history(timeline, content).switches for content in (one, other))
     return [(each.timeline, each.at) for each in first] == [(each.timeline, each.at) for each in second]
 
 
 async def history_file(link: ReplicationLink, timeline: int) -> bytes | None:
-    """The primary's history file of a timeline in its history; None for timeline 1.
+    """Return the primary's history file of its own or an earlier timeline, or None for timeline 1.
 
-    A server that was restored from a base backup may lack the files of older timelines. The newest file begins with the
-    same lines.
+    A server that was restored from a base backup may lack the files of older timelines. Such a file is rebuilt from the
+    newest one, which begins with the same lines.
     """
     try:
         return await link.timeline_history(timeline)
@@ -292,7 +315,10 @@ async def history_file(link: ReplicationLink, timeline: int) -> bytes | None:
 
 
 async def wal_of_primary(dsn: str, clock: Clock, begin: Lsn, end: Lsn, timeline: int) -> bytes:
-    """Read WAL from the primary. Raises MissingFile if it was removed, Unavailable if the stream ended early."""
+    """Read the WAL from ``begin`` to ``end`` from the primary, over a replication connection of its own.
+
+    Raises MissingFile if the primary has removed that WAL, and Unavailable if the stream ended early.
+    """
     wal = bytearray()
     async with await ReplicationLink.connect(dsn, application_name="threefold look", clock=clock) as link:
         await link.start_streaming(slot=None, start=begin, timeline=timeline)
@@ -306,7 +332,10 @@ async def wal_of_primary(dsn: str, clock: Clock, begin: Lsn, end: Lsn, timeline:
 
 
 async def same_wal(one: str, other: str, clock: Clock, *, end: Lsn, timeline: int, segment_bytes: int) -> bool:
-    """Whether two servers have the same last bytes before ``end``. False if one of them has removed them."""
+    """Decide whether the servers at two DSNs have the same last WAL bytes before ``end``, and so one history.
+
+    Returns False if either server has removed these bytes.
+    """
     segment = segment_start(segment_no(max(end - 1, 0), segment_bytes), segment_bytes)
     begin = Lsn(max(segment, end - _COMPARED_BYTES))
     try:
@@ -317,7 +346,10 @@ async def same_wal(one: str, other: str, clock: Clock, *, end: Lsn, timeline: in
 
 
 def _async(read: Callable[[Lsn, Lsn], bytes]) -> Callable[[Lsn, Lsn], Awaitable[bytes]]:
+    """Turn a blocking reader of WAL, such as the spool's, into a coroutine function like the log's reader."""
+
     async def wrapped(begin: Lsn, end: Lsn) -> bytes:
+        """Return the WAL from ``begin`` to ``end``, by calling the blocking reader directly."""
         return read(begin, end)
 
     return wrapped

@@ -31,7 +31,7 @@ WholeRecordFrom = Callable[[Lsn], Lsn | None]
 
 @dataclass(frozen=True, slots=True)
 class Continuation:
-    """The primary continues the log: stream ``timeline`` from ``at`` on."""
+    """The decision that the primary continues the log, so that ``timeline`` is streamed from ``at`` on."""
 
     timeline: int
     at: Lsn
@@ -39,10 +39,11 @@ class Continuation:
 
 @dataclass(frozen=True, slots=True)
 class NewPart:
-    """The primary cannot continue the log. ``reason`` completes a sentence that ends with "because".
+    """The decision that the primary cannot continue the log, so that a new part of the log has to begin.
 
-    ``lacks``: the primary lacks WAL that the log holds. ``successor``: its system identifier, if that is
-    another one than the log's.
+    ``reason`` completes a sentence that ends with "because". ``lacks`` means that the primary lacks WAL that the log
+    holds. ``successor`` is the primary's system identifier if that differs from the log's, as after pg_upgrade, and
+    otherwise 0.
     """
 
     reason: str
@@ -51,12 +52,13 @@ class NewPart:
 
 
 def require_same_system(log: int, primary: int) -> None:
-    """Raises Refused for another database system."""
+    """Raise Refused unless the log and the primary have the same system identifier."""
     if log != primary:
         raise other_system(log, primary)
 
 
 def other_system(log: int, primary: int) -> Refused:
+    """Build the error for a primary whose system identifier differs from that of the protected database."""
     return Refused(
         f"the primary is another database than the protected one: its system identifier is {primary}, the log is "
         f"that of {log}",
@@ -66,9 +68,10 @@ def other_system(log: int, primary: int) -> Refused:
 
 
 def history_mismatch(timeline: int, log: History, primary: History) -> NewPart | None:
-    """Compare the history of the log's ``timeline`` with the primary's: two servers may both create timeline 2.
+    """Return why a new part must begin if the primary reached ``timeline`` by another history than the log did.
 
-    None if they are equal, or if the primary never was on that timeline, which `continuation` detects.
+    For example, two servers may both create timeline 2, at different LSNs. Returns None if the histories are equal, or
+    if the primary never was on that timeline, which `continuation` detects.
     """
     passed = [switch.timeline for switch in primary.switches]
     if timeline != primary.timeline and timeline not in passed:
@@ -80,12 +83,12 @@ def history_mismatch(timeline: int, log: History, primary: History) -> NewPart |
 
 
 def wal_diverged(at: Lsn) -> NewPart:
-    """The bytes before ``at`` differ from the log's."""
+    """Return the decision for a primary whose WAL before ``at`` differs from the log's: a new part begins."""
     return NewPart(f"the primary has other changes than the log before {at}", lacks=True)
 
 
 def wal_removed(at: Lsn) -> NewPart:
-    """The primary no longer has the WAL that follows the log."""
+    """Return the decision for a primary that has removed the WAL that follows the log: a new part begins."""
     return NewPart(f"the primary has removed its WAL from {at} on, which the log needs next", lacks=False)
 
 
@@ -97,9 +100,15 @@ def continuation(
     history: History,
     whole_record_from: WholeRecordFrom,
 ) -> Continuation | NewPart:
-    """How the primary (``history``, ``flushed``) continues a log that ends at ``end`` on ``timeline``.
+    """Decide from timelines and LSNs where the primary continues a log that ends at ``end`` on ``timeline``.
 
-    ``whole_record_from`` reads the log: it returns the first complete record at or after an LSN, if any.
+    Returns a `NewPart` if the primary cannot continue the log. ``history`` and ``flushed`` are the primary's.
+    ``whole_record_from`` reads the log: it returns the first complete record at or after an LSN, if any. The caller
+    compares the bytes.
+
+    For example, the log ends at 0/5000 on timeline 1, and the primary began timeline 2 at 0/4F00. If the log has only
+    an incomplete record after 0/4F00, the primary continues there with timeline 2. If it has a whole one, a new part
+    begins.
     """
     if timeline == history.timeline:
         if flushed < end:
@@ -121,7 +130,7 @@ def continuation(
 
 
 def still_sends(timeline: int, received: Lsn, *, flushed: Lsn, history: History) -> bool:
-    """Whether the primary can send more of ``timeline`` after ``received``; otherwise a new epoch has to begin.
+    """Decide whether the primary can send more of ``timeline`` after ``received``, so that the epoch can go on.
 
     A primary that was promoted may have more of the old timeline than the log has, and sends it up to its fork.
     """
@@ -132,6 +141,7 @@ def still_sends(timeline: int, received: Lsn, *, flushed: Lsn, history: History)
 
 
 def _next_after(history: History, timeline: int) -> int:
+    """Return the timeline that directly follows its ancestor ``timeline`` in a server's history."""
     ancestors = [switch.timeline for switch in history.switches]
     following = [*ancestors[1:], history.timeline]
     return following[ancestors.index(timeline)]

@@ -33,9 +33,9 @@ class Deployment:
     durability: Durability
     puts: Callable[[], Mapping[str, int]]  # requests that create or overwrite objects, by store, since the start
     spool: SpoolLocation | None = None  # keeps commits while too few stores answer; None: commits wait instead
-    membership: Membership = INITIAL_MEMBERSHIP  # by which ``stores`` were chosen
+    membership: Membership = INITIAL_MEMBERSHIP  # the membership by which ``stores`` were chosen
     named: ConfiguredStores | None = None  # the stores in the settings, if one of them is to be replaced
-    all_stores: Mapping[str, ObjectStore] = field(default_factory=dict)  # including those that join and leave
+    all_stores: Mapping[str, ObjectStore] = field(default_factory=dict)  # also a joining and a leaving store
     snapshot_command: tuple[str, ...] = ()  # takes a snapshot when a new part of the log needs one
     # Whether the switch of this number seems to be the newest. Cheaper than a read of the active site, but no proof.
     seems_newest: Callable[[int], Awaitable[bool]] | None = None

@@ -25,9 +25,10 @@ from typing import Final
 
 from threefold.engine.health.beacon import WAKE_S, LeaderStatus
 
-# How long a leader that protects another server may be silent: an update or a restart of its machine.
+# How long a leader that protects another server may be silent. It allows for an update or a restart of its machine.
 RESTART_S: Final = 120.0
-# Consecutive beacons that report "streaming" while our primary has no stream; a single one may be late.
+# The leader protects another server if so many beacons in a row report "streaming" while our primary has no stream.
+# A single such beacon may only be late.
 _BEATS_ELSEWHERE: Final = 3
 # The largest factor for the timeouts of a server that was fenced several times in a row.
 _MAX_FACTOR: Final = 16
@@ -35,23 +36,27 @@ _MAX_FACTOR: Final = 16
 
 @dataclass(frozen=True, slots=True)
 class TakeoverTimeouts:
-    """Timeouts in seconds.
+    """The seconds that a waiting DRaaS server lets pass before it takes over from the leader.
 
-    ``silence``: for an unchanged beacon. ``cut_off``: for a reachable primary without a stream; None: not considered.
+    ``silence`` applies to a beacon that does not change. ``cut_off`` applies to a reachable primary from which no
+    standby streams; with None, that is no reason for a take-over.
     """
 
     silence: float
     cut_off: float | None = None
 
     def times(self, fenced: int) -> TakeoverTimeouts:
-        """The timeouts after this server was fenced ``fenced`` times in a row."""
+        """Return these timeouts, doubled for each of the ``fenced`` times in a row that this server was fenced."""
         factor = min(2**fenced, _MAX_FACTOR)
         return TakeoverTimeouts(self.silence * factor, None if self.cut_off is None else self.cut_off * factor)
 
 
 @dataclass(frozen=True, slots=True)
 class TakeoverObservation:
-    """One observation. ``leader``: the newest beacon in the stores. ``claimed``: the highest epoch that is listed."""
+    """What a waiting DRaaS server has seen of the leader and the primary in one poll.
+
+    ``leader`` is the newest beacon in the stores. ``claimed`` is the highest epoch that the stores list.
+    """
 
     leader: LeaderStatus | None
     gone: bool = False  # the leader ran on this machine, and its process has ended
@@ -62,9 +67,10 @@ class TakeoverObservation:
 
 
 class Election:
-    """The state of one wait for leadership.
+    """Decides during one wait for leadership when the waiting DRaaS server takes over.
 
-    ``switch``: the number of the switch that made our site active. ``new_part``: our primary does not continue the log.
+    ``switch`` is the number of the switch that made our site active. ``new_part`` means that our primary does not
+    continue the log.
     """
 
     def __init__(self, timeouts: TakeoverTimeouts, switch: int, now: float, *, new_part: bool = False) -> None:
@@ -79,11 +85,14 @@ class Election:
 
     @property
     def protects_another(self) -> bool:
-        """The leader streams from another server than our primary, and our primary does not continue the log."""
+        """Return whether the leader streams from another server than our primary.
+
+        This is detected only while our primary does not continue the log.
+        """
         return self._beats_elsewhere >= _BEATS_ELSEWHERE
 
     def takeover_reason(self, seen: TakeoverObservation, now: float) -> str:  # noqa: C901, PLR0911, PLR0912 - the rules of the election, in their order
-        """The reason to take over now; empty while this server has to wait."""
+        """Take in one observation, and return the reason to take over now, or "" while this server has to wait."""
         leader = seen.leader
         if leader is None:
             if self._beat:

@@ -41,10 +41,10 @@ async def wait_for_leadership(
     fenced: bool,
     new_part: bool = False,
 ) -> bool:
-    """Return when this server should take over. The result says whether it had to wait.
+    """Wait until this DRaaS server should take over the log, and return whether it had to wait at all.
 
-    ``fenced``: another DRaaS server ended our epoch. If the newest beacon is still ours, that server is about to lead.
-    ``new_part``: our primary does not continue the log.
+    ``fenced`` means that another DRaaS server ended our epoch. If the newest beacon is still ours then, that server is
+    about to lead. ``new_part`` means that our primary does not continue the log.
     """
     clock = deps.clock
     election = Election(timeouts, active.switch, clock.monotonic(), new_part=new_part)
@@ -88,7 +88,10 @@ async def wait_for_leadership(
 
 
 async def _highest_claim(deps: Deployment, leader: LeaderStatus | None) -> int:
-    """The highest listed epoch above the leader's: another server may be taking over."""
+    """Return the highest claimed epoch above the leader's that the stores list, or 0 if they list none.
+
+    A new claim shows that another server may be taking over.
+    """
     after = object_keys.epoch_key(leader.epoch) if leader else ""
     pages = await answers_before_deadline(deps.stores, lambda store: store.list(object_keys.EPOCHS, after=after))
     listed = (
@@ -98,7 +101,7 @@ async def _highest_claim(deps: Deployment, leader: LeaderStatus | None) -> int:
 
 
 class _PrimaryView:
-    """A session on the primary that is opened again after an error."""
+    """The session from which a waiting DRaaS server observes the primary. It is opened again after an error."""
 
     def __init__(self, primary: PrimaryAddress) -> None:
         self._primary = primary
@@ -112,7 +115,10 @@ class _PrimaryView:
         await self._stack.aclose()
 
     async def poll(self) -> tuple[bool, bool]:
-        """Whether the primary takes writes, and whether the DRaaS slot is active; (False, False) without an answer."""
+        """Ask the primary whether it takes writes, and whether a standby streams from our replication slot.
+
+        Returns (False, False) if the primary does not answer.
+        """
         try:
             if self._link is None:
                 opening = read_only_session(
@@ -128,5 +134,6 @@ class _PrimaryView:
         return bool(row["production"]), bool(row["streams"])
 
     async def _close(self) -> None:
+        """Close the session, so that the next `poll` connects again."""
         self._link = None
         await self._stack.aclose()

@@ -33,11 +33,11 @@ _WINDOW_REVIEW_S = 60.0
 
 
 class NewEpochError(Exception):
-    """End this epoch cleanly and begin the next one: for a new timeline, or to let a store vote again."""
+    """The signal to end this epoch cleanly and begin the next: for a new timeline, or to let a store vote again."""
 
 
 class MembershipChangeError(NewEpochError):
-    """End this epoch cleanly and begin the next one under another membership."""
+    """The signal to end this epoch cleanly, and to begin the next one under the membership ``after``."""
 
     def __init__(self, after: Membership) -> None:
         super().__init__()
@@ -72,6 +72,7 @@ class Epoch:
         self.segment_ended = asyncio.Event()  # a WAL segment was completed since the last beacon
 
     def _settled(self, lsn: Lsn) -> None:
+        """Pass a new settled LSN to the stream, which confirms it, and signal the end of a WAL segment."""
         self.stream.settled(lsn)
         segment = lsn // self.wal_segment_bytes
         if segment != self._segment:
@@ -79,9 +80,9 @@ class Epoch:
             self.segment_ended.set()
 
     async def adjust_window(self) -> None:
-        """Use the wide window while the stream is busy and every process knows the feature. Runs until cancelled.
+        """Allow more slots in flight while the stream is busy and every process knows the feature ``wide-window``.
 
-        No commit waits for the registry, and a quiet system does not read it.
+        Runs until cancelled. No commit waits for the registry of processes, and a quiet system does not read it.
         """
         busy = self.stream.busy
         while True:
@@ -93,7 +94,11 @@ class Epoch:
             await self._deps.clock.sleep(_WINDOW_REVIEW_S)
 
     async def look_for_newer(self) -> bool:
-        """Whether two stores hold our own beacon. Raises Fenced if a beacon has a higher epoch."""
+        """Read the leader's beacon from all stores, and raise Fenced if a server with a higher epoch has written it.
+
+        Otherwise returns whether two stores hold a beacon of this epoch. Beacons under an unknown master key also raise
+        Fenced.
+        """
         try:
             beacons = await beacon.read_leaders(self._deps.stores, self._deps.keyring)
         except BadInput as other:
@@ -107,9 +112,10 @@ class Epoch:
         return sum(each.epoch == self.number for each in beacons) >= QUORUM
 
     async def settle_all(self) -> None:
-        """Wait until everything received is settled. Raises Fenced if another server has ended the epoch.
+        """Wait until all WAL that the appender has received is on two stores.
 
-        Returns immediately when the epoch is blocked: the next epoch settles the rest.
+        Raises Fenced if another server has ended the epoch. Returns at once if the epoch is blocked, which means that
+        one of its entries can never settle: the next epoch settles the rest.
         """
         while self.appender.settled != self.appender.received and not self.appender.blocked:
             if self.writer.fenced.is_set():
@@ -117,11 +123,15 @@ class Epoch:
             await self._deps.clock.sleep(0.02)
 
     def ended_by_another(self) -> Fenced:
+        """Build the error that says that another DRaaS server has fenced this epoch."""
         return Fenced(
             f"epoch {self.number} was ended by another DRaaS server: {self.appender.fenced}",
             hint="this server has stopped and acknowledges nothing more; the other one leads now",
         )
 
     def counted_entries(self) -> EntryFilter:
-        """Which entries may be copied to another store."""
+        """Return a predicate of (epoch, slot) that says which entries belong to the log and may be copied to a store.
+
+        In this epoch, these are the entries that are settled when the predicate is called.
+        """
         return entry_filter(self.leadership.counted, self.number, lambda: self.appender.settled_slot)

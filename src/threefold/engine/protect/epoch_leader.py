@@ -32,7 +32,7 @@ _SETTLE_TIMEOUT_S = 5.0
 
 
 class Leader:
-    """The leader of one epoch."""
+    """Runs one epoch that this process has begun: its stream, its background tasks, and its orderly end."""
 
     def __init__(
         self,
@@ -53,9 +53,10 @@ class Leader:
         self._trimmed: tuple[int, int] | None = None
 
     async def lead(self, work: Coroutine[None, None, None], left: Callable[[], bool]) -> None:
-        """Run ``work`` until the epoch ends. Settles what was received, unless fenced, and raises what ended the epoch.
+        """Run ``work``, normally the stream of WAL, and the background tasks until one of them ends the epoch.
 
-        ``left``: whether another site is active by then, so that no more entries can be settled.
+        Then it settles what was received and writes a last beacon, unless the epoch was fenced, and raises what ended
+        the epoch. ``left`` returns whether another site is active by then, so that no more entries can be settled.
         """
         background = asyncio.create_task(self._run_background_tasks())
         stream = asyncio.create_task(work)
@@ -104,7 +105,10 @@ class Leader:
     # --- background tasks ---
 
     async def _run_background_tasks(self) -> None:
-        """Run all background tasks until one of them raises. Raises Fenced, NewEpochError."""
+        """Run the epoch's background tasks until one of them raises an error, such as Fenced or NewEpochError.
+
+        The error arrives in an exception group.
+        """
         epoch, voters = self.epoch, self._voters
         optional = background_tasks({"window": epoch.adjust_window}, self._deps.clock, self._deps.report)
         async with optional, asyncio.TaskGroup() as group:
@@ -120,6 +124,10 @@ class Leader:
             epoch.writer.pump()
 
     async def _watch_fence(self) -> None:
+        """Wait until the log's writer has stopped permanently, and then end the epoch with the fitting error.
+
+        Raises NewEpochError if an entry can never settle in this epoch, and Fenced if another server has ended it.
+        """
         await self.epoch.writer.fenced.wait()
         if self.epoch.appender.blocked:
             self._deps.report("beginning the next epoch", level="warning", reason=self.epoch.appender.blocked)
@@ -127,7 +135,7 @@ class Leader:
         raise self.epoch.ended_by_another()
 
     async def _spools(self, spooling: SpoolManager) -> None:
-        """Begin to spool when too few stores answer."""
+        """Switch to the spool on the local disk whenever too few stores answer. Runs until cancelled."""
         while True:
             await self._deps.clock.sleep(_SPOOL_POLL_S)
             if not spooling.active and self.epoch.stream.stalled:
@@ -136,7 +144,11 @@ class Leader:
                 self.epoch.stream.send_status()
 
     async def _replies(self) -> None:
-        """Send status: PostgreSQL drops a standby that is silent for wal_sender_timeout, and async limits its lag."""
+        """Send the primary a status update at regular intervals. Runs until cancelled.
+
+        PostgreSQL drops a standby that is silent for wal_sender_timeout. With durability ``async``, the updates are
+        also frequent enough for ``max_lag``.
+        """
         lag = self._deps.durability.max_lag
         period = STATUS_PERIOD_S if lag is None else min(STATUS_PERIOD_S, max(lag / 2, 0.05))
         while True:
@@ -144,6 +156,10 @@ class Leader:
             self.epoch.stream.send_status()
 
     async def _trims(self) -> None:
+        """Keep deleting the entries whose WAL is in a segment on two stores, and end the epoch after a day.
+
+        Raises NewEpochError when the epoch has lasted `_MAX_EPOCH_S`.
+        """
         began = self._deps.clock.monotonic()
         while True:
             await self._deps.clock.sleep(1.0)
@@ -160,12 +176,18 @@ class Leader:
             await self.epoch.driver.run(trim(self.epoch.leadership.scope, spans, self.epoch.number, covered))
 
     def _trim_again(self) -> None:
-        """A store that was filled still has the entries that were trimmed while it was away."""
+        """Make the next trim start from the oldest epoch again, after a store was filled.
+
+        That store still has the entries that were trimmed while it was away.
+        """
         self._trimmed = None
 
 
 def _most_severe(group: BaseExceptionGroup) -> BaseException:
-    """The error to raise when several tasks failed: the one with the highest exit code."""
+    """Choose the error to raise when several tasks have failed: the ThreefoldError with the highest exit code.
+
+    If the group has no ThreefoldError, any one of its errors is returned.
+    """
     leaves: list[BaseException] = []
     waiting: list[BaseException] = [group]
     while waiting:

@@ -1,4 +1,4 @@
-"""What a DRaaS server does while a catch-up keeps it from leading: it stays, and its beacon says why commits wait."""
+"""Lets a DRaaS server wait while a catch-up keeps it from leading, with a beacon that says why commits wait."""
 
 from __future__ import annotations
 
@@ -23,9 +23,10 @@ _POLL_S: Final = 0.1
 
 
 async def wait_for_catch_up(deps: Deployment, log: int, after: int) -> tuple[bool, bool]:
-    """Whether a catch-up has claimed an epoch above ``after``, and whether its claim is the highest one.
+    """Find out whether a catch-up has fenced this server, and give the catch-up time to create its slot 0.
 
-    Returns when its slot 0 exists, or after `_FENCE_S`.
+    Returns two answers: whether a catch-up has claimed an epoch above ``after``, and whether its claim is the highest
+    one. In the second case, the call waits until that epoch's slot 0 exists, for `_FENCE_S` at most.
     """
     driver, clock = Driver(deps.stores, deps.clock), deps.clock
     scope = Scope(tuple(deps.stores), Codec(deps.keyring, log), clock.new_id())
@@ -41,7 +42,10 @@ async def wait_for_catch_up(deps: Deployment, log: int, after: int) -> tuple[boo
 
 
 class BarredBeacon:
-    """Continues the newest beacon while this server has no epoch, unless another server writes it."""
+    """Keeps the leader's beacon alive, with the reason why commits wait, while this server has no epoch.
+
+    It continues the newest beacon in the stores, unless another server writes that beacon.
+    """
 
     def __init__(self, deps: Deployment) -> None:
         self._deps = deps
@@ -49,6 +53,7 @@ class BarredBeacon:
         self._task: asyncio.Task[None] | None = None
 
     def show(self, error: Unavailable) -> None:
+        """Publish ``error`` as the reason why this server does not lead: log it once, and keep it in the beacon."""
         reason = f"{error.message}; {error.hint}"
         if reason != self._reason:
             self._reason = reason
@@ -57,11 +62,16 @@ class BarredBeacon:
             self._task = asyncio.create_task(self._run())
 
     async def stop(self) -> None:
+        """Stop writing the beacon, and forget the reason."""
         task, self._task, self._reason = self._task, None, ""
         if task is not None:
             await cancel_and_wait(task)
 
     async def _run(self) -> None:
+        """Rewrite the beacon regularly if it is ours, or if its writer has stopped or is silent.
+
+        Runs until cancelled.
+        """
         deps, clock = self._deps, self._deps.clock
         writes = StoreWrites(clock.monotonic())
         seen, changed = (0, 0), clock.monotonic()
@@ -80,6 +90,7 @@ class BarredBeacon:
             await clock.sleep(beacon.PERIOD_S)
 
     def _next(self, last: beacon.LeaderStatus, writes: StoreWrites) -> beacon.LeaderStatus:
+        """Build the beacon that follows ``last``: it names this process, and says why it waits for a primary."""
         deps = self._deps
         return replace(
             last,

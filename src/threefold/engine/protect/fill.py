@@ -34,17 +34,17 @@ from threefold.storage.stores.store import Gone, ObjectStore, Unknown, list_keys
 from threefold.storage.vault.delete_intents import read_marks
 from threefold.storage.vault.validation import check_object
 
-# In order of importance: claims and seals are small and matter most; packs are large and only recovery needs them.
 _VAULT = ("snapshots/", "packs/")
 _PARALLEL_SMALL = 8  # one at a time would take hours with a distant store
-_PARALLEL_LARGE = 2  # segments and packs: this many are in memory
+_PARALLEL_LARGE = 2  # for segments and packs, because each copy holds one in memory
 _SMALL = ("keys", object_keys.EPOCHS, object_keys.LOG, object_keys.TIMELINES, object_keys.DOCUMENTS, JOURNAL)
 # Objects of the layers above: encrypted with the key of a purpose, and with their own name as the header.
 _SEALED = {"switches": "switch", "degraded": "degraded", "intake": "intake"}
 _PRUNED = ("snapshots", "packs", object_keys.WAL, object_keys.FILES)
 _DATA = (object_keys.LOG, object_keys.TIMELINES, object_keys.WAL, "snapshots", "packs", object_keys.FILES)
+# In order of importance: claims and seals are small and matter most; packs are large and only recovery needs them.
 _PREFIXES = ("keys", object_keys.EPOCHS, object_keys.MEMBERS, "switches", "degraded", *_DATA, object_keys.DOCUMENTS)
-# For a store that joins (store_replacement.py): what may be copied at any time, and what the last pass copies.
+# A joining store (store_replacement.py) may get the prefixes in AHEAD at any time. The last pass copies those in LAST.
 AHEAD = ("keys", object_keys.EPOCHS, "degraded", *_DATA, object_keys.DOCUMENTS)
 LAST = (*_PREFIXES, "intake")
 _ALL_DOCUMENTS = DocumentRule()
@@ -52,9 +52,10 @@ _ALL_DOCUMENTS = DocumentRule()
 
 @dataclass(frozen=True, slots=True)
 class FillResult:
-    """The result of one pass. ``complete``: as far as is known, the store now has everything that the others list.
+    """The result of one pass that fills a store: how much was copied, and whether the store still lacks objects.
 
-    ``damaged``: keys that are damaged on every source.
+    ``complete`` means that, as far as is known, the store has everything that the others list, except the objects in
+    ``damaged``. Those are damaged on every source.
     """
 
     objects: int
@@ -75,13 +76,15 @@ async def fill(  # noqa: PLR0913 - options with defaults, given by name
     documents: DocumentRule = _ALL_DOCUMENTS,
     first_deferred: str = "",
 ) -> FillResult:
-    """Copy what the sources have and ``target`` lacks. ``counts(epoch, slot)`` says whether an entry counts.
+    """Copy to the store ``target`` the objects under ``prefixes`` that the ``sources`` have and that it lacks.
 
-    ``first_deferred``: for a joining store, the slot from which on entries may be left out (deferred_entries.py).
+    ``counts(epoch, slot)`` says whether an entry belongs to the log. ``progress`` is called with the size of each
+    copied object. For a joining store, ``first_deferred`` is the key of the slot from which on entries may be left out
+    (deferred_entries.py).
     """
     answering = list(sources)
     pass_ = _Pass(target, keyring, codec, counts, progress, sources=answering, documents=documents)
-    # First, because its readers count the answer of a store that is still being filled.
+    # The notice of an upgrade comes first, because its readers count the answer of a store that is still being filled.
     pass_.complete = await copy_notice({each.name: each for each in (target, *sources)}, [target.name], keyring)
     # Objects that were replaced or are being pruned must not be copied back from a store that still has them.
     replaced = await obsolete_keys_on([target, *sources], keyring) if "keys" in prefixes else frozenset[str]()
@@ -110,7 +113,11 @@ async def fill(  # noqa: PLR0913 - options with defaults, given by name
 async def fill_voter(
     deps: Deployment, name: str, sources: Sequence[ObjectStore], codec: Codec, counts: EntryFilter, *, joined: bool
 ) -> FillResult:
-    """`fill` by the leader. ``joined``: the store has replaced another one, and was not complete since."""
+    """Fill the store ``name`` from the ``sources`` for the running leader.
+
+    ``joined`` means that the store has replaced another one, and has not been complete since. The replaced store then
+    serves as a further source for damaged entries.
+    """
     if not joined or deps.named is None:
         return await fill(deps.stores[name], sources, deps.keyring, codec, counts)
     left = deps.all_stores.get(deps.named.leaving)
@@ -128,7 +135,7 @@ async def fill_joined(
     codec: Codec,
     counts: EntryFilter,
 ) -> FillResult:
-    """`fill` for a store that has replaced the store ``left``, which may have the only intact copy of an entry.
+    """Fill a store that has replaced the store ``left``, which may have the only intact copy of an entry.
 
     The result is not complete while the target lacks a damaged entry, so that the user keeps the store that left.
     """
@@ -141,7 +148,7 @@ async def fill_joined(
 
 
 async def _list_sizes(store: ObjectStore, prefix: str) -> dict[str, int] | None:
-    """The size of each object under ``prefix``; None if the store does not return all pages."""
+    """Return the size of each object under ``prefix``, by key, or None if the store does not return all pages."""
     sizes: dict[str, int] = {}
     async for page in list_pages(store, prefix):
         if isinstance(page, Unknown):
@@ -151,6 +158,10 @@ async def _list_sizes(store: ObjectStore, prefix: str) -> dict[str, int] | None:
 
 
 def _deferred(listings: Sequence[Mapping[str, int]], first_key: str) -> set[str]:
+    """Return the keys of the newest entries, which a joining store may receive after it has begun to vote.
+
+    ``listings`` has the sizes of each source's objects, and ``first_key`` is the first slot that may be left out.
+    """
     keys = {key for sizes in listings for key in sizes}
     return {key for key in keys if is_deferred(key, (sizes.get(key, 0) for sizes in listings), first_key)}
 
@@ -183,10 +194,11 @@ class _Pass:
         self.target_fails = False
 
     async def copy(self, source: ObjectStore, wanted: Sequence[str]) -> set[str]:
-        """Copy objects, and return the keys that the target has now."""
+        """Copy the ``wanted`` objects from ``source``, and return those of their keys that the target has now."""
         there: set[str] = set()
 
         async def work(left: Iterator[str]) -> None:
+            """Copy keys from an iterator that several workers share, until it ends or the target fails."""
             for key in left:
                 if self.target_fails:
                     return
@@ -199,6 +211,10 @@ class _Pass:
         return there
 
     async def _read(self, source: ObjectStore, key: str) -> bytes | Gone | Unknown | None:
+        """Read the bytes that the target should get for ``key``. Returns None if no copy may be made.
+
+        For a document, and for a seal in the files' journal, several sources are compared.
+        """
         if key.startswith(f"{object_keys.DOCUMENTS}/"):
             return await self._documents.copy_of(key, self._sources, self._keyring)
         if key.startswith(JOURNAL):
@@ -206,6 +222,10 @@ class _Pass:
         return await source.read(key)
 
     async def _copy(self, source: ObjectStore, key: str) -> bool:
+        """Read one object, verify it, and create it on the target. Returns whether the target has the key now.
+
+        A failure is recorded in ``complete``, ``damaged`` or ``target_fails``.
+        """
         try:
             body = await self._read(source, key)
             if not isinstance(body, bytes):
@@ -229,16 +249,21 @@ class _Pass:
 
 
 def _may_be_copied(key: str, body: bytes, keyring: Keyring, codec: Codec, counts: EntryFilter) -> bool:
-    """Whether the object counts. An object is created once, so a wrong copy could not be replaced.
+    """Verify an object, and decide whether it may be copied to a store that lacks its key.
 
-    Raises Damaged if it cannot be decrypted, or does not match its key.
+    An entry may be copied only into a slot that belongs to the log, and a seal only into another slot. An object is
+    created once, so a wrong copy could not be replaced. Raises Damaged if the object cannot be decrypted, or does not
+    match its key.
     """
     found = open_object(key, body, keyring, codec)
     return found is None or found.header.kind is ObjectKind.SEGMENT or fits_slot(found, counts)
 
 
 def open_object(key: str, body: bytes, keyring: Keyring, codec: Codec) -> LogObject | None:
-    """Decrypt an object; returns it if it is part of the log. Raises Damaged, also if it does not match its key."""
+    """Verify a stored object of any kind by decrypting it. Raises Damaged, also if it does not match its key.
+
+    Returns the decoded object for an entry, a seal, a segment or a bundle, and None for every other kind.
+    """
     if key.startswith(_VAULT):
         check_object(key, body, keyring)
         return None

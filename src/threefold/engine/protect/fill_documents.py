@@ -20,13 +20,21 @@ from threefold.storage.stores.store import ObjectStore, Unknown
 
 @dataclass(frozen=True, slots=True)
 class DocumentRule:
-    """``settled_only``: copy only what two sources hold. ``leaving``: a further store, asked if the sources differ."""
+    """The rule by which a fill chooses among the sources' copies of a document.
+
+    With ``settled_only``, only a copy that two sources hold is chosen. ``leaving`` is the store that is being replaced;
+    it is also asked if the sources differ.
+    """
 
     settled_only: bool = False
     leaving: ObjectStore | None = None
 
     async def copy_of(self, key: str, sources: Sequence[ObjectStore], keyring: Keyring) -> bytes | Unknown | None:
-        """The object to create, or None. A damaged document does not keep a store from voting: a scrub reports it."""
+        """Return the copy of a document that the filled store should get, or None if no copy qualifies.
+
+        Returns Unknown instead of None if a source did not answer. A damaged document does not keep a store from
+        voting: a scrub reports it.
+        """
         copies = Copies(partial(open_document, key, keyring))
         for store, answer in zip(sources, await asyncio.gather(*(each.read(key) for each in sources)), strict=True):
             copies.add(store.name, answer)

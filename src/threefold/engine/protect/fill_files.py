@@ -1,4 +1,4 @@
-"""What filling a store has to know of the application's files: which seals to copy, and how to stop their agents.
+"""Adds the rules for the application's files to the filling of a store: which seals to copy, and how to fence agents.
 
 Every object under ``files/`` but a seal is copied from any store. For an entry, that has the effect of a delayed
 request of its writer. A seal on one store may share its slot with a confirmed entry on the other two, and a second copy
@@ -28,7 +28,12 @@ JOURNAL = f"{object_keys.PREFIX}/{object_keys.JOURNAL}/"
 async def slot_copy(
     key: str, source: ObjectStore, sources: Sequence[ObjectStore], keyring: Keyring, *, settled_only: bool
 ) -> bytes | Gone | Unknown | None:
-    """The object to create in a slot that ``source`` lists, or None. Raises Damaged."""
+    """Return the entry or seal that the filled store should get for a slot of the files' journal.
+
+    ``source`` lists the slot. If it holds a seal, the other ``sources`` decide, as the module's docstring explains.
+    Returns None if the seal has to wait for the last pass, and Unknown if too few stores answer. Raises Damaged for a
+    damaged object.
+    """
     body = await source.read(key)
     if not isinstance(body, bytes) or not is_seal(key, body, keyring):
         return body
@@ -44,10 +49,11 @@ async def slot_copy(
 
 
 async def fence_sets(staying: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> None:
-    """End every run that began before the replacement was announced. Raises Unavailable, Damaged.
+    """Fence the journal of every set of files, so that the files agents learn of the replacement of a store.
 
-    An agent checks the membership once for each run. So afterwards each confirmed entry and its packs are either on a
-    store that stays already, where the last pass finds them, or are written to both of them.
+    This ends every run that began before the replacement was announced. An agent checks the membership once for each
+    run. So afterwards each confirmed entry and its packs are either on a store that stays already, where the last pass
+    finds them, or are written to both of them. Raises Unavailable or Damaged.
     """
     for name in await stored_sets(staying):
         with suppress(Fenced):  # by a run that began after the announcement

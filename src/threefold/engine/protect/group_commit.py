@@ -45,7 +45,7 @@ class GroupCommit:
         self._together_until = -inf
 
     def sent(self, messages: int, size: int, now: float) -> None:
-        """Record that these messages of the primary went to the log together."""
+        """Record that ``messages`` WAL messages of the primary, ``size`` bytes in all, went to the log together."""
         self._sent_at = now if size < _BULK_BYTES else -inf
         self._several = messages > 1 and size < _BULK_BYTES
 
@@ -59,7 +59,7 @@ class GroupCommit:
             self._together_until = now + min(took / 2, TOGETHER_S)
 
     def delay_s(self, unsettled: int, now: float, window: int = WINDOW) -> float:
-        """How long a commit that has arrived waits for others, with this many slots in flight."""
+        """Return how long a commit that has arrived waits for others, while ``unsettled`` slots are in flight."""
         if not unsettled:
             delay = self._together_until - now
         elif self._min_took <= GATHER_S:
@@ -69,6 +69,9 @@ class GroupCommit:
         return delay if delay > _MIN_DELAY_S else 0.0
 
     def _far_interval_s(self, unsettled: int, window: int) -> float:
-        """The time between two slots. It leaves room in a round trip for twice the slots that are in flight."""
+        """Return the time between two slots for stores with a high latency.
+
+        The interval leaves room in one round trip for twice the slots that are in flight.
+        """
         under_load = max(self._min_took / min(2 * unsettled, window), _MIN_INTERVAL_S)
         return min(self._min_took / WINDOW, under_load, GATHER_S)

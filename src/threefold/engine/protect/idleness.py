@@ -19,8 +19,8 @@ from threefold.engine.health.commit_wait import Effect
 from threefold.engine.health.store_writes import STALE_S
 
 QUIET_S: Final = 30.0
-# So many statuses within `QUIET_S` may show new WAL. PostgreSQL follows a commit with a record of the running
-# transactions, and a checkpoint adds three bursts.
+# The leader stays idle if at most so many statuses within `QUIET_S` show new WAL. Even a lone commit needs several:
+# PostgreSQL follows it with a record of the running transactions, and a checkpoint adds three bursts.
 MAX_BURSTS: Final = 6
 _MAX_UNSETTLED_S: Final = 1.0  # WAL that waits longer for the stores is a fault
 _PERMITTED_FOR_S: Final = 1800.0
@@ -28,6 +28,11 @@ _REFUSED_FOR_S: Final = 300.0
 
 
 class Idleness:
+    """Tracks when a current beacon was last needed, and whether the leader has permission to become idle.
+
+    ``permitted`` is the registry's last answer. The leader is idle while it is true and `is_quiet` holds.
+    """
+
     def __init__(self, now: float, wal_segment_bytes: int) -> None:
         self.permitted = False
         self._wal_segment_bytes = wal_segment_bytes
@@ -38,6 +43,10 @@ class Idleness:
         self._needed_at = now
 
     def observe(self, status: LeaderStatus, now: float) -> None:
+        """Take in the leader's newest status, and restart the quiet time if the status shows activity or a fault.
+
+        Activity is a new WAL segment, frequent WAL, or a change in the primary's problems or files agents.
+        """
         report = status.commits
         content = status.received // self._wal_segment_bytes, report and (report.problems, report.agents)
         if content != self._content or not is_well(status):
@@ -47,27 +56,35 @@ class Idleness:
             self._count_burst(now)
 
     def _count_burst(self, now: float) -> None:
+        """Record that new WAL has arrived, and restart the quiet time if that happens too often for an idle system."""
         self._bursts.append(now)
         if len(self._bursts) > MAX_BURSTS and now - self._bursts[0] < QUIET_S:
             self._needed_at = now
 
     def wake(self, now: float) -> None:
-        """A process has asked, or a store has failed. The process may be new in the registry."""
+        """End the idleness, because a process has asked for a beacon or a store has failed.
+
+        The permission ends as well, because the process may be new in the registry.
+        """
         self._needed_at = now
         if self.permitted:
             self.permitted, self._permission_ends = False, -inf
 
     def is_quiet(self, now: float) -> bool:
+        """Decide whether nothing has needed a current beacon for `QUIET_S`."""
         return now - self._needed_at >= QUIET_S
 
     def needs_permission(self, now: float) -> bool:
+        """Decide whether to ask the registry if the leader may be idle: it is quiet, and no answer is valid."""
         return self.is_quiet(now) and now >= self._permission_ends
 
     def record_permission(self, now: float, *, permitted: bool) -> None:
+        """Remember the registry's answer whether the leader may be idle. A refusal expires sooner than a permission."""
         self.permitted, self._permission_ends = permitted, now + (_PERMITTED_FOR_S if permitted else _REFUSED_FOR_S)
 
 
 def is_well(status: LeaderStatus) -> bool:
+    """Decide whether a leader's status is free of faults: it streams, all stores vote, and the primary answers."""
     report = status.commits
     if report is None or report.error or report.answered_s is None or report.answered_s > STALE_S:
         return False
@@ -76,5 +93,6 @@ def is_well(status: LeaderStatus) -> bool:
         and status.rpo_seconds <= _MAX_UNSETTLED_S
         and not (status.snapshot_pending or status.spool_bytes)
         and all(line.state == "voting" for line in status.stores)
-        and all(each.effect is not Effect.UNKNOWN for each in report.problems)  # the role may not see who asks
+        # With an unknown effect, our role may also be unable to see the sessions that ask for a beacon.
+        and all(each.effect is not Effect.UNKNOWN for each in report.problems)
     )

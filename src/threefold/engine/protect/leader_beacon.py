@@ -41,6 +41,8 @@ _REGISTRY_TIMEOUT_S = 2.0
 
 
 class LeaderBeacon:
+    """Builds the leader's status and writes it to the stores as the beacon, for the duration of one epoch."""
+
     def __init__(
         self, deps: Deployment, epoch: Epoch, active: ActiveSite, voters: Voters, watch: PrimaryWatch | None
     ) -> None:
@@ -49,7 +51,7 @@ class LeaderBeacon:
         self._active = active
         self._voters = voters
         self._watch = watch
-        self.snapshot: PartSnapshot | None = None  # of the newest part of the log
+        self.snapshot: PartSnapshot | None = None  # knows whether the newest part of the log has a snapshot
         self._beat = 0
         self._process = psutil.Process(os.getpid())
         self._writes = StoreWrites(deps.clock.monotonic())
@@ -63,13 +65,17 @@ class LeaderBeacon:
         self._turns = cycle(deps.stores.items())
 
     async def write(self, state: str = "") -> None:
-        """Write one beacon out of turn."""
+        """Write one beacon now, outside the regular schedule. ``state`` replaces the measured state, if given."""
         await beacon.write_leader(self._deps.stores, self.status(state), self._deps.keyring, self._deps.clock)
 
     async def run(self) -> None:
-        await (
-            self._epoch.stream.wait_connected()
-        )  # otherwise the first beacon would report that the primary is not connected
+        """Write the beacon regularly, and rarely while the leader is idle. Runs until cancelled.
+
+        It also logs when commits begin and cease to wait for the stores. Raises Fenced if a newer leader has written a
+        beacon.
+        """
+        # Without this wait, the first beacon would report that the primary is not connected.
+        await self._epoch.stream.wait_connected()
         if self.snapshot is not None:
             await self.snapshot.wait_until_checked()
         waiting, due = False, self._deps.clock.monotonic()
@@ -91,13 +97,17 @@ class LeaderBeacon:
                 await self._while_idle(self._first_idle, status.settled)
                 due = self._deps.clock.monotonic()
                 continue
-            # A store that hangs delays a round by a second. Subtract that: waiting servers measure beacon intervals.
-            # Make up for a late start too, or all systems of a process would write together after it was busy.
+            # The period counts from the start of this round, because a store that hangs delays the round by a second,
+            # and waiting servers measure the time between beacons. A round that began late does not shift the schedule
+            # either: otherwise all systems of a process would write together after the process was busy.
             due = max(min(due, began) + beacon.PERIOD_S, began + _MIN_BEACON_INTERVAL_S)
             await self._until_due(max(due - self._deps.clock.monotonic(), 0.1))
 
     async def _look_for_newer(self) -> None:
-        """While all is well, one store is enough: a newer leader writes to all, and seals end this epoch anyway."""
+        """Raise Fenced if the stores hold the beacon of a newer leader, with as few reads as the situation allows.
+
+        While all is well, one store is enough: a newer leader writes to all, and seals end this epoch anyway.
+        """
         last = self._deps.feed.status
         if last is not None and last.idle_s and self._all_took_an_entry():
             return
@@ -109,13 +119,18 @@ class LeaderBeacon:
         await self._epoch.look_for_newer()
 
     def _all_took_an_entry(self) -> bool:
-        """Whether every store has just accepted an entry. A newer leader can then have begun only a moment ago.
+        """Decide whether every store has just accepted an entry, so that an idle leader need not look for a newer one.
 
-        This beacon may replace that leader's first one, which it writes again two seconds later.
+        A newer leader can then have begun only a moment ago. Our next beacon may replace that leader's first one, which
+        it writes again two seconds later.
         """
         return self._epoch.appender.idle and self._epoch.stream.since_settled_s() < _JUST_SETTLED_S
 
     async def _ask_registry(self) -> None:
+        """Ask the registry of processes whether the leader may become idle, if that question is due.
+
+        An answer that takes too long counts as a refusal.
+        """
         now, permitted = self._deps.clock.monotonic(), False
         if self._deps.may_idle is not None and self._idleness.needs_permission(now):
             with suppress(TimeoutError):
@@ -124,6 +139,7 @@ class LeaderBeacon:
             self._idleness.record_permission(now, permitted=permitted)
 
     def _record(self, status: LeaderStatus, answers: Mapping[str, None | Unknown]) -> None:
+        """Note which stores accepted the beacon ``status``, and whether the leader is idle after this write."""
         now = self._deps.clock.monotonic()
         self._writes.record(self._deps.stores, answers, now)
         self._accepted_by_all = answers == dict.fromkeys(self._deps.stores)
@@ -132,9 +148,10 @@ class LeaderBeacon:
         self._first_idle, self._paused_at = (self._first_idle or status, now) if status.idle_s else (None, None)
 
     async def _while_idle(self, first: LeaderStatus, reported: Lsn) -> None:
-        """Return when the next beacon is due or needed, or the log has grown beyond ``reported``.
+        """Wait, as an idle leader, until the next beacon is due or needed, or the log has grown beyond ``reported``.
 
-        The monitoring of this process still receives each status.
+        ``first`` is the beacon with which the leader became idle. The monitoring of this process still receives each
+        status.
         """
         clock = self._deps.clock
         until = clock.monotonic() + beacon.IDLE_PERIOD_S
@@ -149,7 +166,10 @@ class LeaderBeacon:
             await cancel_and_wait(polls)
 
     async def _poll_stores(self, first: LeaderStatus) -> None:
-        """Read the stores in turn, until one fails or holds a request to wake up."""
+        """Read the stores in turn, and wake the idle leader when one fails or holds a request to wake up.
+
+        Requests that are older than ``first``, the first idle beacon, are ignored.
+        """
         while True:
             await self._deps.clock.sleep(max(self._polled_at + beacon.WAKE_POLL_S - self._deps.clock.monotonic(), 0))
             began = self._deps.clock.monotonic()
@@ -175,6 +195,10 @@ class LeaderBeacon:
                 await self._epoch.segment_ended.wait()
 
     def status(self, state: str = "") -> LeaderStatus:
+        """Build the leader's current status for the next beacon, and pass it to this process's monitoring.
+
+        ``state`` replaces the measured state, if given. Each call counts as a new beat.
+        """
         epoch = self._epoch
         oldest, reason = epoch.stream.oldest_waiting(), epoch.reason
         if not state:
@@ -221,6 +245,7 @@ class LeaderBeacon:
         return status
 
     def _is_idle(self, status: LeaderStatus, now: float) -> bool:
+        """Update the idleness with ``status`` and any request to wake up, and return whether the leader is idle."""
         self._idleness.observe(status, now)
         if self._asked.is_set():
             self._asked.clear()
@@ -228,6 +253,7 @@ class LeaderBeacon:
         return self._idleness.permitted and self._idleness.is_quiet(now)
 
     def _history(self, lag_s: float | None) -> History:
+        """Return the last beacon's history of commit waits and lags, extended by the current measurements."""
         last, now = self._deps.feed.status, self._deps.clock.now().timestamp()
         before = last.history if last and last.history else History()
         return before.with_sample(now, self._commit_wait.at(now), lag_s)

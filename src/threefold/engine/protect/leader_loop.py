@@ -60,7 +60,7 @@ class LeaderLoop:
         *,
         overrule: bool = False,
     ) -> None:
-        """``overrule``: as in `Admission`."""
+        """Prepare to lead for the site ``active``. With ``overrule``, an operator ends the fence of a catch-up."""
         self._deps = deps
         self._active = active
         self._primary = primary
@@ -69,7 +69,7 @@ class LeaderLoop:
         self._admission = Admission(deps, active.switch, overrule=overrule)
         self._barred = BarredBeacon(deps)
         self._log_id = 0
-        self._last_epoch = 0  # the newest one that this server has claimed
+        self._last_epoch = 0  # the newest epoch that this server has claimed
         self._connector = PrimaryConnector(deps, primary, self._show_wait)
         self.receiver = WalReceiver(deps, primary, self._connector)
         self._new_parts = _NewParts(deps, primary)
@@ -81,17 +81,17 @@ class LeaderLoop:
 
     @property
     def leads(self) -> bool:
-        """Whether this server owns an epoch that has begun."""
+        """Return whether this server owns an epoch that has begun."""
         return self._epoch is not None
 
     @property
     def stream(self) -> Stream | None:
-        """The stream, while this server owns an epoch and receives the primary's WAL."""
+        """Return the stream of the primary's WAL, or None unless this server owns an epoch and is connected."""
         return self._epoch.stream if self._epoch is not None and self._epoch.stream.connected else None
 
     @property
     def primary_lost(self) -> bool:
-        """Whether this server needs a connection to the primary and has none, or one that has become silent."""
+        """Return whether this server needs a connection to the primary and has none, or one that has become silent."""
         if self.stream is not None:
             return self._connector.overdue
         return self._connector.connecting or self.leads
@@ -99,10 +99,11 @@ class LeaderLoop:
     async def run(
         self, *, take_over: bool, timeouts: TakeoverTimeouts, fenced: bool = False, switched: bool = False
     ) -> None:
-        """Lead until an error ends it. Raises SiteChangedError, Fenced, Refused, BadInput.
+        """Lead the log until an error ends that. After the fence of a catch-up, wait for the promoted server.
 
-        ``take_over``: end a living leader's epoch. ``fenced``: another DRaaS server ended our last epoch.
-        ``switched``: a switch has just made this site active, so the first attempt compares only once (candidacy.py).
+        With ``take_over``, a living leader's epoch is ended without a wait. ``fenced`` means that another DRaaS server
+        ended our last epoch. ``switched`` means that a switch has just made this site active, so the first attempt
+        compares only once (candidacy.py). Raises SiteChangedError, Fenced, Refused or BadInput.
         """
         self._spooling = self._open_spool()
         try:
@@ -120,6 +121,11 @@ class LeaderLoop:
             await self._new_parts.stop()
 
     async def _run(self, *, take_over: bool, timeouts: TakeoverTimeouts, fenced: bool, switched: bool) -> None:
+        """Lead one epoch after another: connect, compare with the log, wait for the election, claim, and stream.
+
+        An attempt that fails because a store or the primary is unavailable is repeated. The arguments are those of
+        `run`.
+        """
         may_claim = may_begin_part = take_over
         while True:
             link = await self._connector.connect()
@@ -149,7 +155,8 @@ class LeaderLoop:
                 may_claim = take_over
                 await self._step(self._deps.membership, step.after)
             except NewEpochError:
-                # Commits of a promoted heir wait, and this server has just compared it with the log.
+                # After an epoch that only settled the log for a promoted heir, skip the next first comparison: the
+                # heir's commits wait, and this server has just compared it with the log.
                 switched = leadership.settles_only and bool(heirs_of(leadership.first))
                 if leader.epoch.appender.blocked:
                     self._own_end = leader.epoch.appender.end
@@ -157,7 +164,10 @@ class LeaderLoop:
                 self._epoch = None
 
     async def _look(self, link: ReplicationLink, *, compare: bool) -> tuple[Log, Candidate, bool]:
-        """Prepare an attempt. Also returns whether the comparison found that a new part has to begin."""
+        """Open the log and prepare one attempt to lead it. With ``compare``, also compare the primary with the log.
+
+        Returns the log, the attempt, and whether the comparison found that a new part has to begin.
+        """
         async with start_turn(self._deps.clock) if compare and not self._log_id else nullcontext():
             log = await self._log(link)
             self._log_id = log.format.log
@@ -165,21 +175,27 @@ class LeaderLoop:
             return log, candidate, compare and await candidate.compare_with_log() is not None
 
     async def _begin(self, candidate: Candidate, link: ReplicationLink, may_begin_part: bool) -> Leadership:
+        """Make sure that the primary has our replication slot, and then let the candidate claim and begin an epoch."""
         restart = await self._connector.ensure_slot(link)
         return await candidate.lead(restart, may_begin_part=may_begin_part, claimed=self._claimed)
 
     def _claimed(self, epoch: int) -> None:
+        """Remember the epoch that this server has just claimed, to recognise a later claim by a catch-up."""
         self._last_epoch = epoch
 
     def _show_wait(self, error: Unavailable) -> None:
-        """Put the reason and the way out into the beacon, for `threefold status`."""
+        """Put the reason why this server waits for a primary, and its hint, into the beacon for `threefold status`."""
         if self._epoch is None:
             self._barred.show(error)
         else:
             self._epoch.reason = f"{error.message}; {error.hint}"
 
     async def _before_next_attempt(self, error: Unavailable | MembershipChangedError) -> None:
-        """Pause, but not after a promotion: commits wait for this server then."""
+        """Handle the error of a failed attempt to lead, and pause before the next attempt.
+
+        There is no pause after another host was promoted, because commits wait for this server then. A changed
+        membership normally raises StoreReplacedError.
+        """
         if isinstance(error, MembershipChangedError):
             await self._moved(error.membership)
         elif isinstance(error, Barred):
@@ -190,6 +206,7 @@ class LeaderLoop:
             await self._connector.pause_after(error)
 
     def _candidate(self, log: Log, link: ReplicationLink) -> Candidate:
+        """Build one attempt to lead ``log`` for the primary at ``link``."""
         deps = self._deps
         comparison = Comparison(
             deps.stores, log, deps.keyring, deps.clock, link, link.dsn, spooling=self._spooling, gate=deps.gate
@@ -206,7 +223,10 @@ class LeaderLoop:
         )
 
     async def _lead(self, leader: Leader) -> None:
-        """Stream until the epoch ends, and raise what ended it."""
+        """Run one epoch until it ends, and raise what ended it.
+
+        The epoch streams the primary's WAL, unless it was begun only to bring existing entries to two stores.
+        """
         epoch = self._epoch = leader.epoch
         if epoch.leadership.settles_only:
             work = _settle_old_part(epoch, self._deps.clock)
@@ -217,9 +237,10 @@ class LeaderLoop:
         await leader.lead(work, left=lambda: self.left)
 
     async def _step(self, before: Membership, after: Membership) -> None:
-        """Change the membership. Raises StoreReplacedError: the caller has to open the stores of the new membership.
+        """Change the voting stores from the membership ``before`` to ``after``, as one step of a store's replacement.
 
-        Returns after a pause when a store did not answer. Whether the change was made shows at the next attempt.
+        Success raises StoreReplacedError: the caller has to open the stores of the new membership. Returns after a
+        pause when a store did not answer. Whether the change was made shows at the next attempt.
         """
         deps = self._deps
         try:
@@ -232,7 +253,7 @@ class LeaderLoop:
         raise StoreReplacedError(after, ours=True)
 
     async def _moved(self, now: Membership) -> None:
-        """Adopt the membership that is already in force in the log. Raises StoreReplacedError.
+        """Adopt the membership ``now``, which is already in force in the log, by raising StoreReplacedError.
 
         First writes its notice, which is missing if the process that changed the membership died. Returns after a pause
         when a store that stays did not answer; the caller then tries again.
@@ -255,7 +276,10 @@ class LeaderLoop:
         raise StoreReplacedError(now)
 
     def _open_spool(self) -> SpoolManager | None:
-        """Open the spool. The first epoch drains what an earlier process left there, or sets it aside."""
+        """Create the manager of the spool, or return None if the settings have no spool.
+
+        The first epoch drains what an earlier process left in the spool, or sets it aside.
+        """
         deps, spool_place = self._deps, self._deps.spool
         if spool_place is None:
             return None
@@ -264,6 +288,10 @@ class LeaderLoop:
         )
 
     async def _log(self, link: ReplicationLink) -> Log:
+        """Open the log in the stores, or create it for the primary at ``link`` if the stores hold none.
+
+        No log is created if a store is being replaced, or ever was.
+        """
         deps, identity = self._deps, await link.identify()
         new = NewLog(identity.system_id, parse_size(await link.show("wal_segment_size")), self._wrapped_key)
         may_found = deps.named is None and not deps.membership.generation
@@ -273,7 +301,7 @@ class LeaderLoop:
 
 
 class _NewParts:
-    """The work that a new part of the log needs beside the stream. It may outlast an epoch."""
+    """Reports a new part of the log and takes its first snapshot, beside the stream. This may outlast an epoch."""
 
     def __init__(self, deps: Deployment, primary: PrimaryAddress) -> None:
         self._deps = deps
@@ -296,13 +324,17 @@ class _NewParts:
             )
 
     async def stop(self) -> None:
+        """Cancel the snapshot and the report, if they are still running."""
         await self._snapshot.stop()
         if self._report_task is not None:
             await cancel_and_wait(self._report_task)
 
 
 async def _settle_old_part(epoch: Epoch, clock: Clock) -> None:
-    """Wait until the tail that was found, and the spool, are on two stores. Raises NewEpochError then."""
+    """Wait until the log's last entries and the spool are on two stores, and then raise NewEpochError.
+
+    This is the whole work of an epoch that receives nothing from the primary (`Leadership.settles_only`).
+    """
     while (epoch.spooling and epoch.spooling.spool) or epoch.appender.settled != epoch.appender.received:
         await clock.sleep(_SETTLE_POLL_S)
     raise NewEpochError

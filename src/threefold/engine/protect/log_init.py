@@ -40,13 +40,13 @@ class Log:
     format: Format
     members: tuple[str, ...]
     silent: Mapping[str, str]
-    incarnations: Mapping[str, str]  # of the members, when they were read
-    membership: Membership = INITIAL_MEMBERSHIP  # by which the stores were chosen
+    incarnations: Mapping[str, str]  # the id of each member's content, at the time when the log was opened
+    membership: Membership = INITIAL_MEMBERSHIP  # the membership by which the stores were chosen
 
 
 @dataclass(frozen=True, slots=True)
 class NewLog:
-    """What a log is founded with."""
+    """What a new log is created with: the primary's identity and segment size, and the wrapped master key."""
 
     system_identifier: int
     wal_segment_bytes: int
@@ -61,7 +61,10 @@ async def open_or_create_log(
     new: NewLog | None,
     membership: Membership = INITIAL_MEMBERSHIP,
 ) -> Log:
-    """Raises Refused, Unavailable, BadInput (another master key). ``new``: initialise the log if none exists."""
+    """Find the log in the stores and which stores vote. If there is no log and ``new`` is given, create it first.
+
+    Raises Refused or Unavailable, and BadInput if the log has another master key.
+    """
     driver = Driver(stores, clock)
     statuses = await driver.run(read_store_statuses(tuple(stores)))
     if new and len(statuses.members) < QUORUM and await is_uninitialised(stores, statuses):
@@ -74,9 +77,10 @@ async def open_or_create_log(
 
 
 async def _key_can_be_recovered(stores: Mapping[str, ObjectStore], keyring: Keyring) -> None:
-    """Require two stores to hold a new master key wrapped before an epoch uses it: this host's key file may be lost.
+    """Require that two stores hold a rotated master key in wrapped form, before an epoch encrypts with that key.
 
-    Raises Refused, Unavailable.
+    This host's key file may be lost in a disaster. Raises Refused if fewer than two stores hold the key, and
+    Unavailable if that is unknown.
     """
     if keyring.key_id == keyring.founding:
         return  # for the first master key the settings say whether the stores hold it; `protect` warns if they do not
@@ -96,7 +100,11 @@ async def _key_can_be_recovered(stores: Mapping[str, ObjectStore], keyring: Keyr
 
 
 async def _wraps(store: ObjectStore, keyring: Keyring) -> set[bytes] | None:
-    """The store's wrapped copies that hold the current key, or that name it under a later key; None: unknown."""
+    """Return the wrapped keys in one store from which the current master key can be recovered.
+
+    A wrapped key counts if it holds the current key, or names it under a later key. Returns None if the store does not
+    answer.
+    """
     page = await store.list(object_keys.WRAPPED)
     if not isinstance(page, Page):
         return None
@@ -115,10 +123,11 @@ async def _wraps(store: ObjectStore, keyring: Keyring) -> set[bytes] | None:
 
 
 async def is_uninitialised(stores: Mapping[str, ObjectStore], statuses: StoreStatuses) -> bool:
-    """Whether all stores answer and no epoch was ever claimed. Raises Refused if a store holds the remains of a log.
+    """Decide whether a new log may be created in these stores: all of them answer, and no epoch was ever claimed.
 
-    An attacker or a wrong lifecycle rule deletes the objects without a retention lock: formats and claims. A new log
-    over the remaining objects would hide them from every recovery.
+    Raises Unavailable if the answering stores are empty and another store is silent. Raises Refused if a store holds
+    the remains of a log: an attacker or a wrong lifecycle rule deletes the objects without a retention lock, which are
+    formats and claims. A new log over the remaining objects would hide them from every recovery.
     """
     if statuses.silent:
         if not statuses.members and statuses.uninitialised:
@@ -152,6 +161,10 @@ async def _create_log(
     report: Report,
     new: NewLog,
 ) -> None:
+    """Probe each empty store, and give it the wrapped master key and the ``format`` object of the new log.
+
+    After an interrupted creation, the existing format is used. Raises Refused if a store fails the probe.
+    """
     proofs = await asyncio.gather(*(probe(stores[name], clock) for name in statuses.uninitialised))
     for name, proof in zip(statuses.uninitialised, proofs, strict=True):
         if not proof.passed:
@@ -172,7 +185,11 @@ async def _create_log(
 
 
 async def check_stores_kept_data(stores: Mapping[str, ObjectStore], incarnations: Mapping[str, str]) -> None:
-    """Check that every member still has its data: only then do its answers during a take-over count."""
+    """Check after a take-over that no voting store was emptied meanwhile, and raise Unavailable if one was.
+
+    An emptied store reports every object as absent, so its answers must not count. ``incarnations`` were read before
+    the take-over. A store that does not answer this check passes it.
+    """
     answers = await answers_before_deadline(
         {name: stores[name] for name in incarnations}, lambda store: store.read(object_keys.FORMAT)
     )
@@ -184,7 +201,10 @@ async def check_stores_kept_data(stores: Mapping[str, ObjectStore], incarnations
 
 
 async def admit(store: ObjectStore, log: Format, clock: Clock) -> None:
-    """Make the store a member that votes from the next epoch on. Raises Unavailable."""
+    """Give a store the log's ``format`` object with a new incarnation, so that it votes from the next epoch on.
+
+    Raises Unavailable if the store does not answer.
+    """
     body = replace(log, incarnation=clock.new_id()).encode()
     answer = await create_confirmed(store, object_keys.FORMAT, body)
     if isinstance(answer, Unknown):

@@ -18,7 +18,7 @@ from threefold.storage.vault.revisions import original
 
 
 class ReportDeps(Protocol):
-    """What the report needs (protect/deployment.py, Deployment)."""
+    """The fields of `Deployment` (protect/deployment.py) that the report of a new part needs."""
 
     @property
     def stores(self) -> Mapping[str, ObjectStore]: ...
@@ -31,9 +31,10 @@ class ReportDeps(Protocol):
 
 
 async def report_new_part(why: NewPart, before: EarlierPart, deps: ReportDeps) -> None:
-    """Log a warning. WAL that the primary lacks may be only rolled-back work, so no loss is claimed here.
+    """Log the warning that a new part of the log began, with what can be recovered of the part ``before``.
 
-    The commits in it are counted later, and logged as an error if there are any (monitoring/loss_watch.py).
+    WAL that the primary lacks may be only rolled-back work, so no loss is claimed here. The commits in it are counted
+    later, and logged as an error if there are any (monitoring/loss_watch.py).
     """
     try:
         summaries: Sequence[Summary] = (await Vault(deps.stores, deps.keyring, deps.clock).catalogue()).summaries
@@ -48,7 +49,10 @@ async def report_new_part(why: NewPart, before: EarlierPart, deps: ReportDeps) -
 
 
 def recoverable_range(part: EarlierPart, summaries: Sequence[Summary]) -> tuple[str, str]:
-    """Describe which moments of an earlier part can be recovered; with the command that recovers the last of them."""
+    """Describe which moments of an earlier part of the log can be recovered, given the stored snapshots.
+
+    Returns that text, and the command that recovers the last of these moments.
+    """
     usable_snapshots = [
         each for each in summaries if each.part == part.number and part.start <= each.start and each.stop <= part.end
     ]

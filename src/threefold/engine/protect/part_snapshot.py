@@ -29,7 +29,10 @@ _MAX_RETRY_S: Final = 300.0
 
 
 class PartSnapshot:
-    """Kept for one primary over all epochs. ``pending``: the newest part has no snapshot yet."""
+    """Sees to it that the newest part of the log has a snapshot. One instance serves a primary over all epochs.
+
+    ``pending`` is true while that part has no snapshot yet.
+    """
 
     def __init__(
         self,
@@ -40,7 +43,10 @@ class PartSnapshot:
         clock: Clock,
         report: Report,
     ) -> None:
-        """``command`` takes a snapshot; if it is empty, an operator has to take one."""
+        """Prepare to run ``command`` when a snapshot is needed.
+
+        If it is empty, an operator has to take the snapshot.
+        """
         self._command = command
         self._dsn = dsn
         self._stores = stores
@@ -53,9 +59,10 @@ class PartSnapshot:
         self.pending = False
 
     async def ensure(self, part: int, begin: Lsn) -> None:
-        """Make sure in the background that this part has a snapshot. For the first part this is up to the operator.
+        """Make sure in the background that this part of the log has a snapshot.
 
-        ``begin``: the part's first byte. A base backup that needs earlier WAL cannot be recovered.
+        For the first part this is up to the operator. ``begin`` is the part's first byte: a base backup that needs
+        earlier WAL cannot be recovered.
         """
         if part == self._part:
             return
@@ -66,7 +73,10 @@ class PartSnapshot:
             self._task = asyncio.create_task(self._until_taken(part, begin))
 
     async def wait_until_checked(self) -> None:
-        """Wait until ``pending`` is known, for a second at most: a restart would otherwise report it without need."""
+        """Wait, for a second at most, until it is known whether the newest part has a snapshot.
+
+        Otherwise the first beacon after a restart would report a missing snapshot without need.
+        """
         if self.pending:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_CHECK_TIMEOUT_S):
@@ -79,6 +89,7 @@ class PartSnapshot:
             await cancel_and_wait(task)
 
     async def _until_taken(self, part: int, begin: Lsn) -> None:
+        """Repeat the snapshot command, with growing pauses, until the part has a snapshot by any process."""
         pause, reported = _RETRY_S, ""
         while True:
             try:
@@ -111,5 +122,6 @@ class PartSnapshot:
             pause = min(pause * 2, _MAX_RETRY_S)
 
     async def _has_snapshot(self, part: int, begin: Lsn) -> bool:
+        """Decide whether the stores have a snapshot of this part that starts at or after the LSN ``begin``."""
         catalogue = await Vault(self._stores, self._keyring, self._clock).catalogue()
         return any(summary.part == part and summary.start >= begin for summary in catalogue.summaries)

@@ -29,12 +29,16 @@ T = TypeVar("T")
 
 
 class PrimaryConnector:
-    """The connections to one site's primary, over all epochs."""
+    """Opens the replication connections to one site's primary, over all epochs."""
 
     def __init__(
         self, deps: Deployment, primary: PrimaryAddress, show: Callable[[Unavailable], None] = lambda _: None
     ) -> None:
-        """``show`` gets the reason of a wait that only an operator may be able to end, and each later reason."""
+        """Prepare to connect to ``primary``.
+
+        ``show`` is called with the reason of a wait that only an operator may be able to end, and with each later
+        reason.
+        """
         self._show = show
         self._deps = deps
         self._primary = primary
@@ -42,14 +46,14 @@ class PrimaryConnector:
         self._link: ReplicationLink | None = None  # the newest connection to the primary
         self._reported = ""
         self._several = has_several(primary.dsn)
-        # With several hosts: the last primary that is known, and until when this process has followed it.
+        # With several hosts, these identify the last known primary, and say until when this process has followed it.
         self._system_id: int | None = None
         self._timeline = 0
         self._followed_at = float("-inf")
 
     @property
     def overdue(self) -> bool:
-        """Whether the newest connection has become silent."""
+        """Return whether the newest connection to the primary has been silent for too long."""
         return self._link is not None and self._link.overdue
 
     async def connect(self) -> ReplicationLink:
@@ -76,7 +80,10 @@ class PrimaryConnector:
             await clock.sleep(max(0.0, began + RECONNECT_S - clock.monotonic()) if self._several else RECONNECT_S)
 
     async def while_primary(self, work: Coroutine[Any, Any, T]) -> T:
-        """Do ``work`` with the newest connection. Raises Superseded as soon as another host is promoted."""
+        """Do ``work`` for as long as the server of the newest connection is the primary, and return its result.
+
+        Cancels the work and raises Superseded as soon as another host of the DSN is promoted.
+        """
         try:
             return await unless_superseded(work, self._primary.dsn, self._system_id or 0, self._timeline)
         except Superseded as error:
@@ -87,16 +94,22 @@ class PrimaryConnector:
 
     @property
     def _knows_newest(self) -> bool:
-        """Whether this process has followed the primary until now, so that no other one can know a newer one."""
+        """Return whether this process has followed the primary until now, so that no beacon can name a newer one."""
         return self._deps.clock.monotonic() - self._followed_at < _RECENT_S
 
     async def _read_followed(self) -> None:
+        """Learn from the leader's beacon which system and timeline it follows, to reject a former primary."""
         with suppress(BadInput):  # an outdated key file, which the next step reports
             leader = await read_leader(self._deps.stores, self._deps.keyring)
             if leader is not None and (leader.system_identifier != self._system_id or leader.timeline > self._timeline):
                 self._system_id, self._timeline = leader.system_identifier, leader.timeline
 
     async def _open(self, *, first: bool) -> ReplicationLink:
+        """Make one attempt to find the primary among the hosts, and to open a replication connection to it.
+
+        ``first`` is true for the first attempt of a `connect`. Raises Unavailable if no primary answers, also if the
+        only host is a replica and the DSN does not ask for one.
+        """
         dsn = self._primary.dsn
         if first and not self._knows_newest:
             dsn = await primary_dsn(dsn, system_id=self._system_id, timeline=self._timeline)
@@ -120,7 +133,7 @@ class PrimaryConnector:
         return link
 
     async def ensure_slot(self, link: ReplicationLink) -> Lsn:
-        """Return the oldest LSN that our replication slot keeps. Creates the slot if it is missing or invalidated.
+        """Create our replication slot if it is missing or invalidated, and return the oldest LSN that it keeps.
 
         This runs only after the primary was checked: a slot on a primary that is then refused would keep WAL until the
         disk is full. The first attempt after a switch relies on the switch's own comparison (candidacy.py).
@@ -137,6 +150,7 @@ class PrimaryConnector:
         return slot.restart if slot.restart is not None else (await link.identify()).flushed
 
     async def pause_after(self, error: Unavailable) -> None:
+        """Log the error of a failed attempt, unless it repeats the last one, and sleep until the next attempt."""
         held = isinstance(error, HeldBack)
         if error.message != self._reported:  # log a repeated error only once
             self._reported = error.message
@@ -146,5 +160,5 @@ class PrimaryConnector:
         await self._deps.clock.sleep(_HELD_BACK_RETRY_S if held else RECONNECT_S)
 
     def forget_error(self) -> None:
-        """The primary streams: log the next error even if it is the same as the last one."""
+        """Let the next error be logged even if it equals the last one, because the primary has streamed since."""
         self._reported = ""

@@ -48,7 +48,7 @@ PERIOD_S: Final = 1.0
 _ANSWER_S: Final = 3.0
 _RECONNECT_S: Final = 2.0
 _WAL_ENDS: Final = 60
-_PREPARE_AFTER: Final = 2  # executions; planning the query takes the primary longer than running it
+_PREPARE_AFTER: Final = 2  # executions; it is prepared because planning takes the primary longer than running it
 # Settings of these sources (ALTER ROLE, ALTER DATABASE, PGOPTIONS) hide the server's own value from our session.
 _HIDING: Final = frozenset({"global", "user", "database", "database user", "client"})
 _QUERY: Final = """
@@ -82,7 +82,7 @@ SELECT clock_timestamp() AS clock, pg_is_in_recovery() AS in_recovery, current_u
                AS waiting_s
           FROM pg_stat_get_activity(NULL)) a
 """
-# Once for each session, because pg_settings is slow, and a hiding source applies until the session ends.
+# This runs once for each session, because pg_settings is slow, and a hiding source applies until the session ends.
 _SOURCE_QUERY: Final = "SELECT source FROM pg_settings WHERE name = 'synchronous_commit'"
 
 T = TypeVar("T")
@@ -90,7 +90,11 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class PrimaryAnswer:
-    """``clock``: the primary's own time when it answered. ``slot_bytes``: the WAL that our slot keeps."""
+    """The primary's answer to one query of its state.
+
+    ``clock`` is the primary's own time when it answered. ``slot_bytes`` is the amount of WAL that our replication slot
+    keeps, and ``wal_end`` the primary's current LSN.
+    """
 
     state: PrimaryState
     clock: datetime
@@ -102,7 +106,10 @@ class PrimaryAnswer:
 
 
 class PrimaryLink:
-    """One connection, opened on first use and again after an error. ``system_id``, ``timeline``: see `primary_dsn`."""
+    """An SQL connection that asks the primary for its state. It is opened on first use, and again after an error.
+
+    ``system_id`` and ``timeline`` help to choose the primary among several hosts, as in `primary_dsn`.
+    """
 
     def __init__(
         self,
@@ -120,10 +127,13 @@ class PrimaryLink:
         self._connection: psycopg.AsyncConnection[dict[str, Any]] | None = None
         self._source: str | None = None
         self._manager: Manager | None = None
-        self._signs_of: object = None  # what the manager was recognised for
+        self._signs_of: object = None  # the reload time and the standbys for which the manager was recognised
 
     async def ask(self, within: float = _ANSWER_S) -> PrimaryAnswer:
-        """Query the primary. Raises Unavailable or BadInput after ``within`` seconds at the latest."""
+        """Ask the primary for its commit settings, its standbys and the state of our replication slot.
+
+        Raises Unavailable or BadInput after ``within`` seconds at the latest.
+        """
         until = self._clock.monotonic() + within
         try:
             if self._connection is None:
@@ -163,6 +173,7 @@ class PrimaryLink:
             connection.pgconn.finish()
 
     async def _connect(self, within: float) -> psycopg.AsyncConnection[dict[str, Any]]:
+        """Find the primary among the hosts of the DSN, and open an SQL connection to it."""
         self._server = await self._find(timeout_s=round(0.8 * within, 1))  # its error names each host
         conninfo = await with_addresses(checked_conninfo(self._server, application_name=self._name))
         connection = await psycopg.AsyncConnection[dict[str, Any]].connect(
@@ -171,6 +182,10 @@ class PrimaryLink:
         return with_text(connection)
 
     async def _rows(self, connection: psycopg.AsyncConnection[dict[str, Any]]) -> list[dict[str, Any]]:
+        """Run the query of the primary's state, and return its single row in a list.
+
+        When needed, it also reads where synchronous_commit is set, and which tool manages the server.
+        """
         if self._source is None:
             self._source = (await (await connection.execute(_SOURCE_QUERY)).fetchall())[0]["source"]
         parameters = {"slot": self._primary.slot, "waking": list(SESSIONS), "guard": GUARD_SESSION}
@@ -183,7 +198,10 @@ class PrimaryLink:
         return rows
 
     async def _of_server(self) -> str | None:
-        """The server's own value, read over a walsender session, which ignores role settings; None if that fails."""
+        """Read the server's own value of synchronous_commit, which a setting of our role or database hides.
+
+        The value is read over a walsender session, which ignores such settings. Returns None if that fails.
+        """
         try:
             async with await ReplicationLink.connect(self._server, application_name=self._name) as link:
                 return await link.show("synchronous_commit")
@@ -191,7 +209,10 @@ class PrimaryLink:
             return None
 
     async def _deadline(self, work: Coroutine[Any, Any, T], seconds: float) -> T:
-        """Raises TimeoutError. Closes the connection to end a running query; psycopg would send a cancel request."""
+        """Return the result of ``work``, or close the connection and raise TimeoutError after ``seconds``.
+
+        Closing ends a running query. If the task were only cancelled, psycopg would send a cancel request.
+        """
         task = asyncio.create_task(work)
         try:
             await asyncio.wait({task}, timeout=max(seconds, 0.0))
@@ -205,17 +226,19 @@ class PrimaryLink:
                     await asyncio.wait({task}, timeout=0.1)
                 task.cancel()
                 task.add_done_callback(lambda done: done.cancelled() or done.exception())
-        if late or task.cancelled():  # the error of a late query is ours, but libpq blames a crash of the server
+        if late or task.cancelled():  # we ended the late query, but libpq would report a crash of the server
             raise TimeoutError
         return task.result()
 
 
 def _shut_down(connection: psycopg.AsyncConnection[Any]) -> None:
+    """Shut the connection's socket down, so that a query that waits on it fails at once."""
     with suppress(psycopg.Error):  # closed already
         shut_down(connection.pgconn.socket)
 
 
 def _state(row: dict[str, Any], primary: PrimaryAddress, manager: Manager | None) -> PrimaryState:
+    """Convert the row of the state query into a `PrimaryState`, with the guard's connections set apart."""
     overrides = (Override(database, role, *setting.split("=", 1)) for database, role, setting in row["overrides"])
     senders = [WalSender(name or "", state, sync or "", *more) for name, state, sync, *more in row["senders"]]
     return PrimaryState(
@@ -245,6 +268,7 @@ class CommitLog:
         self._waited = False  # commits have waited for the stores at least once
 
     def observe(self, found: tuple[CommitWaitProblem, ...], report: Report) -> None:
+        """Log a change in whether commits return without the stores, given the primary's current problems."""
         unconfirmed = [each for each in found if each.effect is Effect.UNCONFIRMED]
         texts, before = tuple(each.text for each in unconfirmed), self._known
         self._known = texts
@@ -264,7 +288,7 @@ class CommitLog:
 
 
 class WatchDeps(Protocol):
-    """What the watch needs from the leader's deployment."""
+    """The fields of the leader's `Deployment` that `PrimaryWatch` needs."""
 
     @property
     def clock(self) -> Clock: ...
@@ -302,13 +326,17 @@ class PrimaryWatch:
         self._since: float | None = None  # since when the problems are the same
         self._clock_ahead_s = 0.0
         self._error = ""
-        self._wal_ends: deque[tuple[datetime, int]] = deque(maxlen=_WAL_ENDS)  # that the slot has not passed yet
-        self._passed = ("", 0)
+        # Pairs of the primary's time and its WAL's end, which our slot has not passed yet.
+        self._wal_ends: deque[tuple[datetime, int]] = deque(maxlen=_WAL_ENDS)
+        self._passed = ("", 0)  # the newest such pair that the slot has passed
         documents = StoredDocuments(deps.stores, deps.keyring, deps.clock, DOCUMENT_KIND)
         self._settings = SettingsRecorder(primary.dsn, documents, deps.clock, deps.report, system_identifier, line)
 
     async def run(self) -> None:
-        """Run until cancelled. Logs all errors: an error here must not end the protection."""
+        """Query the primary every second, and run the recorder of its settings, until cancelled.
+
+        All errors are only logged: an error here must not end the protection.
+        """
         recorder = asyncio.create_task(self._settings.run())
         try:
             while True:
@@ -323,12 +351,16 @@ class PrimaryWatch:
             await cancel_and_wait(recorder)
 
     def _failed(self, error: str) -> None:
+        """Keep an unexpected error of a query for the beacon, and log it unless it repeats the last one."""
         if error != self._error:
             self._deps.report("unknown whether commits wait for the stores", level="error", reason=error)
         self._error = error
 
     async def poll(self) -> bool:
-        """Query the primary once. Returns whether it answered."""
+        """Query the primary once, and pass the answer to the beacon, the monitoring and the recorder of settings.
+
+        Returns whether the primary answered.
+        """
         try:
             answer = await self._link.ask()
         except ThreefoldError as error:
@@ -353,7 +385,11 @@ class PrimaryWatch:
         return True
 
     def _note_wal_end(self, answer: PrimaryAnswer) -> None:
-        """Keep the newest time up to which the log has all WAL. It proves after a disaster that a moment was idle."""
+        """Track the newest time, by the primary's clock, up to which the log has all of the primary's WAL.
+
+        Each answer gives a time and the end of the WAL at that time. The pair counts once our replication slot has
+        passed that LSN. After a disaster, it proves that a moment after the log's last record was idle, and not lost.
+        """
         if (
             answer.wal_end is None
             or answer.slot_bytes is None
@@ -366,7 +402,7 @@ class PrimaryWatch:
             self._passed = at.isoformat(), end
 
     def report(self, now: float) -> CommitReport:
-        """For the beacon."""
+        """Summarise the primary's latest answers for the leader's beacon: above all, whether commits wait."""
         return CommitReport(
             problems=self._problems,
             answered_s=None if self._answered_at is None else round(now - self._answered_at, 1),

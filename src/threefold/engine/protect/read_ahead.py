@@ -24,7 +24,10 @@ _FINISH_TIMEOUT_S: Final = 1.0
 
 
 class ReadAhead:
-    """Fills ``cache`` once each time that a switch becomes likely. It writes nothing to the stores."""
+    """Reads the log's entries into ``cache`` each time that a switch becomes likely.
+
+    It writes nothing to the stores.
+    """
 
     def __init__(
         self,
@@ -35,7 +38,10 @@ class ReadAhead:
         *,
         leads: bool = False,
     ) -> None:
-        """``leads``: this process will lead the log after the switch, and so needs the newest segment too."""
+        """Prepare the reads.
+
+        With ``leads``, this process leads after the switch, and so needs the newest segment too.
+        """
         self._leads = leads
         self._stores = stores
         self._keyring = keyring
@@ -45,7 +51,10 @@ class ReadAhead:
         self._due = True
 
     def update(self, *, switch_likely: bool) -> None:
-        """Start a read if one is due. Call it regularly: it also frees entries that have expired."""
+        """Start reading the log in the background if a switch has just become likely.
+
+        Call it regularly: it also frees cached entries that have expired.
+        """
         self._cache.expire(self._clock.monotonic())
         if not switch_likely:
             self._due = True
@@ -54,23 +63,26 @@ class ReadAhead:
             self._task = asyncio.create_task(self._read())
 
     async def finish(self) -> None:
-        """Wait briefly for a read in progress, whose requests a take-over would repeat."""
+        """Wait briefly for a read in progress, whose requests a take-over would repeat, and then cancel it."""
         if self._task is not None:
             await asyncio.wait({self._task}, timeout=_FINISH_TIMEOUT_S)
         await self.stop()
 
     async def stop(self) -> None:
+        """Cancel the background read of the log, if one is running."""
         task, self._task = self._task, None
         if task is not None:
             await cancel_and_wait(task)
 
     async def _read(self) -> None:
+        """Read the log into the cache, and ignore errors."""
         with suppress(ThreefoldError):  # the take-over reads the log itself, and reports the error
             extent = await read_extent(self._stores, self._keyring, self._clock, hurried=True, cache=self._cache)
             if self._leads:
                 await self._check_segment(extent)
 
     async def _check_segment(self, extent: Extent) -> None:
+        """Note in the cache whether the log's newest segment is on two stores, which a new leader has to know."""
         driver = Driver(self._stores, self._clock)
         members = (await driver.run(read_store_statuses(extent.stores))).members
         incarnations = {name: each.incarnation for name, each in members.items()}

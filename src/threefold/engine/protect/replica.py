@@ -16,10 +16,11 @@ STARTED_SQL: Final = "(extract(epoch FROM pg_catalog.pg_postmaster_start_time())
 
 @dataclass(frozen=True, slots=True)
 class Replica:
-    """``name``: for messages. ``started``: its value of `STARTED_SQL`.
+    """The state of a replica that is about to be promoted.
 
-    ``timeline``: that of the last record that it replayed, which ends at ``replayed``. ``history``: the history file of
-    that timeline; empty for timeline 1.
+    ``name`` is for messages. ``started`` is its value of `STARTED_SQL`, which identifies its postmaster. ``replayed``
+    is the end of the last record that it replayed, and ``timeline`` that record's timeline. ``history`` is the history
+    file of that timeline, and is empty for timeline 1.
     """
 
     name: str
@@ -31,7 +32,7 @@ class Replica:
 
 
 def check_system(replica: Replica, protected: int) -> None:
-    """Raises Refused for a replica of another database system."""
+    """Raise Refused unless the replica has the system identifier of the protected database."""
     if replica.system_identifier != protected:
         raise Refused(
             f"{replica.name} is another database than the protected one: its system identifier is "
@@ -41,7 +42,10 @@ def check_system(replica: Replica, protected: int) -> None:
 
 
 def check_history(replica: Replica, log: History, replay_to: Lsn) -> None:
-    """Raises Refused unless the replica can replay the log, whose last whole record ends at ``replay_to``."""
+    """Raise Refused unless the replica's timelines allow it to replay the log up to ``replay_to``.
+
+    ``log`` is the history of the log's timeline, and ``replay_to`` the end of the log's last whole record.
+    """
     own = parse_history(replica.timeline, replica.history)
     older, newer = sorted((own, log), key=lambda each: each.timeline)
     fork = fork_point(newer, older.timeline)
@@ -56,6 +60,7 @@ def check_history(replica: Replica, log: History, replay_to: Lsn) -> None:
 
 
 def _other_history(replica: Replica, why: str) -> Refused:
+    """Build the error for a replica whose history has diverged from the log's, so that it must not be promoted."""
     return Refused(
         f"{replica.name} has another history than the log: {why}",
         hint="promote another replica, or create this one again",

@@ -25,7 +25,7 @@ from threefold.storage.quorum.store_status import read_store_statuses
 
 # How often the server checks whether it has lost the primary. The check sends no request.
 _PRIMARY_CHECK_S = 0.25
-_STREAMING_CHECK_S = 1.0  # only for a primary that becomes silent: the end of the stream ends the wait at once
+_STREAMING_CHECK_S = 1.0  # only detects a silent primary: a stream that ends is noticed at once
 
 # A server started with ``--wait`` takes over sooner, and also when the leader is cut off from the primary. A server
 # without ``--wait`` does not: merely starting it could otherwise end the epoch of a healthy leader.
@@ -44,12 +44,14 @@ async def protect(
     stays: bool = False,
     reopened: bool = False,
 ) -> None:
-    """Protect the active site until ``stop`` is set.
+    """Protect the primary of the active site until ``stop`` is set.
 
-    ``take_over``: end a living leader's epoch instead of waiting until it is silent, and overrule the fence of a
-    catch-up, unless the stores were only ``reopened``. ``stays``: when another DRaaS server fences this one, wait for
-    the next election instead of ending. ``waits``: stay, and take over sooner. Raises Fenced, Refused, BadInput.
-    Retries for as long as the primary or the stores do not answer.
+    With ``take_over``, a living leader's epoch is ended without waiting until that leader is silent. It also overrules
+    the fence of a catch-up, unless the stores were only ``reopened`` after the replacement of a store. With ``stays``,
+    a server that another DRaaS server has fenced waits for the next election instead of ending. ``waits`` implies
+    ``stays``, and makes the server take over sooner. ``wrapped_key`` is stored with a new log.
+
+    Retries for as long as the primary or the stores do not answer. Raises Fenced, Refused or BadInput.
     """
     server = _Server(deps, read_active_site, wrapped_key, waits=waits, stays=stays or waits)
     work = asyncio.create_task(server.run(take_over=take_over, overrule=take_over and not reopened))
@@ -63,6 +65,8 @@ async def protect(
 
 
 class _Server:
+    """The outermost loop of a DRaaS server: it follows the active site, and runs a `LeaderLoop` for each site."""
+
     def __init__(
         self, deps: Deployment, read_active_site: ReadActiveSite, wrapped_key: bytes | None, *, waits: bool, stays: bool
     ) -> None:
@@ -77,12 +81,18 @@ class _Server:
         self._read_ahead = ReadAhead(deps.stores, deps.keyring, deps.clock, deps.cache, leads=True)
 
     async def run(self, *, take_over: bool, overrule: bool) -> None:
+        """Lead for whichever site is active until an error ends that, and then stop reading the log ahead."""
         try:
             await self._run(take_over=take_over, overrule=overrule)
         finally:
             await self._read_ahead.stop()
 
     async def _run(self, *, take_over: bool, overrule: bool) -> None:
+        """Lead for the active site, and begin again after each switch to another site.
+
+        A server that stays also begins again after another DRaaS server has fenced it. ``overrule`` applies only to the
+        first `LeaderLoop`.
+        """
         before: ActiveSite | None = None
         while True:
             active, primary = await self._serving()
@@ -110,7 +120,7 @@ class _Server:
                 take_over = False
 
     async def _serving(self) -> tuple[ActiveSite, PrimaryAddress]:
-        """Return the active site as soon as no switch is in progress and the site's address is known."""
+        """Wait until no switch is in progress and the active site's address is known, and return site and address."""
         reported: ActiveSite | None = None
         while True:
             now = await self._wait_for_active_site()
@@ -125,6 +135,7 @@ class _Server:
             await self._until_read_is_due(None)
 
     async def _read_site(self) -> ActiveSite:
+        """Read the active site from the stores, and record the result for the schedule of the next reads."""
         site = await self._read_active_site()
         self._poll.observe_site(site, self._deps.clock.monotonic())
         return site
@@ -149,6 +160,10 @@ class _Server:
                 return
 
     async def _seems_unchanged(self) -> bool:
+        """Decide by a cheap request whether no new switch was ordered, so that a full read of the site can be skipped.
+
+        Returns False if a full read is due anyway. The answer is no proof, and no safety decision uses it.
+        """
         number, ask = self._poll.last_switch(self._deps.clock.monotonic()), self._deps.seems_newest
         return number is not None and ask is not None and await ask(number)
 
@@ -170,9 +185,10 @@ class _Server:
             await self._deps.clock.sleep(RECONNECT_S)
 
     async def _hint(self, error: Unavailable) -> str:
-        """A hint for stores that cannot name the active site.
+        """Return the hint for the ``error`` that the stores cannot name the active site.
 
-        Two stores are enough to read it. To establish that no log exists yet, and so no switch, takes all three.
+        Two stores are enough to read the site. To establish that no log exists yet, and so no switch, takes all three.
+        In that case the hint names the silent store.
         """
         if self._deps.membership.is_joint:
             return error.hint
@@ -184,13 +200,17 @@ class _Server:
         return f"{empty} hold no log, and a new log needs all three stores; to see why {silent} fails: threefold check"
 
     async def _ended_by_switch(self, active: ActiveSite) -> bool:
+        """Decide whether a switch was ordered since ``active`` was read, which would explain the end of our epoch."""
         now = await self._wait_for_active_site()
         return now.newest != active.newest or not now.is_still(active)
 
     async def _lead_until_site_changes(
         self, active: ActiveSite, leading: LeaderLoop, *, take_over: bool, switched: bool
     ) -> None:
-        """Lead for one site. Raises SiteChangedError when another site becomes active, or the error that ended it."""
+        """Run the leader loop for one site, while watching whether that site stays active.
+
+        Raises SiteChangedError when another site becomes active, or else the error that ended the loop.
+        """
         timeouts = (_WAITING_TAKEOVER_TIMEOUTS if self._waits else _TAKEOVER_TIMEOUTS).times(self._fenced)
         work = asyncio.create_task(
             leading.run(take_over=take_over, timeouts=timeouts, fenced=self._by_another, switched=switched)
@@ -207,7 +227,7 @@ class _Server:
             await cancel_and_wait(watch)
 
     async def _watch(self, active: ActiveSite, leading: LeaderLoop) -> None:
-        """Raises SiteChangedError when another site becomes active.
+        """Keep reading the active site, and raise SiteChangedError when another site becomes active.
 
         An order for a switch does not end a running epoch, because a planned switch sends the last changes through it;
         the fence ends it later. A server that does not lead yet stops at the order and begins no epoch.

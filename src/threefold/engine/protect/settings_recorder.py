@@ -30,7 +30,11 @@ _WARN_AFTER: Final = 3  # failures in a row; a restart of the primary causes few
 
 @dataclass
 class SettingsRecorder:
-    """``system_identifier`` and ``line``: of the epoch's WAL."""
+    """Stores the primary's settings whenever it has loaded its configuration, for the duration of one epoch.
+
+    ``system_identifier`` and ``line`` (quorum/parts.py) identify the epoch's WAL. The settings of a server that writes
+    other WAL are not stored.
+    """
 
     dsn: str
     documents: StoredDocuments
@@ -40,16 +44,19 @@ class SettingsRecorder:
     line: int
     _loaded: float | None = None
     _due: asyncio.Event = field(default_factory=asyncio.Event)
-    _newest: tuple[DocumentName, ServerRecord] | None = None  # of this line
+    _newest: tuple[DocumentName, ServerRecord] | None = None  # the newest stored settings of this line
 
     def saw(self, loaded: float) -> None:
-        """Take the time at which a session of the primary has last loaded the configuration."""
+        """Note when the primary last loaded its configuration, and have the settings stored if that time is new.
+
+        ``loaded`` is pg_conf_load_time() of a session, in seconds.
+        """
         if loaded != self._loaded:
             self._loaded = loaded
             self._due.set()
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Store the settings each time that `saw` reports a reload, and retry after errors. Runs until cancelled."""
         await after_starts(self.clock)
         failures = 0
         while await self._due.wait():
@@ -65,7 +72,10 @@ class SettingsRecorder:
                 await self.clock.sleep(_RETRY_S)
 
     async def record(self) -> None:
-        """Store the settings, unless those of this reload are stored. Raises ThreefoldError."""
+        """Read the primary's settings and access rules, and store them unless those of this reload are stored.
+
+        Raises ThreefoldError if the primary or the stores fail.
+        """
         dsn = await primary_dsn(self.dsn, system_id=self.system_identifier, timeline=timeline_of(self.line))
         seen = await observe_configuration(dsn)
         if (seen.system_identifier, seen.timeline) != (self.system_identifier, timeline_of(self.line)):
@@ -87,6 +97,10 @@ class SettingsRecorder:
         self.report("settings stored", loaded=record.loaded, lsn=str(seen.lsn))
 
     async def _read_newest(self) -> tuple[DocumentName, ServerRecord] | None:
+        """Return the name and the content of the newest stored settings of this line, or None if there are none.
+
+        A damaged document is returned as an empty record.
+        """
         names = filter(None, map(DocumentName.parse, await self.documents.names()))
         name = max((each for each in names if each.line == self.line), default=None)
         if name is None:
@@ -98,7 +112,10 @@ class SettingsRecorder:
 
 
 def _readable(record: ServerRecord) -> set[str]:
-    """The parts that the role could read. A new grant adds some."""
+    """Name the parts of a record of settings that our role was allowed to read.
+
+    A new grant adds parts, so the settings are then stored again although the primary has not reloaded them.
+    """
     parts = {
         "record": record.role,
         "settings": record.data_directory,

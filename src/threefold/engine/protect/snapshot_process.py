@@ -21,7 +21,10 @@ _RUNNING: Final = "SELECT pid FROM pg_stat_replication WHERE application_name = 
 
 
 async def snapshot_is_running(dsn: str) -> bool:
-    """Ask the primary whether any process takes a snapshot. Without an answer, an attempt has to report the error."""
+    """Ask the primary whether any process is taking a snapshot of it.
+
+    Returns False without an answer, so that the caller attempts a snapshot, which reports the error.
+    """
     with suppress(ThreefoldError):
         async with read_only_session(dsn, application_name="threefold look", timeout_s=5) as link:
             return bool(await link.rows(_RUNNING, APPLICATION_NAME))
@@ -29,7 +32,10 @@ async def snapshot_is_running(dsn: str) -> bool:
 
 
 async def run_snapshot(command: Sequence[str]) -> str:
-    """Run the command, and end it when cancelled. Returns why it failed, or an empty text."""
+    """Run the snapshot command at low priority, and return why it failed, or "" if it succeeded.
+
+    Cancelling the call ends the child process.
+    """
     try:
         process = await asyncio.create_subprocess_exec(*command, stdin=DEVNULL, stdout=PIPE, stderr=DEVNULL)
     except OSError as error:
@@ -45,7 +51,7 @@ async def run_snapshot(command: Sequence[str]) -> str:
 
 
 def error_of(output: bytes) -> str:
-    """The error that a command reported with ``--json``; empty if there is none."""
+    """Extract the error and its hint from the ``--json`` output of a command. Returns "" if it has none."""
     for line in reversed(output.splitlines()):
         with suppress(ValueError):
             record = json.loads(line)
@@ -55,6 +61,7 @@ def error_of(output: bytes) -> str:
 
 
 async def _end(process: asyncio.subprocess.Process) -> None:
+    """Terminate the snapshot's process, and kill it if it has not ended after a few seconds."""
     with suppress(ProcessLookupError):
         process.terminate()
         try:

@@ -33,7 +33,10 @@ MAX_FRAME_BYTES: Final = 2**20
 
 
 class SpoolFile:
-    """Contiguous WAL of one log and one timeline, from ``start`` to ``end``. All calls block: use a thread."""
+    """An open spool file, with contiguous WAL of one log and one timeline from ``start`` to ``end``.
+
+    All calls block, so the event loop should make them in a thread.
+    """
 
     def __init__(self, path: Path, log: int, declaration: Declaration, end: Lsn, size: int) -> None:
         self.path = path
@@ -49,15 +52,17 @@ class SpoolFile:
 
     @property
     def start(self) -> Lsn:
+        """Return the LSN of the first byte of WAL in the spool."""
         return self.declaration.start
 
     @property
     def size(self) -> int:
+        """Return the size of the file in bytes, including its first line and the headers of its frames."""
         return self._size
 
     @classmethod
     def begin(cls, path: Path, log: int, declaration: Declaration) -> SpoolFile:
-        """Create an empty spool. Raises OSError."""
+        """Create an empty spool file durably, and open it. Raises OSError, also if the file exists."""
         path.parent.mkdir(parents=True, exist_ok=True)
         head = json.dumps({"log": log, "declaration": declaration.record()}).encode() + b"\n"
         file = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o600)
@@ -71,9 +76,10 @@ class SpoolFile:
 
     @classmethod
     def found(cls, path: Path, *, drained: bool = False) -> SpoolFile | None:
-        """Open the spool that an earlier process left, if there is one. Raises Damaged.
+        """Open the spool file that an earlier process left, or return None if there is none.
 
-        ``drained``: the log has all of its changes, so a damaged frame only ends it.
+        An incomplete last frame is cut off. Raises Damaged if the file is no spool, or has confirmed changes after a
+        damaged frame. With ``drained``, the log has all of the spool's changes, so a damaged frame only ends the spool.
         """
         if not path.exists():
             return None
@@ -97,7 +103,10 @@ class SpoolFile:
         return cls(path, log, declaration, end, size)
 
     def append(self, at: Lsn, data: bytes) -> None:
-        """Return when the bytes are on disk. Raises OSError; the spool is unchanged then."""
+        """Append WAL that begins at the LSN ``at``, the spool's end, and return when it is on disk.
+
+        Raises OSError if the write fails; the spool is unchanged then.
+        """
         if at != self.end:
             raise ValueError(f"bytes at {at} do not follow the end of the spool, {self.end}")
         frame = _FRAME.pack(self.end, len(data), zlib.crc32(data)) + data
@@ -113,7 +122,10 @@ class SpoolFile:
         self.end = Lsn(self.end + len(data))
 
     def read(self, at: Lsn) -> bytes:
-        """The bytes from ``at`` to the end of their frame; empty at the end. Fastest when read in order."""
+        """Return the WAL from the LSN ``at`` to the end of its frame, or no bytes at the end of the spool.
+
+        Reading in ascending order is fastest. Raises Damaged if the frame has a wrong CRC.
+        """
         if at < self._next[0]:
             self._next = (self.start, self._first())
         start, offset = self._next
@@ -130,6 +142,7 @@ class SpoolFile:
         return b""
 
     def bytes(self, begin: Lsn, end: Lsn) -> bytes:
+        """Return the WAL from ``begin`` to ``end``, across frames. The result is shorter if the spool ends earlier."""
         parts, at = [], begin
         while at < end and (data := self.read(at)):
             parts.append(data)
@@ -137,14 +150,21 @@ class SpoolFile:
         return b"".join(parts)[: end - begin]
 
     def retire(self) -> Path:
-        """Rename a drained spool. The file is kept until the stores have the closing record."""
+        """Close and rename a spool whose WAL is all in the log, and return the new path.
+
+        The file is kept until the stores have the closing record.
+        """
         return self._rename(f"{self.start:016x}{DRAINED}")
 
     def set_aside(self, unique: str) -> Path:
-        """Rename a spool that no longer fits the log. It is never applied; an operator may inspect it."""
+        """Close and rename a spool that no longer fits the log, and return the new path.
+
+        Its WAL is never applied; an operator may inspect it. ``unique`` becomes a part of the new name.
+        """
         return self._rename(f"{unique}.aside")
 
     def _rename(self, suffix: str) -> Path:
+        """Close the file, durably add ``suffix`` to its name, and return the new path."""
         self.close()
         renamed = self.path.with_name(f"{self.path.name}.{suffix}")
         self.path.rename(renamed)
@@ -155,11 +175,12 @@ class SpoolFile:
         os.close(self._file)
 
     def _first(self) -> int:
+        """Return the file offset of the first frame, which follows the line of JSON."""
         return os.pread(self._file, 65536, 0).index(b"\n") + 1
 
 
 def _frame_at(file: BinaryIO, offset: int) -> tuple[int, int] | None:
-    """The LSN and the length of the frame at ``offset``. None: it is incomplete, or has a wrong CRC."""
+    """Return the LSN and the length of the frame at ``offset``, or None if it is incomplete or has a wrong CRC."""
     file.seek(offset)
     if len(head := file.read(_FRAME.size)) < _FRAME.size:
         return None
@@ -169,10 +190,12 @@ def _frame_at(file: BinaryIO, offset: int) -> tuple[int, int] | None:
 
 
 def _has_later_frame(file: BinaryIO, offset: int, end: int, *, first: bool) -> bool:
-    """Whether more than one incomplete frame follows ``offset``: too many bytes for one, or a valid frame.
+    """Decide whether confirmed WAL follows the invalid frame at ``offset``, which means damage and not a crash.
 
-    A later frame begins shortly after ``end``. For the ``first`` frame, that LSN comes from the first line, which has
-    no checksum: unless the frame repeats it, any LSN counts.
+    A crash leaves at most one incomplete frame. So there is damage if too many bytes follow for one frame, or if they
+    contain a valid frame. ``end`` is the LSN after the last valid frame, and a later frame begins shortly after it. For
+    the ``first`` frame, that LSN comes from the first line, which has no checksum: unless the frame repeats it, any LSN
+    counts.
     """
     file.seek(offset)
     rest = memoryview(file.read(_FRAME.size + MAX_FRAME_BYTES + 1))

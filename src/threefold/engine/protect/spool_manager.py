@@ -37,7 +37,7 @@ from threefold.storage.quorum.degraded import Declaration
 from threefold.storage.quorum.log_writer import LogWriter
 from threefold.storage.stores.store import ObjectStore
 
-# No entry has settled for this long although some are waiting: fewer than two stores answer.
+# If entries wait and none has settled for this long, the stream counts as stalled: fewer than two stores answer.
 STALLED_S: Final = 4.0
 # How many bytes the appender receives ahead of what it has settled.
 _AHEAD_BYTES: Final = 4 * 1024 * 1024
@@ -83,7 +83,7 @@ class SpoolManager:
                 self._drained[path] = replace(left.declaration, end=left.end)
         self._full = False
         self.spool = SpoolFile.found(place.path)
-        self._settled: Callable[[], Lsn] = lambda: Lsn(0)  # by the current leader
+        self._settled: Callable[[], Lsn] = lambda: Lsn(0)  # returns the current epoch's settled LSN
         self.active = False  # new bytes go to the spool
         self.taken = Lsn(0)  # the end of all bytes given to the spool
         self.kept: Lsn | None = None  # the end of the bytes that may be confirmed: on this disk, and declared
@@ -91,14 +91,22 @@ class SpoolManager:
     # --- at the start of an epoch ---
 
     def matching_spool(self, log: int, timeline: int, at: Lsn) -> SpoolFile | None:
-        """The spool that was found, if a log that ends at ``at`` continues in it or has already gone beyond it."""
+        """Return the existing spool if it can continue a log that ends at ``at``, and otherwise None.
+
+        The spool must have the same log, timeline and switch, and begin at or before ``at``. The log may already have
+        gone beyond the spool's end.
+        """
         spool = self.spool
         if spool is None or (spool.log, spool.declaration.timeline) != (log, timeline):
             return None
         return spool if spool.declaration.switch == self._switch and spool.start <= at else None
 
     def adopt(self, appender: Appender, *, fits: bool) -> None:
-        """Continue with the spool that was found, or set it aside if the candidate found that it does not fit."""
+        """Take an existing spool into a new epoch, so that its WAL is fed to the epoch's ``appender``.
+
+        ``fits`` is the candidate's finding whether the spool continues the log. If it does not, the spool is set aside
+        and the possible loss is logged.
+        """
         self.active, self.kept = False, None
         self._settled = lambda: appender.settled
         spool = self.spool
@@ -122,7 +130,10 @@ class SpoolManager:
     # --- called by the stream ---
 
     async def begin(self, log: int, epoch: int, timeline: int, appender: Appender) -> None:
-        """Send new WAL to the spool from now on, beginning with the bytes that are not settled."""
+        """Start spooling: send new WAL to the spool from now on, beginning with the bytes that are not settled.
+
+        These bytes may be confirmed only after they are on disk, and the declaration was sent to the stores.
+        """
         settled, wal = appender.settled, appender.unsettled_wal()
         spool, self.active = self.spool, True
         if spool is not None and spool.end <= settled:
@@ -151,7 +162,11 @@ class SpoolManager:
         )
 
     async def keep(self, data: bytes) -> bytes:
-        """Write bytes to the spool; they may be confirmed then. Returns the rest if it is full: the log takes those."""
+        """Write newly received WAL to the spool, after which it may be confirmed to the primary.
+
+        Normally returns no bytes. If the spool is full, the call waits until the log has settled all of the spool, and
+        returns the bytes that did not fit. The caller gives those to the log.
+        """
         self.taken = Lsn(self.taken + len(data))
         async with self._lock:
             spool = self.spool
@@ -169,7 +184,11 @@ class SpoolManager:
         self._retire(spool)
 
     async def _put(self, spool: SpoolFile, data: bytes) -> bytes:
-        """Append to the spool. Returns the remaining bytes once it is full and the log has settled all of it."""
+        """Append WAL to the spool in frames, and wait while the spool or the disk is full.
+
+        Returns no bytes when all are written. Once a full spool is completely settled in the log, returns the remaining
+        bytes instead.
+        """
         for at in range(0, len(data), MAX_FRAME_BYTES):
             piece = data[at : at + MAX_FRAME_BYTES]
             while True:
@@ -194,7 +213,11 @@ class SpoolManager:
     # --- background tasks ---
 
     async def feed(self, writer: LogWriter, moving: Callable[[], bool]) -> None:
-        """Feed the spool to the log while the leader runs. ``moving``: whether an entry has settled recently."""
+        """Pass the spool's WAL to the log as fast as it settles, and retire the spool when the log has all of it.
+
+        Runs until cancelled. ``moving`` returns whether an entry has settled recently. If so, and the log has nearly
+        caught up, new WAL goes to the log directly again.
+        """
         appender = writer.appender
         while True:
             spool = self.spool
@@ -213,7 +236,10 @@ class SpoolManager:
             await self._clock.sleep(_POLL_S / 4)
 
     async def declare(self) -> None:
-        """Write the declaration, and later the closing record, to the stores that do not have it yet."""
+        """Keep writing the spool's declaration, and later its closing record, to the stores that lack it.
+
+        Runs until cancelled.
+        """
         while True:
             await self._clock.sleep(_DECLARE_INTERVAL_S)
             if self.spool is not None and len(self._declared) < len(self._stores):
@@ -221,15 +247,20 @@ class SpoolManager:
             await self._declare_drained()
 
     async def _declare(self) -> None:
+        """Make one attempt to write the current spool's declaration to the stores that do not have it yet."""
         if self.spool is not None:
             self._declared |= await self._create(self.spool.declaration, set(self._stores) - self._declared)
 
     def _retire(self, spool: SpoolFile) -> None:
-        """The log has everything: delete the spool now, so that no bytes are added. `declare` informs the stores."""
+        """Take a spool out of use once the log has all of its WAL, so that no bytes are added to it.
+
+        The file is renamed. `declare` informs the stores, and then deletes the file.
+        """
         self.spool, self.kept = None, None
         self._drained[spool.retire()] = replace(spool.declaration, end=spool.end)
 
     async def _declare_drained(self) -> None:
+        """Write the closing record of each drained spool, and delete its file once a store has that record."""
         for path, over in list(self._drained.items()):
             if await self._create(over, set(self._stores)):
                 path.unlink()
@@ -237,6 +268,7 @@ class SpoolManager:
                 self._report("the spool is drained: nothing is missing", start=str(over.start), end=str(over.end))
 
     async def _create(self, declaration: Declaration, on: set[str]) -> set[str]:
+        """Write a declaration to the stores named in ``on``, and return the names of those that have it now."""
         return await declare(declaration, {n: self._stores[n] for n in sorted(on)}, self._keyring, self._clock)
 
 

@@ -63,9 +63,10 @@ _PARALLEL_CHECKS = 4
 async def change_membership(
     stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, before: Membership, after: Membership
 ) -> int:
-    """Begin an epoch under ``after`` on both stores that stay, and append nothing to it. Returns its number.
+    """Change which stores vote, by beginning an empty epoch under the membership ``after``. Returns its number.
 
-    Raises Unavailable unless both answer, Fenced, and MembershipChangedError if ``before`` is no longer in force.
+    The epoch is begun on both stores that stay, and they get the notice of the change. Raises Unavailable unless both
+    answer, Fenced if another process takes over, and MembershipChangedError if ``before`` is no longer in force.
     """
     both = (after if after.is_joint else before).stores
     driver = Driver({name: stores[name] for name in both}, clock)
@@ -75,7 +76,9 @@ async def change_membership(
     epoch, found = await driver.run(fence(scope), timeout_s=READ_TIMEOUT_S)
     if found is None:
         raise NotFound("the log has not begun: there is nothing to move", hint="start `threefold protect` first")
-    if before.generation:  # it is in force, as just checked; readers look for the next notice after it, on these stores
+    # The take-over has shown that ``before`` is in force. Readers look for the next notice only after its notice, so
+    # both stores need that one too.
+    if before.generation:
         await driver.run(put_announcement(before, keyring, on=both), timeout_s=READ_TIMEOUT_S)
     begin = replace(opening(found, found.timeline, found.end), membership=after)
     again = await driver.run(read_store_statuses(both), timeout_s=READ_TIMEOUT_S)
@@ -92,9 +95,10 @@ async def change_membership(
 async def membership_in_log(
     stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, assumed: Membership
 ) -> Membership:
-    """The membership that the newest epoch names, even if its notice is missing. ``assumed`` chose ``stores``.
+    """Return the membership that the newest epoch names, even if the notice of that membership is missing.
 
-    Raises Unavailable if fewer than two of them answer, NotFound if there is no log.
+    ``assumed`` is the membership by which ``stores`` were chosen. Raises Unavailable if fewer than two of them answer,
+    and NotFound if there is no log.
     """
     driver = Driver(stores, clock)
     statuses = await driver.run(read_store_statuses(tuple(stores)), timeout_s=READ_TIMEOUT_S)
@@ -106,7 +110,10 @@ async def membership_in_log(
 
 @dataclass(slots=True)
 class JoiningStore:
-    """The store that joins, filled by the leader of one epoch. ``reason``: what it waits for, shown to operators."""
+    """The new store of a replacement, which the leader of one epoch fills.
+
+    ``reason`` tells operators what the store waits for.
+    """
 
     name: str
     target: ObjectStore
@@ -118,16 +125,19 @@ class JoiningStore:
     codec: Codec
     clock: Clock
     report: Report
-    first_deferred: str = ""  # the slot from which on the store gets entries when it votes
-    copied: int = 0  # bytes, in this epoch
+    first_deferred: str = ""  # entries from this slot on are copied only after the store has begun to vote
+    copied: int = 0  # the bytes copied in this epoch
     reason: str = "waits to be filled"
-    refused: bool = False  # not tried again in this epoch
+    refused: bool = False  # the store may not join, and is not tried again in this epoch
     _probed: bool = False
     _fenced: bool = False
     _verified: set[str] = field(default_factory=set)
 
     async def ahead(self, counts: EntryFilter) -> bool:
-        """Copy most of the data before the membership changes. Returns whether it can change now."""
+        """Copy most of the data to the new store and verify it, while the old three stores still vote.
+
+        Returns whether the middle membership, that of the two stores that stay, can begin now.
+        """
         if self.refused or not await self._may_join() or not await self._journals_agree():
             return False
         self.reason = "is being filled"
@@ -136,10 +146,10 @@ class JoiningStore:
         return await self._copy(AHEAD, counts) and await self._verify() and await self._journals_agree()
 
     async def last(self, counts: EntryFilter) -> bool:
-        """In the middle membership: copy what the two other stores hold, then write the format object.
+        """Finish the new store during the middle membership: copy what it still lacks, and write its format object.
 
-        The store may vote from the next epoch on. This pass has to be short, because commits need both other stores
-        until it ends; so the data of the first pass is not read back again.
+        Returns whether the store may vote from the next epoch on. This pass has to be short, because commits need both
+        other stores until it ends; so the data of the first pass is not read back again.
         """
         self.reason = "is getting the data that arrived while it was filled"
         if not await self._ensure_announced() or not await self._fence_files():
@@ -162,7 +172,10 @@ class JoiningStore:
         return True
 
     async def _ensure_announced(self) -> bool:
-        """Whether both stores that stay have the notice. It may be missing if its author died, so write it again."""
+        """Write the notice of the middle membership to both stores that stay, and return whether they have it.
+
+        The notice may be missing if the process that began that membership died.
+        """
         both = dict(zip(self.membership.stores, self.staying, strict=True))
         try:
             await Driver(both, self.clock).run(
@@ -174,7 +187,10 @@ class JoiningStore:
         return True
 
     async def _fence_files(self) -> bool:
-        """Fence once, because each time the agents scan their folders again."""
+        """Fence the files agents, so that they learn the new membership, and return whether that has succeeded.
+
+        It is done only once, because after each fence the agents scan their folders again.
+        """
         try:
             if not self._fenced:
                 await fence_sets(dict(zip(self.membership.stores, self.staying, strict=True)), self.keyring, self.clock)
@@ -185,7 +201,10 @@ class JoiningStore:
         return True
 
     async def _may_join(self) -> bool:
-        """Whether the store may join: it must never have been a member, because its data would be stale."""
+        """Decide whether the new store may join: it answers, passes the probe, and has never been a member.
+
+        The data of a former member would be stale.
+        """
         found = await self.target.read(object_keys.FORMAT)
         if isinstance(found, bytes):
             self.refused = True
@@ -204,10 +223,17 @@ class JoiningStore:
         return True
 
     async def _copy(self, prefixes: Sequence[str], counts: EntryFilter) -> bool:
+        """Fill the new store from the two stores that stay, and return whether it has everything under ``prefixes``."""
         return await self._fill(self.staying, prefixes, counts)
 
     async def _fill(self, sources: Sequence[ObjectStore], prefixes: Sequence[str], counts: EntryFilter) -> bool:
+        """Copy the objects under ``prefixes`` from the ``sources`` to the new store.
+
+        Returns whether the pass was complete and found no object that is damaged on every source.
+        """
+
         def passed(size: int) -> None:
+            """Add the size of one copied object to ``copied``."""
             self.copied += size
 
         rule = DocumentRule(settled_only=True) if prefixes == AHEAD else DocumentRule(leaving=self.leaving)
@@ -221,10 +247,11 @@ class JoiningStore:
         return done.complete and not done.damaged
 
     async def _journals_agree(self) -> bool:
-        """Whether both stores that stay hold the same steps of all switches.
+        """Check that the two stores that stay do not differ in any step of the journal of switches.
 
         A step is created once and cannot be corrected. If it differed in the middle membership, no process could read
-        the journal, and none could lead. So the middle does not begin in that case.
+        the journal, and none could lead. So the middle does not begin in that case. Returns False also if a store does
+        not answer.
         """
         differing = await self._differing_steps()
         if differing is None:
@@ -240,7 +267,10 @@ class JoiningStore:
         return differing == {}
 
     async def _differing_steps(self) -> dict[str, tuple[bytes, bytes]] | None:
-        """The steps of switches that differ between the two stores that stay; None if a store does not answer."""
+        """Return the steps of switches that differ between the two stores that stay, each with both copies.
+
+        Returns None if a store does not answer.
+        """
         mine: list[dict[str, bytes]] = []
         for store in self.staying:
             names = await list_keys(store, SWITCHES)
@@ -254,7 +284,11 @@ class JoiningStore:
         return {key: (first[key], second[key]) for key in first.keys() & second.keys() if first[key] != second[key]}
 
     async def _undecided(self) -> str:
-        """Why a step that differs between the two stores is still undecided; empty if the third store settled it."""
+        """Let the leaving store decide each step of a switch that differs between the two stores that stay.
+
+        The copy that two of the three stores hold is written to the new store. Returns why a step is still undecided,
+        or "" if none is.
+        """
         differing = await self._differing_steps()
         if differing is None:
             return "a store that stays does not answer for its steps of switches"
@@ -268,7 +302,10 @@ class JoiningStore:
         return ""
 
     async def _verify(self) -> bool:
-        """Read back and decrypt each copied object once. A damaged copy is deleted and copied again."""
+        """Read back and decrypt each object on the new store once, and return whether all are intact.
+
+        A damaged copy is deleted, so that the next pass copies it again.
+        """
         for prefix in AHEAD:
             names = await list_keys(self.target, prefix)
             if names is None:
@@ -280,6 +317,7 @@ class JoiningStore:
         return True
 
     async def _verify_each(self, left: object) -> bool:
+        """Verify the keys of an iterator that several workers share, and return whether all objects are intact."""
         whole = True
         for key in left:  # type: ignore[attr-defined]
             body = await self.target.read(key)
@@ -305,6 +343,7 @@ class JoiningStore:
         return whole
 
     def _set_reason(self, why: str) -> None:
+        """Record why the new store has to wait, for the status, and log the reason if it is new."""
         if why != self.reason:
             self.reason = why
             self.report("the store that joins has to wait", level="warning", store=self.name, reason=why)

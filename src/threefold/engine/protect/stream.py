@@ -48,13 +48,16 @@ _CONNECT_POLL_S: Final = 0.02
 
 @dataclass(frozen=True, slots=True)
 class Durability:
-    """``max_lag``: how many seconds a change may wait for the stores with ``async``; None for ``sync``."""
+    """The setting ``durability``, which says whether a commit may return before it is on two stores.
+
+    With ``async``, ``max_lag`` is how many seconds a change may wait for the stores. It is None for ``sync``.
+    """
 
     max_lag: float | None
 
 
 class Stream:
-    """Receives the WAL of one epoch, over one connection at a time."""
+    """Receives the WAL of one epoch, over one connection at a time, and confirms to the primary what is settled."""
 
     def __init__(
         self,
@@ -80,60 +83,65 @@ class Stream:
 
     @property
     def last(self) -> bytes:
-        """The last bytes received in this epoch, at most KNOWN_BY_BYTES."""
+        """Return the last bytes of WAL received in this epoch, by which the primary is recognised at a reconnection."""
         return bytes(self._last[-KNOWN_BY_BYTES:])
 
     @property
     def connected(self) -> bool:
+        """Return whether a replication connection to the primary is streaming now."""
         return self._link is not None
 
     async def wait_connected(self) -> None:
-        """Wait until a connection exists, for a second at most."""
+        """Wait until the primary streams, for a second at most."""
         until = self._clock.monotonic() + _CONNECT_TIMEOUT_S
         while not self.connected and self._clock.monotonic() < until:
             await self._clock.sleep(_CONNECT_POLL_S)
 
     async def wait_disconnected(self, seconds: float) -> None:
-        """Wait until the current connection has ended, for this time at most."""
+        """Wait until the current connection to the primary has ended, for ``seconds`` at most."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._disconnected.wait()
 
     def oldest_waiting(self) -> float:
-        """How many seconds the oldest unsettled byte has been waiting; 0 if everything is settled."""
+        """Return for how many seconds the oldest unsettled WAL has waited for the stores; 0 if all is settled."""
         return self._clock.monotonic() - self._arrivals[0][1] if self._arrivals else 0.0
 
     @property
     def received(self) -> Lsn:
-        """The end of the received WAL, where the primary has to continue."""
+        """Return the LSN at the end of the received WAL, where the primary has to continue."""
         spooling = self._spooling
         return spooling.taken if spooling is not None and spooling.active else self._writer.appender.received
 
     @property
     def spools(self) -> bool:
+        """Return whether new WAL goes to the spool on the local disk instead of the log."""
         return self._spooling is not None and self._spooling.active
 
     @property
     def held_back(self) -> bool:
-        """Whether reading from the primary is paused: the stores accept nothing, and the buffer is full."""
+        """Return whether reading from the primary is paused: the stores accept nothing, and the buffer is full."""
         return self.stalled and not self.spools and self._writer.appender.buffered >= BUFFER_BYTES_MAX
 
     def moving(self) -> bool:
-        """Whether an entry settled recently."""
+        """Return whether the log is making progress: an entry has settled within the last half second."""
         return self.since_settled_s() < _RECENTLY_S
 
     def since_settled_s(self) -> float:
-        """The seconds since an entry last settled."""
+        """Return the seconds since an entry last settled on two stores."""
         return self._clock.monotonic() - self._moved
 
     @property
     def stalled(self) -> bool:
-        """Whether changes wait and nothing has settled for a while: fewer than two stores answer."""
+        """Return whether WAL waits and nothing has settled for `STALLED_S`, as when two stores do not answer."""
         quiet = self._clock.monotonic() - max(self._moved, self._arrivals[0][1]) if self._arrivals else 0.0
         return quiet > STALLED_S
 
     async def wait_for_room(self) -> None:
-        """Wait until the buffer has room. Also returns when the spool takes over, which it may do during the wait."""
+        """Wait until the buffer of WAL that waits for the stores has room, so that more can be read from the primary.
+
+        Also returns when the spool takes over, which it may do during the wait.
+        """
         timeout = None if self._spooling is None else _SPOOL_POLL_S
         while not self.spools and self._writer.appender.buffered >= BUFFER_BYTES_MAX:
             with suppress(TimeoutError):
@@ -142,7 +150,10 @@ class Stream:
                     return
 
     async def run(self, link: ReplicationLink) -> StreamEnd:
-        """Receive until the primary ends the stream. Raises Unavailable when the connection is lost."""
+        """Receive WAL over ``link`` and pass it to the log or the spool, until the primary ends the stream.
+
+        Raises Unavailable when the connection is lost, and Refused if the WAL does not continue the log.
+        """
         self._link = link
         self._disconnected.clear()
         self.send_status()
@@ -165,7 +176,10 @@ class Stream:
             self._disconnected.set()
 
     def _readable(self) -> None:
-        """The short path of a commit: a callback of the event loop. It leaves all rare cases to `run`."""
+        """Pass newly arrived WAL to the log when the socket is readable, or let it wait for a group commit.
+
+        This callback of the event loop is the short path of a commit. It leaves all rare cases to `run`.
+        """
         link, watch, appender = self._link, self._watch, self._writer.appender
         if link is None or watch is None:
             return
@@ -181,6 +195,7 @@ class Stream:
             watch.end()
 
     def _offer(self, got: list[WalData | Keepalive], now: float) -> None:
+        """Give the WAL in the primary's messages to the log's writer, and note when it arrived."""
         start = self._writer.appender.received
         parts, end = self._wal_of(got, start)
         if not parts:
@@ -196,10 +211,11 @@ class Stream:
             self.send_status()
 
     async def _spool(self, spooling: SpoolManager, got: list[WalData | Keepalive]) -> None:
+        """Write the WAL in the primary's messages to the spool, and then send the primary a status update."""
         parts, end = self._wal_of(got, spooling.taken)
         if not parts:
             return
-        if not self._arrivals:  # one is enough: the queue would grow without limit
+        if not self._arrivals:  # one arrival shows that WAL waits; with all, the queue would grow without limit
             self._arrivals.append((end, self._clock.monotonic()))
         self._remember(parts)
         if rest := await spooling.keep(b"".join(parts)):
@@ -207,7 +223,10 @@ class Stream:
         self.send_status()
 
     def _wal_of(self, got: list[WalData | Keepalive], end: int) -> tuple[list[bytes | memoryview], int]:
-        """The WAL of these messages, which must continue at ``end``, and its new end. Answers keepalives."""
+        """Extract the WAL from the primary's messages, and return its pieces and the LSN at which they end.
+
+        Keepalives that ask for a reply are answered. Raises Refused unless the WAL continues at ``end`` without a gap.
+        """
         parts = []
         for message in got:
             if isinstance(message, WalData):
@@ -223,13 +242,18 @@ class Stream:
         return parts, end
 
     def _remember(self, parts: list[bytes | memoryview]) -> None:
+        """Keep the last bytes of the received WAL for `last`."""
         for part in parts:
             self._last += part[-KNOWN_BY_BYTES:]
         if len(self._last) > 2 * KNOWN_BY_BYTES:
             del self._last[:-KNOWN_BY_BYTES]
 
     def settled(self, lsn: Lsn) -> None:
-        """Handle a new settled LSN: report it immediately, because commits on the primary wait for it."""
+        """Confirm to the primary that the WAL up to ``lsn`` is on two stores, and measure how long that took.
+
+        The confirmation is sent immediately, because commits on the primary wait for it. WAL that waits for a group
+        commit is then looked at again.
+        """
         now = self._moved = self._clock.monotonic()
         arrived = None
         while self._arrivals and self._arrivals[0][0] <= lsn:
@@ -242,7 +266,12 @@ class Stream:
             self._watch.call()
 
     def send_status(self) -> None:
-        """Send a status update. A fenced writer settles nothing, so it never reports more than is settled."""
+        """Send the primary a standby status update, which releases the commits up to the reported positions.
+
+        The flush position is the settled LSN, or the end of a declared spool. A fenced writer settles nothing more and
+        ignores the spool, so its flush position is never more than is settled. With durability ``async``, the write
+        position is the received LSN while no WAL has waited longer than ``max_lag``.
+        """
         if self._link is None:
             return
         appender = self._writer.appender

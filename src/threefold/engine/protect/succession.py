@@ -14,9 +14,10 @@ from threefold.storage.stores.store import ObjectStore
 async def part_for_successor(
     stores: Mapping[str, ObjectStore], keyring: Keyring, *, part: int, protected: int, primary: int
 ) -> NewPart:
-    """The part that follows ``part``, if an operator has accepted the system ``primary`` in place of ``protected``.
+    """Decide that a new part of the log follows ``part``, if an operator has accepted another database system.
 
-    Otherwise raises Unavailable during an upgrade, so that the DRaaS server waits, and Refused at any other time.
+    ``primary`` is the system identifier of that system, and ``protected`` the log's. Without the acceptance, raises
+    Unavailable during an upgrade, so that the DRaaS server waits, and Refused at any other time.
     """
     notice = await read_notice(stores, keyring)
     successor = notice.successor

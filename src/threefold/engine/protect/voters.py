@@ -26,14 +26,14 @@ from threefold.storage.stores.probe import probe
 from threefold.storage.stores.store import ABSENT
 
 _FILL_PERIOD_S = 2.0
-_MEMORY_PERIOD_S = 5.0
+_MEMORY_PERIOD_S = 5.0  # how often the leader checks that each store still has its data
 _SWEEP_EVERY = 300  # every so many rounds each store is compared in full, even if nothing is known to be missing
 _IDLE_MEMORY_PERIOD_S = 55.0
 _IDLE_ROUND = 1 / 36  # what a round of an idle leader counts towards the next sweep
 
 
 class Voters:
-    """What the leader of one epoch knows of its stores."""
+    """Looks after the stores during one epoch: drops emptied ones, fills those that lack objects, and admits others."""
 
     def __init__(self, deps: Deployment, epoch: Epoch, joining: JoiningStore | None) -> None:
         self._deps = deps
@@ -50,7 +50,10 @@ class Voters:
         self._joined = {deps.named.joining} if deps.named else set()
 
     async def drop_emptied(self) -> None:
-        """Remove a store that lost its data from the voters: what it accepts proves nothing (store_status.py)."""
+        """Keep checking each voting store's ``format`` object, and stop counting a store that has lost its data.
+
+        What such a store accepts proves nothing (store_status.py). Runs until cancelled.
+        """
         while True:
             for name in list(self._appender.queues):
                 answer = await self._deps.stores[name].read(object_keys.FORMAT)
@@ -72,10 +75,11 @@ class Voters:
             await self._until_check_is_due()
 
     async def _until_check_is_due(self) -> None:
-        """Wait for the next check. An idle leader checks rarely while every store has every entry.
+        """Wait until the stores have to be checked for lost data again.
 
-        The other two stores then are a quorum without an emptied one. When a store lacks an entry, the votes of the
-        others matter, and none of them counts for more than `_MEMORY_PERIOD_S` unchecked.
+        An idle leader checks rarely while every store has every entry. The other two stores then are a quorum without
+        an emptied one. When a store lacks an entry, the votes of the others matter, and none of them counts for more
+        than `_MEMORY_PERIOD_S` unchecked.
         """
         clock = self._deps.clock
         until = clock.monotonic() + _IDLE_MEMORY_PERIOD_S
@@ -84,10 +88,15 @@ class Voters:
             await clock.sleep(1.0)
 
     def _is_idle(self) -> bool:
+        """Return whether this process is an idle leader, which sends fewer requests to the stores."""
         return self._deps.feed.is_idle(self._deps.clock.monotonic())
 
     async def keep_filled(self, on_filled: Callable[[], None]) -> None:
-        """Fill stores that were away. Let a new or emptied store vote from the next epoch on."""
+        """Keep filling the stores that lack objects, admit stores that do not vote, and advance a replacement.
+
+        ``on_filled`` is called after a voting store was filled completely. Raises NewEpochError when a further store
+        can vote, and MembershipChangeError when a replacement is ready for its next step.
+        """
         await after_starts(self._deps.clock)
         rounds_left = 0.0
         while True:
@@ -113,9 +122,10 @@ class Voters:
                 await self._move(self._joining)
 
     async def _move(self, joining: JoiningStore) -> None:
-        """Fill the store that joins. Waits while a store fails or commits wait.
+        """Advance the replacement of a store by filling the store that joins.
 
-        Raises MembershipChangeError when the store is ready.
+        Does nothing while a store that stays fails, or while commits wait. Raises MembershipChangeError when the
+        joining store is ready for the next membership.
         """
         now, named = self._deps.membership, self._deps.named
         after = named.following(now) if named else None
@@ -132,7 +142,11 @@ class Voters:
             raise MembershipChangeError(after)
 
     async def _admit(self, name: str) -> None:
-        """Admit a store that was silent when the epoch began, is new or was emptied. Raises NewEpochError then."""
+        """Try to let a store vote that was silent when the epoch began, is new, or was emptied.
+
+        The store is normally filled first. Raises NewEpochError on success, because the store votes only from the next
+        epoch on.
+        """
         if name in self._refused:
             return
         # The same query as at the start of an epoch: a store that is too slow for it would end one epoch after another.
@@ -160,6 +174,7 @@ class Voters:
         raise NewEpochError
 
     def _is_ours(self, name: str, found: Format) -> bool:
+        """Decide whether a store's ``format`` object is that of our log. If it is not, the store is refused."""
         ours = self._log.format
         if (found.log, found.key_id) == (ours.log, ours.key_id):
             return True
@@ -167,11 +182,13 @@ class Voters:
         return False
 
     def _refuse(self, name: str, why: str) -> None:
+        """Exclude a store from voting for the rest of this epoch, and log why."""
         self._refused.add(name)
         self._lost[name] = why
         self._deps.report("store may not vote", level="error", store=name, reason=why)
 
     async def _fill(self, name: str) -> bool:
+        """Copy to the store ``name`` what it lacks from the other voting stores, and return whether it is complete."""
         others = {other: queue for other, queue in self._appender.queues.items() if other != name}
         sources = [self._deps.stores[other] for other, queue in others.items() if not queue.failures]
         counts = self._epoch.counted_entries()
@@ -189,14 +206,14 @@ class Voters:
     # --- status ---
 
     def behind_bytes(self) -> dict[str, int]:
-        """How much of this epoch's objects each voting store lacks."""
+        """Return how many bytes of this epoch's objects each voting store lacks."""
         return {
             name: queue.waiting_bytes + queue.flying_bytes + queue.dropped_bytes - self._filled_bytes[name]
             for name, queue in self._appender.queues.items()
         }
 
     def lines(self, writes: StoreWrites, now: float) -> tuple[StoreLine, ...]:
-        """The state of each store, also of one that joins."""
+        """Describe the state of each store for the beacon, including a store that joins."""
         lines = tuple(self._line(name, writes.refusal(name, now), now) for name in self._deps.stores)
         if self._joining is None:
             return lines
@@ -204,6 +221,7 @@ class Voters:
         return (*lines, StoreLine(self._joining.name, state, 0, 0, 0.0, 0.0, self._joining.reason))
 
     def _line(self, name: str, refusal: str, now: float) -> StoreLine:
+        """Describe one store for the beacon. ``refusal`` says why it has accepted no beacon recently, if so."""
         creates = self._deps.health.latency(name, StoreOperation.CREATE, now)
         queue = self._appender.queues.get(name)
         return StoreLine(
@@ -219,6 +237,10 @@ class Voters:
         )
 
     def _state_of(self, name: str, queue: SendQueue | None, refusal: str) -> str:
+        """Return the word by which the status describes a store, such as "voting", "behind", "silent" or "lost".
+
+        ``queue`` is None for a store that does not vote in this epoch.
+        """
         if queue is None:
             return "filling" if name == self._filling else "lost" if name in self._lost else "not voting"
         if queue.failures or refusal:
@@ -229,7 +251,7 @@ class Voters:
 
 
 def joining_store(deps: Deployment, log: Log, leadership: Leadership) -> JoiningStore | None:
-    """The store that joins to replace another one, if the settings ask for a replacement."""
+    """Prepare the filling of the store that replaces another one. Returns None if no replacement is pending."""
     after = deps.named.following(deps.membership) if deps.named else None
     if after is None:
         return None

@@ -30,13 +30,13 @@ from threefold.storage.quorum.history import heirs_of, wal_of
 from threefold.storage.quorum.parts import part_of
 
 _SLOT_POLL_S: Final = 5.0
-# After the primary could not continue the stream: the longest pause, and the time after which the count starts again.
+# The pause after a stream that the primary could not continue doubles up to this, and starts again after a quiet time.
 _MAX_BREAK_PAUSE_S: Final = 30.0
 _BREAK_RESET_S: Final = 600.0
 
 
 class WalReceiver:
-    """Receives from one primary, for one epoch after another."""
+    """Keeps the WAL of one site's primary streaming, for one epoch after another."""
 
     def __init__(self, deps: Deployment, primary: PrimaryAddress, connector: PrimaryConnector) -> None:
         self._deps = deps
@@ -48,7 +48,10 @@ class WalReceiver:
         self._broke_off_at = 0.0
 
     async def run(self, epoch: Epoch) -> None:
-        """Stream, and reconnect after errors. Raises NewEpochError when a new epoch has to begin."""
+        """Stream the primary's WAL into ``epoch``, and reconnect after errors.
+
+        Raises NewEpochError when a new epoch has to begin.
+        """
         self._again = False
         while True:
             await epoch.stream.wait_for_room()
@@ -74,6 +77,10 @@ class WalReceiver:
                 await link.close()
 
     async def _stream(self, epoch: Epoch, link: ReplicationLink) -> None:
+        """Check that the server at ``link`` continues the epoch's WAL, and then stream until the connection ends.
+
+        Raises NewEpochError if the server may not continue it.
+        """
         identity = await link.identify()
         await self._check_system(epoch, identity.system_id)
         history = parse_history(identity.timeline, await link.timeline_history(identity.timeline))
@@ -96,7 +103,11 @@ class WalReceiver:
         await self._ended(epoch, await self._received(epoch, link))
 
     async def _check_system(self, epoch: Epoch, primary: int) -> None:
-        """Raises NewEpochError for an accepted successor, and as `part_for_successor` for any other database system."""
+        """Check that ``primary``, the connected server's system identifier, is that of the epoch's database.
+
+        Raises NewEpochError for a successor that an operator has accepted. For any other database system, raises
+        Unavailable during an upgrade, and Refused otherwise.
+        """
         deps, part, protected = self._deps, part_of(epoch.line), epoch.leadership.system_identifier
         if primary != protected:
             epoch.reason = "the primary is another database than the protected one"  # for the last beacon
@@ -104,11 +115,11 @@ class WalReceiver:
             raise NewEpochError
 
     async def _received(self, epoch: Epoch, link: ReplicationLink) -> StreamEnd:
-        """Receive until the stream ends. Raises Unavailable when the connection has to be closed.
+        """Receive WAL until the primary ends the stream. Raises Unavailable when the connection has to be closed.
 
         While the stores accept nothing, this server stops reading and the primary's walsender blocks. A checkpoint that
         invalidates our slot waits for the walsender to exit, so the primary's disk would fill up. The connection is
-        closed before that happens.
+        closed before that happens, and also when it blocks a shutdown of the primary.
         """
         stream = epoch.stream
         receiving = asyncio.create_task(
@@ -129,13 +140,18 @@ class WalReceiver:
             await cancel_and_wait(receiving, watching)
 
     async def _until_slot_runs_out(self, epoch: Epoch, link: ReplicationLink) -> None:
+        """Wait until reading is paused and the primary is about to invalidate our replication slot for its size."""
         while True:
             await self._deps.clock.sleep(_SLOT_POLL_S)
             if epoch.stream.held_back and await is_running_out(link.dsn, self._primary.slot):
                 return
 
     async def _handle_removed_wal(self, epoch: Epoch, error: Refused) -> NoReturn:
-        """Handle WAL or a slot that the primary has removed. Raises NewEpochError: the next epoch checks the rest."""
+        """End the epoch after the primary has removed needed WAL or our slot: settle, pause, and raise NewEpochError.
+
+        The next epoch finds out whether a new part of the log has to begin. The pause doubles when this happens
+        repeatedly.
+        """
         now = self._deps.clock.monotonic()
         self._breaks = self._breaks + 1 if now - self._broke_off_at < _BREAK_RESET_S else 1
         self._broke_off_at = now
@@ -145,7 +161,11 @@ class WalReceiver:
         raise NewEpochError
 
     async def _admitted_primary(self, epoch: Epoch, link: ReplicationLink) -> None:
-        """Raises NewEpochError if the first stream could come from an earlier heir on a timeline of the same number."""
+        """Check before an epoch's first stream that the server is the one that was admitted after a catch-up.
+
+        An earlier heir can be on a timeline of the same number. So the server must have the same address, and the WAL
+        that slot 0 holds. Raises NewEpochError otherwise. Nothing is checked if the log has no heirs.
+        """
         first = epoch.leadership.first
         if not heirs_of(first):
             return
@@ -158,7 +178,7 @@ class WalReceiver:
             raise NewEpochError
 
     async def _same_primary(self, epoch: Epoch, link: ReplicationLink) -> None:
-        """Check that the server at the primary's address has the last WAL bytes that were received, not only the LSN.
+        """Check at a reconnection that the server has the last WAL bytes that were received, not only their LSN.
 
         Raises NewEpochError when its WAL differs, or when only the stores can answer the question.
         """
@@ -187,6 +207,11 @@ class WalReceiver:
         await self._connector.pause_after(error)
 
     async def _ended(self, epoch: Epoch, end: StreamEnd) -> None:
+        """Handle a stream that the primary has ended: its timeline is over, or it was shut down.
+
+        After the end of a timeline, this settles the received WAL and raises NewEpochError. After a shutdown, it pauses
+        before the next connection.
+        """
         if end.next_timeline is not None:
             self._deps.report("the primary's timeline ended", timeline=epoch.timeline, next=end.next_timeline)
             await epoch.settle_all()
