@@ -23,14 +23,19 @@ from typing import Any, Final, Literal
 from threefold.engine.guard.standing import Standing
 from threefold.kernel.atomic_file import owner_of, replace_file
 
-_GOING_ON_EXPIRY_S: Final = 900.0  # a guard renews it; after a longer absence, the decision is about another outage
+# A running guard renews the decision to go on. One that is older than this was made about another outage.
+_GOING_ON_EXPIRY_S: Final = 900.0
 
 GoingOn = Literal["", "limit", "asked"]
 
 
 @dataclass(frozen=True, slots=True)
 class Period:
-    """A time in which the guard was connected as a standby without interruption. ``key``: see quorum/degraded.py."""
+    """A time in which the guard was connected as a standby without interruption.
+
+    ``key`` names its declaration in the stores (quorum/degraded.py). ``at`` is its beginning, and ``cause`` says which
+    standby failed.
+    """
 
     key: str
     at: str
@@ -38,7 +43,10 @@ class Period:
 
 
 class GuardFolder:
-    """Files that cannot be read count as absent. Writing raises OSError."""
+    """Reads and writes the guard's state files for one system.
+
+    A file that cannot be read counts as absent. Writing raises OSError.
+    """
 
     def __init__(self, folder: Path, system: str) -> None:
         self.path = folder
@@ -47,16 +55,20 @@ class GuardFolder:
         self._going_on = folder / f"{system}.going-on"
 
     def create(self) -> None:
-        """A folder that root creates belongs to the owner of its parent, who may run the next guard."""
+        """Create the guard's folder if it is missing.
+
+        A folder that root creates belongs to the owner of its parent, who may run the next guard.
+        """
         if not self.path.is_dir():
             self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
             hand_over(self.path)
 
     def standing(self) -> Standing | None:
+        """Return what the stores last said about the limit and the active primary, or None if nothing is saved."""
         return standing_from(record) if isinstance(record := _read(self._standing), dict) else None
 
     def learn(self, news: Standing) -> Standing:
-        """Store the news, and return all that is known."""
+        """Merge ``news`` from the stores into the saved standing, save the result, and return it."""
         before = self.standing()
         known = (before or Standing()).updated(news)
         if known != before:
@@ -64,31 +76,43 @@ class GuardFolder:
         return known
 
     def periods(self) -> list[Period]:
+        """Return the saved unprotected periods whose end the stores do not have yet."""
         with suppress(TypeError):
             return [Period(**each) for each in _read(self._periods) or ()]
         return []
 
     def keep_periods(self, periods: Sequence[Period]) -> None:
+        """Save these unprotected periods in place of the earlier list, so that a restarted guard can end them."""
         self._write(self._periods, [asdict(each) for each in periods])
 
     def going_on(self, now: datetime) -> GoingOn:
+        """Return why work goes on without protection: "limit" after max_wait, "asked" on request, or "" if it does not.
+
+        A decision that no guard has renewed for 15 minutes has expired.
+        """
         with suppress(OSError):
             if now.timestamp() - self._going_on.stat().st_mtime < _GOING_ON_EXPIRY_S:
                 return "asked" if _read(self._going_on) == "asked" else "limit"
         return ""
 
     def set_going_on(self, why: GoingOn) -> None:
+        """Save why work goes on without protection, or delete that decision if ``why`` is empty."""
         if why:
             self._write(self._going_on, why)
         else:
             self._going_on.unlink(missing_ok=True)
 
     def show_life(self, *, going_on: bool) -> None:
+        """Touch the lock file, to show other processes that the guard works.
+
+        With ``going_on``, also renew the decision to go on without protection, so that it does not expire.
+        """
         for path in (self.lock, self._going_on) if going_on else (self.lock,):
             with suppress(OSError):
                 os.utime(path)
 
     def _write(self, path: Path, record: object) -> None:
+        """Replace a state file atomically with ``record`` as JSON. Root gives the file to the folder's owner."""
         self.create()
         # The guard, a DRaaS server and a command of root may write the same file at the same time.
         draft_name = f"{path.name}.{os.getpid()}"
@@ -97,7 +121,7 @@ class GuardFolder:
 
 
 def standing_from(record: dict[str, Any]) -> Standing:
-    """Fields of later versions are ignored."""
+    """Build a `Standing` from its JSON record, and ignore fields of later versions."""
     return Standing(**{each.name: record[each.name] for each in fields(Standing) if each.name in record})
 
 
@@ -110,6 +134,7 @@ def hand_over(path: Path) -> None:
 
 
 def _read(path: Path) -> Any:
+    """Return the JSON content of a state file, or None if the file is missing, unreadable or invalid."""
     try:
         return json.loads(path.read_bytes())
     except (OSError, ValueError):

@@ -13,9 +13,10 @@ DETACHED: Final = "THREEFOLD_GUARD_DETACHED"  # in the environment of a guard th
 
 @dataclass(frozen=True, slots=True)
 class GuardPlan:
-    """``limit_s``: None for "forever". ``files``: those whose change makes the guard read the settings again.
+    """The part of the settings that the guard needs, as a child process passes it to the guard.
 
-    ``tables``: the contents of the settings file, so that the recorder also works while that file is invalid.
+    ``limit_s`` is max_wait, and None for "forever". A change of one of the ``files`` makes the guard read the settings
+    again. ``tables`` has the contents of the settings file, so that the recorder also works while that file is invalid.
     """
 
     system: str
@@ -29,14 +30,15 @@ class GuardPlan:
     password: str | None = field(default=None, repr=False)
 
     def conninfo(self, dsn: str) -> str:
-        """The connection string of a site's primary, with the password."""
+        """Add the password to ``dsn``, the connection string of a site's primary."""
         return make_conninfo(dsn, password=self.password)
 
     def encode(self) -> bytes:
+        """Serialise the plan as one line of JSON, for another process. The line includes the password."""
         return json.dumps(asdict(self), default=str).encode() + b"\n"
 
     @classmethod
     def decode(cls, line: bytes) -> Self:
-        """Fields of later versions are ignored. Raises ValueError."""
+        """Read a plan from the line that `encode` wrote, and ignore fields of later versions. Raises ValueError."""
         record = json.loads(line)
         return cls(**{each.name: record[each.name] for each in fields(cls)})

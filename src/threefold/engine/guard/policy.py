@@ -20,11 +20,15 @@ from threefold.engine.health.active_site import APPLICATION_NAME
 from threefold.engine.health.agent_links import WalSender
 from threefold.engine.health.commit_rules import our_standbys, parse_standby_names
 
-RESUME_S: Final = 1.0  # the limit while work is already meant to go on
+RESUME_S: Final = 1.0  # replaces max_wait once it is decided that work goes on
 _TROUBLE_S: Final = 1.5  # a longer wait or absence is no part of normal work
 _IN_STEP_S: Final = 2.0  # a standby that confirms WAL within this time keeps up
-_MAX_SLOW_S: Final = 15.0  # so does one that needs half of the limit, up to this, if it has for three times as long
-_CALM_S: Final = (3.0, 60.0)  # how long the standbys must keep up; it doubles when they soon fail again
+# A slower standby keeps up too if it lags by at most half of max_wait, and at most this. It must do so for a further
+# three times that lag.
+_MAX_SLOW_S: Final = 15.0
+# The shortest and the longest time for which the standbys must keep up before the guard leaves. The time doubles when
+# they fail again within `_SOON_S`.
+_CALM_S: Final = (3.0, 60.0)
 _SOON_S: Final = 300.0
 _MAX_WAITS: Final = 2000
 _STREAMS: Final = frozenset({"streaming", "stopping"})
@@ -32,9 +36,10 @@ _STREAMS: Final = frozenset({"streaming", "stopping"})
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """One answer of the primary. ``waiting``: names for the commits that wait, the newest first.
+    """The primary's answer to one poll of the guard: its waiting commits, its WAL position and its standbys.
 
-    ``stored``: the position of the DRaaS server's slot.
+    ``waiting`` identifies the commits that wait, the newest first. ``stored`` is the position of the DRaaS server's
+    replication slot.
     """
 
     system: int
@@ -47,19 +52,19 @@ class Reading:
 
     @property
     def ours(self) -> tuple[str, ...]:
-        """The names of our standbys that every commit waits for, in the order of the setting."""
+        """Return the names of Threefold's standbys that every commit waits for, in the order of the setting."""
         return our_standbys(self.standby_names)
 
     def real(self, name: str) -> list[WalSender]:
-        """The connections with this name that PostgreSQL counts, without those of a guard."""
+        """Return the streaming connections of the standby ``name``, without those of a guard that stands in for it."""
         return [each for each in self.senders if each.name == name and each.state in _STREAMS and not each.stands_in]
 
     def released(self, name: str) -> int:
-        """The position up to which this standby lets commits return; 0 if it is not connected."""
+        """Return the LSN up to which the real standby ``name`` lets commits return, or 0 if it is not connected."""
         return max((each.written or 0 for each in self.real(name) if each.flushed), default=0)
 
     def has_stored(self, position: int) -> bool:
-        """Whether no guard is connected, and each of our standbys has stored its data up to this position."""
+        """Decide whether no guard is connected, and each of our standbys has stored its data up to ``position``."""
         names = {APPLICATION_NAME, *self.ours}  # also if commits no longer wait for the DRaaS server
         return not any(each.stands_in for each in self.senders) and all(
             any((each.flushed or 0) >= position for each in self.real(name)) for name in names
@@ -68,7 +73,10 @@ class Reading:
 
 @dataclass(frozen=True, slots=True)
 class StandIn:
-    """The connections that end the wait: ``count`` of them, all with this name. ``evict``: WAL senders in their way."""
+    """The standby connections that the guard needs to end the wait: ``count`` of them, all under ``name``.
+
+    ``evict`` has the process ids of the WAL senders that are in their way, and have to be terminated.
+    """
 
     name: str
     count: int
@@ -76,7 +84,10 @@ class StandIn:
 
 
 class _Wait(NamedTuple):
-    """At this time, commits waited for WAL up to ``position``. ``commit``: the newest of them."""
+    """The observation that, at the time ``at``, commits waited for WAL up to ``position``.
+
+    ``commit`` identifies the newest of these commits.
+    """
 
     at: float
     position: int
@@ -84,13 +95,13 @@ class _Wait(NamedTuple):
 
 
 class Policy:
-    """Follows the readings of the primary."""
+    """Decides from successive readings of the primary when the guard stands in, and when the standbys are back."""
 
     def __init__(self) -> None:
-        self._waits: deque[_Wait] = deque()  # those that are not known to be confirmed
+        self._waits: deque[_Wait] = deque()  # the waits that are not known to be confirmed
         self._connected: set[str] = set()  # our standbys at the last reading
         self._ends: deque[tuple[float, int]] = deque()  # the end of the WAL during the last `_MAX_SLOW_S`
-        self._name = ""  # under which the guard stands in
+        self._name = ""  # the standby name under which the guard stands in, if it does
         self._absent_since = self._in_step_since = self._slow_since = inf
         self._slow_s = _IN_STEP_S
         self._left_at = -inf
@@ -98,7 +109,10 @@ class Policy:
         self._doubted: Reading | None = None
 
     def observe(self, reading: Reading, now: float, limit_s: float) -> None:
-        """``limit_s``: that of the settings."""
+        """Take in a reading of the primary: which commits wait, and whether our standbys keep up with the WAL.
+
+        ``limit_s`` is the setting max_wait.
+        """
         self._observe_waits(reading, now)
         self._ends.append((now, reading.wal_end))
         while len(self._ends) > 1 and now - self._ends[1][0] >= _MAX_SLOW_S:
@@ -111,14 +125,20 @@ class Policy:
         self._slow_since = min(self._slow_since, now) if slow else inf
 
     def interrupted(self, now: float) -> None:
-        """The session has ended. Of the waits, only those count on whose commits the next reading still shows."""
+        """Reset what was observed, because the guard's session on the primary has ended.
+
+        An earlier wait continues to count only if the next reading still shows its commit.
+        """
         self.left(now)
         self._ends.clear()
-        self._connected = {""}
+        self._connected = {""}  # no standby has this name, so the next reading finds that a standby has left
         self._absent_since = self._in_step_since = self._slow_since = inf
 
     def _observe_waits(self, reading: Reading, now: float) -> None:
-        """A wait counts until its position is confirmed, also if its client has given up: the next one would too."""
+        """Update the list of waits: add the commits that wait now, and drop those that our standbys have confirmed.
+
+        A wait counts until its position is confirmed, also if its client has given up: the next commit would wait too.
+        """
         before, self._connected = self._connected, {name for name in reading.ours if reading.released(name)}
         if before - self._connected:  # the last confirmation of a standby that has left is unknown
             self._waits = deque(each for each in self._waits if each.commit in reading.waiting)
@@ -130,22 +150,33 @@ class Policy:
             self._waits.popleft()
 
     def waited_s(self, now: float) -> float:
-        """For how long our standbys have left a commit unconfirmed."""
+        """Return for how many seconds our standbys have left the oldest waiting commit unconfirmed."""
         return now - self._waits[0].at if self._waits else 0.0
 
     def has_trouble(self, now: float) -> bool:
-        """Whether the guard may have to act soon, so that it needs to know what the stores say."""
+        """Decide whether the guard acts or may have to act soon, so that it needs to know what the stores say."""
         return bool(self._name) or max(self.waited_s(now), now - self._absent_since) >= _TROUBLE_S
 
     def doubt(self, reading: Reading) -> None:
-        """From now on, a standby counts as back only with a new connection or newer WAL: an idle one proves nothing."""
+        """Stop trusting the standbys of this reading, after a person has asked to go on without them.
+
+        From then on, a standby counts as back only with a new connection or newer WAL: an idle one proves nothing.
+        """
         self._doubted, self._in_step_since, self._slow_since = reading, inf, inf
 
     def is_protected_again(self, now: float) -> bool:
+        """Decide whether our standbys have kept up with the WAL for long enough that the guard can leave."""
         return now - self._in_step_since >= self._calm_s or now - self._slow_since >= self._calm_s + 3 * self._slow_s
 
     def wanted(self, reading: Reading, now: float, limit_s: float, own: Collection[int]) -> StandIn | None:
-        """The connections that the guard needs now. ``own``: the process ids of those that it has."""
+        """Return the standby connections with which the guard has to stand in now, or None if it need not stand in.
+
+        The guard begins when a commit has waited for ``limit_s``. ``own`` has the process ids of the connections that
+        it already has.
+
+        For example, with ``FIRST 2 (threefold, threefold_files)`` and the DRaaS server behind, the guard needs two
+        connections named ``threefold``. If only the files agent is behind, it needs one named ``threefold_files``.
+        """
         name = self._name if self._name in reading.ours else ""
         if reading.waiting and self._waits and self.waited_s(now) >= limit_s:
             name = next((each for each in reading.ours if reading.released(each) < self._waits[0].position), name)
@@ -160,11 +191,14 @@ class Policy:
         )
         if not in_the_way or name != self._name:
             return StandIn(name, len(covered))
-        places = count - list(dict.fromkeys(listed)).index(name)  # those of other standbys after ours, too
+        places = count - list(dict.fromkeys(listed)).index(name)  # includes the places of later foreign standbys
         return StandIn(name, places, in_the_way if len(own) >= places else ())
 
     def stands_in(self, name: str, now: float) -> None:
-        """Record that the guard confirms under this name."""
+        """Record that the guard confirms commits under the standby name ``name``.
+
+        If it has left only a short time ago, the standbys must keep up for twice as long before it leaves again.
+        """
         if not self._name:
             soon = now - self._left_at < _SOON_S
             self._calm_s = min(2 * self._calm_s, _CALM_S[1]) if soon else _CALM_S[0]
@@ -172,23 +206,29 @@ class Policy:
         self._name = name
 
     def left(self, now: float) -> None:
+        """Record that the guard has stopped standing in, if it did."""
         if self._name:
             self._name, self._left_at = "", now
 
     def _awaited(self, reading: Reading) -> tuple[str, ...]:
+        """Return those of our standbys that commits still wait for.
+
+        While the guard stands in, these are only the standbys that are listed before its name.
+        """
         ours = reading.ours
         return ours[: ours.index(self._name)] if self._name in ours else ours
 
     def _lags(self, sender: WalSender) -> bool:
-        """Whether this connection lacks WAL that existed at the reading before."""
+        """Decide whether a standby's connection lacks WAL that already existed at the previous reading."""
         return (sender.written or 0) < self._ends[max(len(self._ends) - 2, 0)][1]
 
     def _keep_up(self, reading: Reading, since: float) -> bool:
-        """Whether all our standbys have the WAL that existed at this time."""
+        """Decide whether all our standbys have confirmed the WAL that existed at the time ``since``."""
         end = next((position for at, position in reversed(self._ends) if at <= since), self._ends[0][1])
         return all(reading.released(name) >= end and not self._is_doubted(reading, name) for name in reading.ours)
 
     def _is_doubted(self, reading: Reading, name: str) -> bool:
+        """Decide whether a standby has shown no progress since `doubt`: the same connection, and no newer WAL."""
         before = self._doubted
         if before is None or reading.released(name) > before.released(name):
             return False

@@ -30,7 +30,7 @@ _SERVER: Final = """
 SELECT (SELECT system_identifier FROM pg_control_system()) AS system, pg_has_role('pg_read_all_stats', 'USAGE') AS sees,
        CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_lsn()), 8) END AS timeline
 """
-# The commits first: each one that waits has flushed its WAL, so the position that follows covers it.
+# The waiting commits are read first. Each has flushed its WAL, so the flush position that is read next covers them all.
 _READING: Final = """
 SELECT ARRAY(SELECT concat_ws(' ', pid, query_start) FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep'
               ORDER BY query_start DESC) AS waiting,
@@ -45,7 +45,10 @@ _Connection = psycopg.AsyncConnection[dict[str, Any]]
 
 
 class Session:
-    """A session on the primary. Its methods raise ThreefoldError, after which it must be closed."""
+    """The guard's SQL session on the primary, in which it watches the commits and from which it opens stand-ins.
+
+    Its methods raise ThreefoldError, after which it must be closed.
+    """
 
     def __init__(self, connection: _Connection, dsn: str, slot: str, name: str) -> None:
         self._connection = connection
@@ -56,7 +59,10 @@ class Session:
 
     @classmethod
     async def open(cls, dsn: str, slot: str, name: str) -> Self:
-        """Connect, with ``name`` as application_name. Of several hosts, this takes the newest primary."""
+        """Open a session on the primary, with ``name`` as its application_name.
+
+        Of several hosts in ``dsn``, this takes the newest primary. ``slot`` is the DRaaS server's replication slot.
+        """
         server = await primary_dsn(dsn, timeout_s=_TIMEOUT_S)
         try:
             connection = await _connect(server, application_name=name)
@@ -71,6 +77,7 @@ class Session:
         return session
 
     async def read(self) -> Reading:
+        """Ask the primary which commits wait, where its WAL ends, and how far each standby has confirmed."""
         (row,) = await self._rows(self._reading)
         senders = tuple(WalSender(name or "", state, sync or "", *more) for name, state, sync, *more in row["senders"])
         stored = row["stored"] or 0
@@ -83,12 +90,13 @@ class Session:
         self._dsn = make_conninfo(self._dsn, password=password)
 
     async def rename(self, name: str) -> None:
+        """Set the session's application_name, by which other processes see whether the guard would end a wait."""
         if name != self._name:
             await self._rows(f"SELECT set_config('application_name', {literal(name)}, false)")
             self._name = name
 
     async def shows(self, name: str) -> bool:
-        """Whether a session with this application_name exists."""
+        """Ask the primary whether any session has the application_name ``name``."""
         return bool(await self._rows(f"SELECT 1 FROM pg_stat_activity WHERE application_name = {literal(name)}"))  # noqa: S608
 
     async def evict(self, pid: int) -> None:
@@ -96,7 +104,10 @@ class Session:
         await self._rows(f"SELECT pg_terminate_backend(pid, 200) FROM pg_stat_replication WHERE pid = {pid:d}")  # noqa: S608
 
     async def stand_in(self, name: str) -> StandInLink:
-        """Connect as a standby that confirms nothing yet."""
+        """Open a replication connection under the standby name ``name``, which confirms nothing yet.
+
+        Raises Unavailable if the address leads to another server than this session's.
+        """
         options = f"{conninfo_to_dict(self._dsn).get('options', '')} {_SENDER_TIMEOUT}"
         dsn = make_conninfo(self._dsn, options=options)
         link = await ReplicationLink.connect(dsn, application_name=name, connect_timeout_s=_TIMEOUT_S)
@@ -114,6 +125,10 @@ class Session:
         await self._connection.close()
 
     async def _identify(self) -> None:
+        """Make the session read-only, and read the server's system identifier and timeline.
+
+        Raises Unavailable for a server in recovery, and BadInput if the role cannot see which commits wait.
+        """
         await self._rows(_SETUP)
         (row,) = await self._rows(_SERVER)
         if row["timeline"] is None:
@@ -123,7 +138,10 @@ class Session:
         self._system, self._timeline = row["system"] % 2**64, int(row["timeline"], 16)
 
     async def _rows(self, query: str) -> list[dict[str, Any]]:
-        """Without parameters, psycopg uses the simple protocol, which a WAL sender requires."""
+        """Run a query with a time limit, and return its rows.
+
+        The query has no parameters, so that psycopg uses the simple protocol, which a WAL sender requires.
+        """
         try:
             with deadline(self._connection.pgconn.socket, _TIMEOUT_S):
                 cursor = await self._connection.execute(query.encode())
@@ -136,7 +154,10 @@ class Session:
 
 
 class StandInLink:
-    """Receives the WAL and discards it. It confirms only received positions: PostgreSQL remembers the highest one."""
+    """A replication connection on which the guard acts as a standby: it receives the WAL and discards it.
+
+    It confirms only positions that it has received, because PostgreSQL remembers the highest one.
+    """
 
     def __init__(self, link: ReplicationLink, name: str, position: Lsn) -> None:
         self.name = name
@@ -149,10 +170,14 @@ class StandInLink:
 
     @property
     def lives(self) -> bool:
+        """Return whether the connection still receives WAL."""
         return not self._receiving.done()
 
     def confirm(self) -> None:
-        """Release the commits from now on. PostgreSQL does that only when a report arrives, so this may be repeated."""
+        """Confirm all received WAL from now on, which releases the waiting commits.
+
+        PostgreSQL releases commits only when a status update arrives, so the call may be repeated.
+        """
         self._confirms = True
         if self.lives:
             self._report()
@@ -162,18 +187,24 @@ class StandInLink:
         await self._link.close()
 
     async def _receive(self) -> None:
+        """Discard the arriving WAL, and answer each batch with a status update, until the stream ends."""
         while not isinstance(got := await self._link.receive(), StreamEnd):
             ends = [each.start + len(each.data) for each in got if isinstance(each, WalData)]
             self._position = Lsn(max(ends, default=self._position))
-            del got  # up to 4 MiB
+            del got  # free up to 4 MiB before waiting for more
             self._report()
 
     def _report(self) -> None:
+        """Send the primary a status update: the received position after `confirm`, and position 0 before.
+
+        The replay position is always `STAND_IN`, which marks the connection as a guard's.
+        """
         position = self._position if self._confirms else Lsn(0)
         self._link.send_status(written=position, flushed=position, applied=Lsn(STAND_IN))
 
 
 async def _connect(dsn: str, **more: str) -> _Connection:
+    """Open an SQL connection within the time limit. ``more`` adds connection parameters. Raises ThreefoldError."""
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             conninfo = await with_addresses(checked_conninfo(dsn, **more))

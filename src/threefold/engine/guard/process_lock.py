@@ -19,7 +19,11 @@ _GIVE_UP_AFTER_S: Final = 10.0
 
 
 async def take_lock(folder: GuardFolder, clock: Clock) -> int:
-    """Replace the running guard, if there is one. Returns the locked descriptor. Raises BadInput, Refused."""
+    """Become the only guard of this folder and system: stop a running guard, and take over its lock file.
+
+    Returns the locked descriptor. Raises BadInput if the folder cannot be written, and Refused if the other guard does
+    not end.
+    """
     try:
         folder.create()
         lock = os.open(folder.lock, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o644)
@@ -45,6 +49,7 @@ async def take_lock(folder: GuardFolder, clock: Clock) -> int:
 
 
 def is_running(folder: GuardFolder) -> bool:
+    """Return whether a guard runs for this folder and system, which its lock shows."""
     try:
         lock = os.open(folder.lock, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
@@ -56,7 +61,7 @@ def is_running(folder: GuardFolder) -> bool:
 
 
 def running_pid(folder: GuardFolder) -> int | None:
-    """The process id of the guard. None also if it runs in another container."""
+    """Return the process id of the running guard, or None if none runs or it runs in another container."""
     with suppress(OSError, ValueError):
         pid, _, machine = folder.lock.read_text().partition(" ")
         return int(pid) if machine == this_machine() and is_running(folder) else None
@@ -64,7 +69,7 @@ def running_pid(folder: GuardFolder) -> int | None:
 
 
 async def stop_running(folder: GuardFolder, clock: Clock) -> bool:
-    """Stop the guard, also a frozen one. Returns whether one has ended."""
+    """Stop the running guard, also a frozen one, and wait for its end. Returns whether a guard has ended."""
     began, ran = clock.monotonic(), running_pid(folder) is not None
     while ran and is_running(folder):
         if clock.monotonic() - began > _GIVE_UP_AFTER_S:
@@ -75,6 +80,7 @@ async def stop_running(folder: GuardFolder, clock: Clock) -> bool:
 
 
 def _signal(folder: GuardFolder, waited_s: float) -> None:
+    """Send the running guard SIGTERM, or SIGKILL if ``waited_s`` is long, and SIGCONT in case it is stopped."""
     if (pid := running_pid(folder)) is not None:
         with suppress(OSError):
             os.kill(pid, signal.SIGKILL if waited_s > _KILL_AFTER_S else signal.SIGTERM)

@@ -34,7 +34,10 @@ ReadPrimary = Callable[[], Awaitable[Reading]]
 
 @dataclass(frozen=True, slots=True)
 class GuardRecords:
-    """``host``: the name of this machine in the declarations."""
+    """Writes to the stores that the wait of commits has a limit, and when the guard's periods begin and end.
+
+    ``host`` is the name of this machine in these declarations.
+    """
 
     stores: Mapping[str, ObjectStore]
     keyring: Keyring
@@ -42,10 +45,15 @@ class GuardRecords:
     host: str
 
     async def listed(self) -> Declared:
+        """List the declarations that the stores hold, with the stores that hold each."""
         return await list_declarations(self.stores, self.keyring, timeout_s=_TIMEOUT_S)
 
     async def allow_limit(self, declared: Declared, gate: FeatureGate) -> str:
-        """Record on two stores that the wait has a limit. Returns why that is not allowed. Raises Unavailable."""
+        """Record on two stores that the wait of commits has a limit, without which the guard does not act unasked.
+
+        Returns "" once the limit is recorded, and otherwise why ``gate`` does not allow it. Raises Unavailable if too
+        few stores answer.
+        """
         if not declared.complete:
             raise _too_few()
         active = declared.active(LIMITS)
@@ -58,26 +66,34 @@ class GuardRecords:
         return ""
 
     async def withdraw_limit(self, declared: Declared) -> bool:
-        """Record that no guard will stand in without a person's decision. Returns whether two stores have it."""
+        """Record in the stores that the limit is gone, so that no guard stands in without a person's decision.
+
+        Returns whether two stores have that record.
+        """
         return all([await self._write(self._declaration(key, end=_NOWHERE)) for key in declared.active(LIMITS)])
 
     async def declare(self, period: Period, declared: Declared) -> None:
-        """Write the period to the stores that lack it, until two have it."""
+        """Declare an unprotected period on the stores that lack it, unless two stores have it already."""
         holders = declared.holders.get(period.key, ())
         if len(holders) < QUORUM:
             lacking = {name: store for name, store in self.stores.items() if name not in holders}
             await declare(replace(self._declaration(period.key), at=period.at), lacking, self.keyring, self.clock)
 
     async def settle(self, periods: Collection[Period], declared: Declared, read: ReadPrimary) -> set[str]:
-        """End those of a guard's own periods that two stores know. Returns those whose end two stores have."""
+        """Try to end those of a guard's own periods that are declared on two stores.
+
+        Returns the keys of the periods whose end two stores have. ``read`` polls the primary.
+        """
         keys = {each.key for each in periods if is_stored(declared, each.key)}
         ended = {key for key in keys if is_stored(declared, key + DRAINED)}
         return ended | (await self.end_periods(keys - ended, read) if keys - ended else set())
 
     async def end_periods(self, keys: Collection[str], read: ReadPrimary) -> set[str]:
-        """End those of these periods that the stores have caught up with. Returns those whose end two stores have.
+        """Record the end of these unprotected periods, if our standbys have stored all that was confirmed in them.
 
-        The periods existed before the first reading. If that shows no guard, they confirm nothing after its position.
+        Returns the keys whose end two stores have. Only periods of the primary's own system and timeline are ended.
+        They existed before the first reading of the primary. If that reading shows no guard, they confirm nothing after
+        its position.
         """
         first = await read()
         places = {key: place for key in keys if (place := place_of(key))}
@@ -87,16 +103,21 @@ class GuardRecords:
         return {key for key in own if await self._write(self._declaration(key, end=Lsn(first.wal_end)))}
 
     def _declaration(self, key: str, end: Lsn | None = None) -> Declaration:
+        """Build the declaration of the limit or the period ``key``. With ``end``, it is the closing record."""
         _, timeline, start = place_of(key) or (0, 0, _NOWHERE)
         at = self.clock.now().isoformat(timespec="seconds")
         return Declaration(0, timeline, start, at, self.host, 0, end, key)
 
     async def _write(self, declaration: Declaration) -> bool:
+        """Write a declaration to all stores, and return whether two of them have it."""
         return len(await declare(declaration, self.stores, self.keyring, self.clock, _TIMEOUT_S)) >= QUORUM
 
 
 async def catches_up(first: Reading, read: ReadPrimary, clock: Clock) -> bool:
-    """Whether no guard stood in at the first reading, and our standbys reach its position within about two seconds."""
+    """Wait up to about two seconds for our standbys to store the WAL of the reading ``first``.
+
+    Returns whether they have. Returns False at once if a guard stood in at that reading.
+    """
     reading = first
     for _ in range(0 if any(each.stands_in for each in first.senders) else _CATCH_UP_POLLS):
         if reading.has_stored(first.wal_end):
@@ -107,12 +128,12 @@ async def catches_up(first: Reading, read: ReadPrimary, clock: Clock) -> bool:
 
 
 def is_stored(declared: Declared, key: str) -> bool:
-    """Whether two stores have listed this key."""
+    """Decide whether the declaration ``key`` is on two stores, according to their listings."""
     return len(declared.holders.get(key, ())) >= QUORUM
 
 
 def standing_of(active: ActiveSite, leader: LeaderStatus | None) -> Standing:
-    """What the journal of switches and the leader's beacon say about the primary."""
+    """Derive from the active site and the leader's beacon which primary the guard may stand in for."""
     address: dict[str, Any] = conninfo_to_dict(active.primary.dsn) if active.switch and active.primary else {}
     dsn = make_conninfo("", **{name: value for name, value in address.items() if name != "password"})
     sites = Standing(site=active.site, dsn=dsn, switch=active.switch, under_way=active.under_way)
@@ -124,4 +145,5 @@ def standing_of(active: ActiveSite, leader: LeaderStatus | None) -> Standing:
 
 
 def _too_few() -> Unavailable:
+    """Build the error for a declaration that cannot be listed or written on two stores."""
     return Unavailable("too few stores answer", hint="threefold store status")

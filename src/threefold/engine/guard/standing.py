@@ -12,10 +12,12 @@ from dataclasses import dataclass, replace
 
 @dataclass(frozen=True, slots=True)
 class Standing:
-    """What the stores have said. ``allowed``: they have recorded the limit; else ``obstacle`` may say why not.
+    """What the stores have last said about whether the guard may act, and for which primary.
 
-    ``dsn``: of the active site, without the password; "": that of [system]. ``system``, ``timeline`` and ``epoch``:
-    of the log's newest leader, 0 if there is none. After a switch, ``timeline`` is the lowest that the new primary has.
+    ``allowed`` means that the stores have recorded the limit; otherwise ``obstacle`` may say why not. ``dsn`` is that
+    of the active site, without the password; "" means that of [system]. ``system``, ``timeline`` and ``epoch`` are
+    those of the log's newest leader, and 0 if there is none. After a switch, ``timeline`` is the lowest that the new
+    primary can have.
     """
 
     allowed: bool = False
@@ -29,12 +31,19 @@ class Standing:
     epoch: int = 0
 
     def updated(self, news: Standing) -> Standing:
-        """Take over the news. A stalled leader can overwrite the beacon, so the log of an older epoch is ignored."""
+        """Return the standing after ``news`` from the stores, without going back to an older leader.
+
+        A stalled leader can overwrite the beacon. So if the news has an older epoch or timeline, the known system,
+        timeline and epoch are kept.
+        """
         outdated = news.system in {0, self.system} and (news.epoch, news.timeline) < (self.epoch, self.timeline)
         return replace(news, system=self.system, timeline=self.timeline, epoch=self.epoch) if outdated else news
 
     def deposed(self, system: int, timeline: int) -> str:
-        """Why this server must not confirm commits; "" if nothing speaks against it."""
+        """Return why the server with this system identifier and timeline must not act as the primary.
+
+        The guard must not confirm commits for such a server. Returns "" if nothing speaks against it.
+        """
         if self.under_way:
             return "a switch to another site is under way"
         if self.system not in {0, system}:
@@ -45,6 +54,9 @@ class Standing:
         return ""
 
     def refusal(self, system: int, timeline: int, *, asked: bool) -> str:
-        """Why the guard must not stand in; "" if it may. ``asked``: a person has decided to go on."""
+        """Return why the guard must not stand in for this server, or "" if it may.
+
+        ``asked`` means that a person has decided to go on, so that the limit need not be recorded in the stores.
+        """
         unrecorded = "" if self.allowed or asked else self.obstacle or "the stores have not recorded the limit yet"
         return self.deposed(system, timeline) or unrecorded

@@ -33,36 +33,52 @@ _CALM_POLL_S: Final = 1.0
 _BUSY_POLL_S: Final = 0.25
 _VISIBLE_POLL_S: Final = 0.02
 _VISIBLE_POLLS: Final = 100
-_NEWS_WAIT_S: Final = 2.5  # for the recorder's first attempt to read the stores, beyond the limit
+_NEWS_WAIT_S: Final = 2.5  # extends the limit until the recorder has tried to read the stores once
 _LOOK_AGAIN_S: Final = 10.0
 _UNREACHABLE_S: Final = 5.0  # a primary that is away for this long may have been replaced
 
 
 class Link(Protocol):
-    """A connection as a standby (primary.py)."""
+    """A connection on which the guard acts as a standby. `StandInLink` in primary.py implements it."""
 
     name: str
     pid: int
 
     @property
-    def lives(self) -> bool: ...
-    def confirm(self) -> None: ...
+    def lives(self) -> bool:
+        """Return whether the connection still receives WAL."""
+
+    def confirm(self) -> None:
+        """Confirm all received WAL from now on, which releases the waiting commits."""
+
     async def close(self) -> None: ...
 
 
 class Primary(Protocol):
-    """A session on the primary (primary.py)."""
+    """The guard's session on the primary. `Session` in primary.py implements it."""
 
-    async def read(self) -> Reading: ...
-    async def rename(self, name: str) -> None: ...
-    async def evict(self, pid: int) -> None: ...
-    async def stand_in(self, name: str) -> Link: ...
+    async def read(self) -> Reading:
+        """Ask the primary which commits wait, where its WAL ends, and how far each standby has confirmed."""
+
+    async def rename(self, name: str) -> None:
+        """Set the session's application_name, by which other processes see whether the guard would end a wait."""
+
+    async def evict(self, pid: int) -> None:
+        """Terminate the WAL sender ``pid``, so that a connection of the guard can take its place."""
+
+    async def stand_in(self, name: str) -> Link:
+        """Open a replication connection under the standby name ``name``, which confirms nothing yet."""
+
     async def aclose(self) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """What the recorder has to do. ``periods``: to declare, and to end. ``refusal``: why commits keep waiting."""
+    """The guard's instruction to its recorder.
+
+    The recorder declares the ``periods``, and later ends them. ``confirms`` says whether the guard stands in now.
+    ``refusal`` says why commits keep waiting beyond the limit.
+    """
 
     periods: tuple[Period, ...] = ()
     confirms: bool = False
@@ -74,24 +90,28 @@ class Recorder(Protocol):
 
     @property
     def news(self) -> Standing | None:
-        """What the stores have said since this work began."""
+        """Return what the stores have said since the recorder began its current work, or None if nothing yet."""
         ...
 
     @property
     def has_tried(self) -> bool:
-        """Whether an attempt to read the stores has ended since this work began."""
+        """Return whether an attempt to read the stores has ended since the recorder began its current work."""
         ...
 
     @property
     def ended(self) -> frozenset[str]:
-        """The keys of the periods whose end the stores have."""
+        """Return the keys of the periods whose end the stores have."""
         ...
 
-    def set_order(self, order: Order | None) -> None: ...
+    def set_order(self, order: Order | None) -> None:
+        """Tell the recorder what to declare and report from now on. None ends its work."""
 
 
 class Guard:
-    """``limit_s``: [system] max_wait; infinite for "forever". ``connect`` opens a session at a site's address."""
+    """Watches the primary's commits, one `step` at a time, and stands in for our standbys after the limit.
+
+    ``limit_s`` is [system] max_wait, and infinite for "forever". ``connect`` opens a session at a site's address.
+    """
 
     def __init__(
         self,
@@ -102,14 +122,14 @@ class Guard:
         report: Report,
     ) -> None:
         self.limit_s = inf
-        self.address = ""  # of the primary, until a switch names another
+        self.address = ""  # the primary's DSN, which applies until a switch names another
         self._connect = connect
         self._recorder = recorder
         self._folder = folder
         self._clock = clock
         self._report = report
         self._primary: Primary | None = None
-        self._address = ""  # of that session
+        self._address = ""  # the DSN with which that session was opened
         self._connected_at = 0.0
         self._deposed = ""  # why the server of that session must not confirm commits
         self._links: list[Link] = []
@@ -123,11 +143,11 @@ class Guard:
 
     @property
     def is_needed(self) -> bool:
-        """Whether it has a limit to keep, a decision to carry out, or a period to end."""
+        """Return whether the guard has to keep running: for a limit, a decision to go on, or a period to end."""
         return self.limit_s < inf or bool(self._going_on or self._periods)
 
     async def step(self) -> float:
-        """Look at the primary once, and act. Returns the seconds until the next step."""
+        """Poll the primary once, stand in or leave as needed, and return the seconds until the next step."""
         self._learn()
         refusal, trouble = "", False
         try:
@@ -149,7 +169,7 @@ class Guard:
         return _BUSY_POLL_S if is_busy else _CALM_POLL_S
 
     async def disconnect(self) -> None:
-        """Close all connections. Commits then wait for the real standbys again."""
+        """Close the guard's session and its standby connections. Commits then wait for the real standbys again."""
         if self._links:
             self._report("the guard no longer confirms commits", level="warning")
         await self._leave()
@@ -159,7 +179,7 @@ class Guard:
             await primary.aclose()
 
     def _learn(self) -> None:
-        """Take over what the recorder and the DRaaS server have read in the stores."""
+        """Take in what the recorder and the DRaaS server have read in the stores, and drop ended periods."""
         if (stored := self._folder.standing()) is not None and stored != self._stored:
             self._standing, self._stored = self._standing.updated(stored), stored
         elif (news := self._recorder.news) is not None:
@@ -173,7 +193,10 @@ class Guard:
             self._report("the unprotected period has ended", since=ended[0].at)
 
     async def _guard(self) -> str:
-        """Returns why commits wait beyond the limit; "" if they do not."""
+        """Read the primary's state, and begin, continue or end standing in for our standbys.
+
+        Returns why commits wait beyond the limit although the guard is wanted, or "" if they do not.
+        """
         primary = await self._session()
         reading, now = await primary.read(), self._clock.monotonic()
         self._answered_at, self._deposed = now, self._standing.deposed(reading.system, reading.timeline)
@@ -199,6 +222,7 @@ class Guard:
         return refusal
 
     async def _session(self) -> Primary:
+        """Return the session on the primary, and connect again if there is none or the primary may have changed."""
         address, now = self._standing.dsn or self.address, self._clock.monotonic()
         if self._address != address or (self._deposed and now - self._connected_at > _LOOK_AGAIN_S):
             await self.disconnect()  # another of the address's hosts may be the primary now
@@ -206,11 +230,12 @@ class Guard:
             self._primary = await self._connect(address)
             self._address, self._connected_at = address, now
             self._verified = False  # a DRaaS server that saw no guard may have withdrawn the limit
-            self._going_on = "" if self._folder.going_on(self._clock.now()) else self._going_on  # it is noticed anew
+            # Forget a decision that is also in the folder, so that `_follow_decision` applies it to the new session.
+            self._going_on = "" if self._folder.going_on(self._clock.now()) else self._going_on
         return self._primary
 
     async def _try_to_stand_in(self, primary: Primary, reading: Reading, wanted: StandIn) -> str:
-        """Returns why it has failed, or ""."""
+        """Stand in with the ``wanted`` connections, and return why that has failed, or "" if it has not."""
         earlier = list(self._links)
         try:
             await self._stand_in(primary, reading, wanted)
@@ -220,7 +245,11 @@ class Guard:
         return ""
 
     def _follow_decision(self, reading: Reading) -> None:
-        """Notice `threefold guard --now`, and a period that a restart of the guard or the primary has interrupted."""
+        """Pick up a saved decision to go on without protection.
+
+        It comes from `threefold guard --now`, or from a period that a restart of the guard or the primary has
+        interrupted.
+        """
         going_on = self._folder.going_on(self._clock.now())
         if going_on and self._going_on not in {going_on, "asked"}:
             self._going_on = going_on
@@ -228,13 +257,18 @@ class Guard:
                 self._policy.doubt(reading)
 
     async def _return_to_protection(self) -> None:
+        """Stop standing in and delete the decision to go on, so that commits wait for the stores again."""
         await self._leave()
         self._going_on = ""
         self._save(lambda: self._folder.set_going_on(""))
         self._report("commits wait for the stores again")
 
     async def _stand_in(self, primary: Primary, reading: Reading, wanted: StandIn) -> None:
-        """Old connections are closed after new ones exist, so that the period has no gap."""
+        """Open the ``wanted`` standby connections, begin a period if none is running, and then confirm the commits.
+
+        Nothing is confirmed if the primary turns out to be deposed meanwhile. Old connections are closed after new ones
+        exist, so that the period has no gap.
+        """
         count = sum(each.name == wanted.name for each in self._links)
         for pid in wanted.evict:
             await primary.evict(pid)
@@ -256,13 +290,16 @@ class Guard:
             await self._close([each for each in self._links if self._is_spare(each, reading, wanted)])
 
     def _is_spare(self, link: Link, reading: Reading, wanted: StandIn) -> bool:
-        """Whether PostgreSQL does not count this connection, and enough others exist."""
+        """Decide whether one of the guard's connections can be closed, because enough others count in its place."""
         counted = {each.pid for each in reading.senders if each.sync_state in {"sync", "quorum"}}
         others = [each for each in self._links if each is not link and each.name == wanted.name and each.pid in counted]
         return len(others) >= wanted.count and (link.name != wanted.name or link.pid not in counted)
 
     async def _until_shown(self, primary: Primary, links: Sequence[Link]) -> set[int]:
-        """Wait until the primary shows these connections as a guard's. Returns all that it shows."""
+        """Wait until pg_stat_replication shows these connections as a guard's, and return the pids of all such.
+
+        Raises Unavailable if they do not appear within about two seconds.
+        """
         for _ in range(_VISIBLE_POLLS):
             shown = {each.pid for each in (await primary.read()).senders if each.stands_in}
             if all(each.pid in shown for each in links):
@@ -271,6 +308,10 @@ class Guard:
         raise Unavailable("the primary does not show the guard's connection", hint="name it without a pooler in dsn")
 
     def _begin_period(self, reading: Reading, name: str) -> None:
+        """Record the start of an unprotected period: save it in the folder, pass it to the recorder, and log it.
+
+        ``name`` is the standby for which the guard stands in.
+        """
         start = min(position for position in (reading.stored, reading.released(name), reading.wal_end) if position)
         key = period_key(reading.system, reading.timeline, start, self._clock.new_id()[:8])
         standby = "the DRaaS server" if name == APPLICATION_NAME else f"the files agent {name}"
@@ -284,26 +325,33 @@ class Guard:
         self._report("work goes on unprotected", level="error", cause=cause, hint="threefold status")
 
     async def _drop_ended_links(self) -> None:
+        """Close and forget the guard's standby connections whose stream has ended."""
         await self._close([each for each in self._links if not each.lives])
 
     async def _leave(self) -> None:
+        """Stop standing in: close all of the guard's standby connections, but keep its session."""
         await self._close(self._links)
         self._policy.left(self._clock.monotonic())
 
     async def _close(self, links: Sequence[Link]) -> None:
+        """Close these standby connections of the guard and forget them. Errors are ignored."""
         closing, self._links = list(links), [each for each in self._links if each not in links]
         for link in closing:
             with suppress(ThreefoldError):
                 await link.close()
 
     def _save(self, write: Callable[[], object]) -> None:
-        """A full disk must not stop the business. The recorded limit still makes a recovery warn."""
+        """Run a write to the guard's folder, and only log a failure.
+
+        A full disk must not stop the application. The limit that the stores have recorded still makes a recovery warn.
+        """
         try:
             write()
         except OSError as error:
             self._log_once("folder", f"cannot write to {self._folder.path}", error.strerror or "", level="error")
 
     def _log_once(self, topic: str, event: str, reason: str, hint: str = "", level: Level = "warning") -> None:
+        """Log ``event`` if ``reason`` differs from the last one of this ``topic``. An empty reason resets the topic."""
         if reason and reason != self._logged.get(topic):
             self._report(event, level=level, reason=reason, hint=hint)
         self._logged[topic] = reason
