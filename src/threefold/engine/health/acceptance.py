@@ -17,16 +17,17 @@ _OF_THE_SYSTEM: Final = ("set", "keys", "elsewhere")
 
 
 def is_accepted(key: str, accepted: Iterable[str]) -> bool:
-    """Whether one of the values of ``accept`` matches the key. In a value, ``*`` stands for any text."""
+    """Decide whether a value of the setting ``accept`` matches a gap's key. In a value, ``*`` stands for any text."""
     return any(re.fullmatch(".*".join(map(re.escape, each.split("*"))), key, re.DOTALL) for each in accepted)
 
 
 def meaningless(accepted: Iterable[str], sets: Collection[str]) -> list[str]:
-    """The values of ``accept`` that no gap can have, because of an unknown kind or set."""
+    """Return the values of the setting ``accept`` that can match no gap, because of an unknown kind or set."""
     starts = [f"{kind}:{name}{end}" for kind in _OF_A_SET for name in sets for end in ("/", "@", "\0")]
     starts += [f"{kind}:" for kind in _OF_THE_SYSTEM]
 
     def can_match(value: str) -> bool:
+        """Decide whether the text before the value's first ``*`` fits the beginning of any possible key."""
         fixed, star, _ = f"{value}\0".partition("*")
         return any(fixed.startswith(each) or (star and each.startswith(fixed)) for each in starts)
 
@@ -34,7 +35,7 @@ def meaningless(accepted: Iterable[str], sets: Collection[str]) -> list[str]:
 
 
 def accept_hint(key: str) -> str:
-    """The part of a hint that says how to accept this gap."""
+    """Return the part of a hint that tells the administrator how to accept the gap with this key."""
     return f"add {quoted(key)} to `accept` in [system]"
 
 

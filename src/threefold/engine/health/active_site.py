@@ -18,13 +18,13 @@ HELD_GUARD_SESSION: Final = "threefold guard (held back)"
 
 
 def slot_name(system: str) -> str:
-    """The name of a system's replication slot."""
+    """Return the name of the replication slot that the DRaaS server uses for the system of this name."""
     return f"threefold_{system}".replace("-", "_")
 
 
 @dataclass(frozen=True, slots=True)
 class PrimaryAddress:
-    """How to connect to the CRM's PostgreSQL. The DSN includes the password, so it must never be printed or logged."""
+    """How to connect to a site's primary. The DSN includes the password, so it must never be printed or logged."""
 
     dsn: str
     slot: str
@@ -34,10 +34,11 @@ class PrimaryAddress:
 
 @dataclass(frozen=True, slots=True)
 class ActiveSite:
-    """The active site. ``switch`` is the number of the switch that made it active, 0 for the first site.
+    """The site whose PostgreSQL accepts writes, according to the journal of switches.
 
-    ``under_way``: a newer switch was ordered and is neither finished nor abandoned; no server may begin an epoch until
-    then. ``newest``: the number of the newest switch. ``primary`` is None when the site's address is not configured.
+    ``switch`` is the number of the switch that made it active, and 0 for the first site. ``newest`` is the number of
+    the newest switch. ``under_way`` means that a newer switch was ordered and is neither finished nor abandoned; no
+    server may begin an epoch until then. ``primary`` is None when the site's address is not configured.
     """
 
     site: str
@@ -47,7 +48,10 @@ class ActiveSite:
     newest: int = 0
 
     def is_still(self, before: ActiveSite) -> bool:
-        """Whether a server that led for ``before`` may begin an epoch now."""
+        """Decide whether ``before`` is still the active site, with no switch ordered or made since.
+
+        Only then may a server that leads for ``before`` begin an epoch.
+        """
         return not self.under_way and (self.site, self.switch) == (before.site, before.switch)
 
 

@@ -16,13 +16,16 @@ from typing import Final
 
 from threefold.engine.health.commit_rules import FILES_STANDBY, listed_standbys, our_ack_is_required
 
-CUT_OFF: Final = 1  # before every record, so it releases no commit
+CUT_OFF: Final = 1  # this LSN precedes every record, so it releases no commit
 STAND_IN: Final = 2
 
 
 @dataclass(frozen=True, slots=True)
 class WalSender:
-    """A row of pg_stat_replication. ``ours``: it streams from our replication slot. ``flushed``: what it confirmed."""
+    """A standby's connection to the primary, as a row of pg_stat_replication shows it.
+
+    ``ours`` means that it streams from our replication slot. ``flushed`` is the LSN that it has confirmed.
+    """
 
     application_name: str
     state: str
@@ -35,25 +38,27 @@ class WalSender:
 
     @property
     def stands_in(self) -> bool:
-        """Whether this is a connection of the guard, which confirms WAL without storing it."""
+        """Return whether this is a connection of the guard, which confirms WAL without storing it."""
         return self.replayed == STAND_IN
 
     @property
     def name(self) -> str:
+        """Return the standby's application_name in lower case, as it is compared with synchronous_standby_names."""
         return self.application_name.lower()
 
     @property
     def counts(self) -> bool:
-        """Whether its confirmations can release commits, at least when another listed standby fails."""
+        """Return whether this standby's confirmations can release commits, at least when another listed one fails."""
         return self.state == "streaming" and self.sync_state in {"sync", "quorum", "potential"}
 
 
 @dataclass(frozen=True, slots=True)
 class AgentLink:
-    """A connected agent.
+    """The state of a files agent's connection to the primary.
 
-    ``awaited``: synchronous_standby_names lets no commit return without it. ``lag_s``: for how long it has not
-    confirmed WAL that the DRaaS server has confirmed. ``cut_off``: from the stores, so its beacon is outdated.
+    ``awaited`` means that synchronous_standby_names lets no commit return without the agent. ``lag_s`` says for how
+    long it has not confirmed WAL that the DRaaS server has confirmed. ``cut_off`` means that it cannot write to the
+    stores, so its beacon is outdated.
     """
 
     name: str
@@ -64,6 +69,11 @@ class AgentLink:
 
 
 def agent_links(standby_names: str, senders: Sequence[WalSender], lags_s: Mapping[str, float]) -> tuple[AgentLink, ...]:
+    """Describe each files agent among the primary's WAL senders: whether it confirms, and commits wait for it.
+
+    ``standby_names`` is the value of synchronous_standby_names. No agent counts as awaited while two connections share
+    a listed name.
+    """
     counted = Counter(each.name for each in senders if each.counts)
     distinct = all(counted[name] <= 1 for name in listed_standbys(standby_names))
     agents = [each for each in senders if each.name.startswith(FILES_STANDBY)]
@@ -80,6 +90,7 @@ def agent_links(standby_names: str, senders: Sequence[WalSender], lags_s: Mappin
 
 
 def agent_command(name: str) -> str:
+    """Return the command that starts the files agent with the standby name ``name``, for hints."""
     return "threefold files run" + ("" if name == FILES_STANDBY else f" --standby {name}")
 
 
@@ -90,6 +101,7 @@ class AgentLags:
         self._behind: dict[str, tuple[int, float]] = {}  # by agent: a position that it lacks, and since when
 
     def observe(self, senders: Sequence[WalSender], now: float) -> dict[str, float]:
+        """Take in the primary's WAL senders, and return for how many seconds each lagging files agent is behind."""
         flushed = {each.name: each.flushed for each in senders if each.flushed is not None}
         ours = max((each.flushed or 0 for each in senders if each.ours), default=0)
         lacking = {name: mark for name, mark in self._behind.items() if flushed.get(name, mark[0]) < mark[0]}

@@ -54,7 +54,7 @@ class Application:
 
     @property
     def files(self) -> tuple[PresetFiles, ...]:
-        """The preset's files, with the names of this database and schema."""
+        """Return the files that this application keeps outside the database, with its database and schema filled in."""
         names = {"database": self.database, "instance": self.database.partition("_")[2] or "default"}
         return tuple(
             replace(
@@ -69,23 +69,29 @@ class Application:
 
     @property
     def has_providers(self) -> bool:
-        """Whether its rows say which files are in a bucket or at another provider."""
+        """Return whether the application's rows can say that files are in a bucket or at another provider."""
         return any(each.elsewhere for each in self.preset.files)
 
     @property
     def needs_files(self) -> bool:
-        """Whether a default installation loses data if only its database is recovered."""
+        """Return whether a default installation of the application loses data if only its database is recovered."""
         return any(not each.optional for each in self.preset.files)
 
 
 def may_lack_files(sets: Iterable[str]) -> bool:
-    """Whether [[files]] has only keys, or nothing. ``sets``: its names, which `threefold init` takes from presets."""
+    """Decide whether the settings protect no files of an application, except perhaps its keys.
+
+    ``sets`` are the names in [[files]], which `threefold init` takes from the presets.
+    """
     keys = {each.name for preset in presets().values() for each in preset.files if each.keys}
     return all(any(f"{name}-".startswith(f"{key}-") for key in keys) for name in sets)
 
 
 def lacking_files(found: Iterable[Application], sets: Collection[str]) -> tuple[Application, ...]:
-    """The applications that need files which these sets do not have, each with only those files."""
+    """Return the applications that need files which the settings do not protect, each with only those files.
+
+    ``sets`` are the names in [[files]]. The result is empty as soon as one set holds more than keys.
+    """
     if not may_lack_files(sets):
         return ()
     rest = (
@@ -97,7 +103,7 @@ def lacking_files(found: Iterable[Application], sets: Collection[str]) -> tuple[
 
 @cache
 def presets() -> Mapping[str, Preset]:
-    """All presets, by the name of their file."""
+    """Load the descriptions of all known applications from presets/, by the name of their file."""
     found = {}
     for file in sorted(Path(__file__).with_name("presets").glob("*.toml")):
         fields = tomllib.loads(file.read_text())

@@ -36,14 +36,14 @@ _FORMAT: Final = DocumentFormat("beacon", marked=True)
 PERIOD_S = 2.0
 IDLE_PERIOD_S: Final = 120.0
 WAKE_POLL_S: Final = 10.0  # an idle leader reads one store this often
-WAKE_S: Final = 2 * WAKE_POLL_S  # until it has read a request that two stores hold
+WAKE_S: Final = 2 * WAKE_POLL_S  # the longest time until it has read a request to wake up that two stores hold
 # A waiting server treats the leader as gone when its beacon has not changed for this long.
 SILENCE_S = 10.0
 # The same for a server that was started to take over (``protect --wait``): two and a half beacon periods.
 SILENCE_WAITING_S = 5.0
 _LATER: Final = "+"  # the key in ``puts_per_store`` of the fields that the first version does not know
 _LATER_FIELDS: Final = ("commits", "accepted_s", "voters", "part", "snapshot_pending", "history")
-_IDLE_FIELDS: Final = ("idle_s", "paused_s")  # later fields too; stored unless they are 0
+_IDLE_FIELDS: Final = ("idle_s", "paused_s")  # these are later fields too, and are stored only if not 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,10 @@ class StoreLine:
 
 @dataclass(frozen=True, slots=True)
 class LeaderStatus:
-    """What the leader reports about itself. ``settled``: as reported to the primary. Times are ISO 8601 in UTC."""
+    """What the leader reports about itself in its beacon.
+
+    ``settled`` is the LSN that it has reported to the primary. Times are ISO 8601 in UTC.
+    """
 
     epoch: int
     writer: str
@@ -95,6 +98,7 @@ class LeaderStatus:
 
 
 def encode(status: LeaderStatus, keyring: Keyring, nonce: bytes) -> bytes:
+    """Encrypt a leader's status as its beacon, in a layout that the first version of Threefold can read too."""
     record = asdict(status) | {"settled": str(status.settled), "received": str(status.received)}
     later = {name: record.pop(name) for name in _LATER_FIELDS}
     later |= {name: value for name in _IDLE_FIELDS if (value := record.pop(name))}
@@ -106,11 +110,12 @@ def encode(status: LeaderStatus, keyring: Keyring, nonce: bytes) -> bytes:
 
 
 def decode(body: bytes, keyring: Keyring) -> LeaderStatus:
-    """Decode a beacon and ignore fields of later versions. Raises Damaged."""
+    """Decrypt a beacon into the leader's status, and ignore fields of later versions. Raises Damaged."""
     return _FORMAT.open(body, LEADER, keyring, _status_from)
 
 
 def _status_from(record: dict[str, Any]) -> LeaderStatus:
+    """Convert the JSON record of a beacon into a `LeaderStatus`, undoing the layout of `encode`."""
     record |= record["puts_per_store"].pop(_LATER, {})
     record["timeline"] = timeline_of(record["timeline"])
     record["stores"] = tuple(StoreLine(**known_fields(StoreLine, line)) for line in record["stores"])
@@ -132,12 +137,18 @@ def _status_from(record: dict[str, Any]) -> LeaderStatus:
 async def write_leader(
     stores: Mapping[str, ObjectStore], status: LeaderStatus, keyring: Keyring, clock: Clock
 ) -> dict[str, None | Unknown]:
-    """Write the beacon to every store. Returns the answers that arrived in time: None if the store accepted it."""
+    """Write the leader's beacon to every store.
+
+    Returns the answers that arrived in time, by store. An answer is None if the store accepted the beacon.
+    """
     return await write_beacon(stores, LEADER, encode(status, keyring, nonce_from(clock.new_id())))
 
 
 async def read_leader(stores: Mapping[str, ObjectStore], keyring: Keyring) -> LeaderStatus | None:
-    """The newest beacon in the stores that answer in time; None if there is none. Raises what `read_leaders` raises."""
+    """Return the leader's newest beacon in the stores that answer in time, or None if they have none.
+
+    Raises BadInput if two copies are encrypted under an unknown key.
+    """
     return (await _read(stores, keyring)).newest(sequence)
 
 
@@ -146,7 +157,10 @@ async def find_leader(
     keyring: Keyring,
     on_copies: Callable[[BeaconCopies[LeaderStatus]], None] = lambda _: None,
 ) -> tuple[LeaderStatus | None, bool]:
-    """As `read_leader`, and whether the answer is certain: a beacon was read, or two stores have none."""
+    """Return the leader's newest beacon or None, and whether that answer is certain.
+
+    It is certain if a beacon was read, or if two stores have none. ``on_copies`` is called with each store's copy.
+    """
     copies = await _read(stores, keyring)
     on_copies(copies)
     leader = copies.newest(sequence)
@@ -154,29 +168,40 @@ async def find_leader(
 
 
 async def read_leaders(stores: Mapping[str, ObjectStore], keyring: Keyring) -> list[LeaderStatus]:
-    """The beacons of the stores that answer in time. Raises BadInput if two are encrypted under an unknown key."""
+    """Return each store's copy of the leader's beacon, from the stores that answer in time.
+
+    Raises BadInput if two copies are encrypted under an unknown key.
+    """
     return list((await _read(stores, keyring)).by_store.values())
 
 
 def decode_each(answers: Mapping[str, object], keyring: Keyring, stores: int) -> dict[str, LeaderStatus]:
-    """The readable beacons, by store. Raises BadInput if two are encrypted under an unknown key."""
+    """Decode the stores' answers to a read of the leader's beacon, and return the readable copies by store.
+
+    ``stores`` is the number of stores. Raises BadInput if two copies are encrypted under an unknown key.
+    """
     copies = decode_copies(answers, lambda body: decode(body, keyring))
     check_key_file(copies.unknown_keys, keyring, stores)
     return dict(copies.by_store)
 
 
 def sequence(status: LeaderStatus) -> tuple[int, int]:
-    """A later beacon has a higher one, also if another leader wrote it."""
+    """Return the key by which beacons are ordered: a later beacon has a higher one, also from another leader."""
     return status.epoch, status.beat
 
 
 def check_key_file(unknown_keys: Sequence[str], keyring: Keyring, stores: int) -> None:
-    """Raises BadInput if two stores have a beacon under a master key that the keyring lacks (`BeaconCopies`)."""
+    """Raise BadInput if the beacons show that this host's key file is outdated.
+
+    That is the case if two of the ``stores``, or the only one, have a beacon under a master key that the keyring lacks.
+    ``unknown_keys`` has the key id of each such copy (`BeaconCopies`).
+    """
     if len(unknown_keys) >= min(QUORUM, stores):
         raise outdated_key_file(unknown_keys[0], keyring)
 
 
 async def _read(stores: Mapping[str, ObjectStore], keyring: Keyring) -> BeaconCopies[LeaderStatus]:
+    """Read the leader's beacon from all stores, and raise BadInput if the copies show an outdated key file."""
     copies = await read_beacon(stores, LEADER, lambda body: decode(body, keyring))
     check_key_file(copies.unknown_keys, keyring, len(stores))
     return copies

@@ -13,7 +13,7 @@ CHOSEN_END: Final = "# threefold recover: chosen end"
 
 
 def chosen_ends(history_file: bytes) -> set[int]:
-    """The ancestors that a recovery has left at a target that the user chose."""
+    """Return the timelines in a history file that a recovery has left at a target that the user chose."""
     lines = history_file.decode(errors="replace").splitlines()
     above = (before.partition("\t")[0] for before, line in pairwise(lines) if line == CHOSEN_END)
     return {int(each) for each in above if each.isdecimal()}

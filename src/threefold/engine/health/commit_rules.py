@@ -30,13 +30,16 @@ class Confirmed(Enum):
 
 
 def canonical(value: str) -> str:
-    """A value of `synchronous_commit` as SHOW prints it. ALTER ROLE stores the value as it was typed."""
+    """Normalise a value of `synchronous_commit` to what SHOW prints. ALTER ROLE stores the value as it was typed."""
     word = value.strip().strip("'").lower()
     return _SPELLINGS.get(word, word)
 
 
 def confirmed(synchronous_commit: str, *, sync: bool) -> Confirmed | None:
-    """When COMMIT returns if `synchronous_standby_names` requires us. ``sync``: the durability. None: unknown value."""
+    """Return when COMMIT returns with this value of `synchronous_commit`, or None for an unknown value.
+
+    This assumes that `synchronous_standby_names` requires the DRaaS server. ``sync`` is false for durability ``async``.
+    """
     return {
         "on": Confirmed.ON_STORES,
         "remote_write": Confirmed.ON_STORES if sync else Confirmed.WITHIN_MAX_LAG,
@@ -47,7 +50,11 @@ def confirmed(synchronous_commit: str, *, sync: bool) -> Confirmed | None:
 
 
 def our_ack_is_required(names: str, us: str) -> bool:
-    """Whether every commit needs our confirmation."""
+    """Decide whether every commit needs the confirmation of the standby ``us``.
+
+    ``names`` is the value of synchronous_standby_names. For ``threefold``, the result is true with ``FIRST 2
+    (threefold, other)``, and false with ``ANY 1 (threefold, other)``.
+    """
     parsed = parse_standby_names(names)
     if parsed is None:
         return False
@@ -56,17 +63,20 @@ def our_ack_is_required(names: str, us: str) -> bool:
 
 
 def our_standbys(names: str, us: str = APPLICATION_NAME) -> tuple[str, ...]:
-    """The names of the DRaaS server and the files agents that every commit waits for, in the order of the setting."""
+    """Return the names of the DRaaS server and the files agents that every commit waits for.
+
+    ``names`` is the value of synchronous_standby_names, and gives the order.
+    """
     listed = (name for name in dict.fromkeys(listed_standbys(names)) if our_ack_is_required(names, name))
     return tuple(name for name in listed if name == us or name.startswith(FILES_STANDBY))
 
 
 def wanted_standby_names(agents: Iterable[str] = (), *, current: str = "", us: str = APPLICATION_NAME) -> str:
-    """The value with which every commit waits for the DRaaS server and for each of the files ``agents``.
+    """Build the synchronous_standby_names with which commits wait for the DRaaS server and each of the ``agents``.
 
     Other standbys that the ``current`` value requires stay required, except files agents that are not in ``agents``.
-    Several names use FIRST, not ANY: the DRaaS server then always counts while it is connected, even if two
-    connections have an agent's name.
+    Several names use FIRST, not ANY: the DRaaS server then always counts while it is connected, even if two connections
+    have an agent's name.
     """
     listed = listed_standbys(current)
     kept = (name for name in listed if our_ack_is_required(current, name) and not name.startswith(FILES_STANDBY))
@@ -74,16 +84,18 @@ def wanted_standby_names(agents: Iterable[str] = (), *, current: str = "", us: s
 
 
 def all_required(standbys: Iterable[str]) -> str:
-    """The value with which every commit waits for each of the ``standbys``."""
+    """Build the synchronous_standby_names with which every commit waits for each of the ``standbys``."""
     names = dict.fromkeys(name.lower() for name in standbys)
     return f"{'ANY' if len(names) == 1 else 'FIRST'} {len(names)} ({', '.join(map(_quoted, names))})"
 
 
 def listed_standbys(names: str) -> tuple[str, ...]:
+    """Return the names in a value of synchronous_standby_names, in lower case; none if it is empty or invalid."""
     return (parse_standby_names(names) or (0, ()))[1]
 
 
 def _quoted(name: str) -> str:
+    """Quote a standby's name for synchronous_standby_names, if it is a keyword or has special characters."""
     plain = re.fullmatch("[a-z_][a-z0-9_]*", name) and name not in {"any", "first"}
     return name if plain else identifier(name)
 
@@ -94,7 +106,10 @@ _NAME: Final = re.compile(r'\s*(?:"((?:[^"]|"")*)"|([^",]*))\s*(?:,|$)')
 
 
 def parse_standby_names(names: str) -> tuple[int, tuple[str, ...]] | None:
-    """(number of standbys that must confirm, their names in lower case); None if the list is empty or invalid."""
+    """Split a value of synchronous_standby_names into how many standbys must confirm, and their names.
+
+    For example, ``ANY 2 (A, b)`` gives ``(2, ("a", "b"))``. Returns None if the value is empty or invalid.
+    """
     match = _STANDBYS.fullmatch(names)
     if match is None or not names.strip():
         return None

@@ -28,7 +28,7 @@ from threefold.engine.health.primary_facts import Override
 from threefold.kernel.sql_text import identifier
 
 _SYNC: Final = 'where no confirmed change may be lost: durability = "sync" in [system]'
-WAIT: Final = "commits wait: "  # begins each text that says so, also in the beacons of earlier releases
+WAIT: Final = "commits wait: "  # the prefix of each text about blocked commits, also in earlier releases
 GOES_ON: Final = "work goes on unprotected: the guard confirms commits, and a loss of the site would lose them"
 START_OTHER: Final = "start the other standby"
 _STALLED_S: Final = 10.0  # an agent with this lag counts as stalled
@@ -45,7 +45,10 @@ class Effect(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class CommitWaitProblem:
-    """``hint`` is the command or the SQL that solves it."""
+    """One reason why commits return without the stores, or do not return at all.
+
+    ``hint`` is the command or the SQL that solves it.
+    """
 
     effect: Effect
     text: str
@@ -53,15 +56,20 @@ class CommitWaitProblem:
 
     @classmethod
     def from_record(cls, record: Mapping[str, Any]) -> CommitWaitProblem:
+        """Build a problem from its JSON form in a beacon."""
         return cls(Effect(record["effect"]), str(record["text"]), str(record["hint"]))
 
     def record(self) -> dict[str, str]:
+        """Return the problem in its JSON form."""
         return {name: str(value) for name, value in asdict(self).items()}
 
 
 @dataclass(frozen=True, slots=True)
 class CommitReport:
-    """The primary's answers, in the leader's beacon. Times are seconds before the beacon; None: never answered."""
+    """The part of the leader's beacon that says what the primary has answered about its commits.
+
+    Times are seconds before the beacon, and None if the primary has never answered.
+    """
 
     problems: tuple[CommitWaitProblem, ...] = ()
     answered_s: float | None = None
@@ -76,13 +84,17 @@ class CommitReport:
 
 @dataclass(frozen=True, slots=True)
 class PrimaryState:
-    """What the primary reports about itself.
+    """What the primary reports about itself, as far as it decides whether commits wait for the stores.
 
-    ``synchronous_commit`` is the server's own value, or None if an override for our role hides it. ``overrides`` are
-    the values that ALTER ROLE and ALTER DATABASE set for it. ``sees_standbys``: our role may read pg_stat_replication.
-    ``agents``: the files agents that commits are meant to wait for. ``lags_s``: theirs, as the leader measures them.
-    ``manager``: the tool that owns its settings. ``guard``: the name of a guard's session, or "". ``stand_in``: a guard
-    is connected as a standby; ``senders`` are the others. ``waiting_s``: the age of the oldest statement that waits.
+    - ``synchronous_commit`` is the server's own value, or None if an override for our role hides it. ``overrides`` are
+      the values that ALTER ROLE and ALTER DATABASE set for it.
+    - ``sees_standbys`` says whether our role may read pg_stat_replication.
+    - ``agents`` are the files agents that commits are meant to wait for, and ``lags_s`` their lags, as the leader
+      measures them.
+    - ``manager`` is the tool that owns the server's settings.
+    - ``guard`` is the name of a guard's session, or "". ``stand_in`` means that a guard is connected as a standby;
+      ``senders`` are the other standbys.
+    - ``waiting_s`` is the age of the oldest statement that waits for a standby.
     """
 
     in_recovery: bool
@@ -104,25 +116,29 @@ class PrimaryState:
 
     @property
     def agent_links(self) -> tuple[AgentLink, ...] | None:
-        """The connected files agents. None: unknown."""
+        """Return the connected files agents, or None if our role may not see the standbys."""
         return agent_links(self.standby_names, self.senders, self.lags_s) if self.sees_standbys else None
 
     def wanted_names(self, us: str = APPLICATION_NAME) -> str:
-        """The value of synchronous_standby_names to advise now. An agent that does not confirm would block commits."""
+        """Return the value of synchronous_standby_names to advise now.
+
+        It adds no files agent that does not confirm yet, because that would block commits.
+        """
         ready = {link.name for link in self.agent_links or () if link.confirms or link.awaited}
         return standby_names(self.manager, sorted(ready.intersection(self.agents)), current=self.standby_names, us=us)
 
     def names_hint(self, value: str) -> str:
-        """How to give synchronous_standby_names this value."""
+        """Return the hint that says how to set synchronous_standby_names to ``value`` on this server or cluster."""
         return hint(self.manager, {NAMES: value}, current=self.standby_names, slot=self.slot)
 
 
 def problems(
     state: PrimaryState, *, sync: bool, us: str = APPLICATION_NAME, expected: int = 0
 ) -> tuple[CommitWaitProblem, ...]:
-    """Everything that lets commits return before they are on two stores, or keeps them from returning. Empty: none.
+    """List everything that lets commits return before they are on two stores, or keeps them from returning.
 
-    ``sync``: the durability. ``expected``: the system identifier of the protected database, 0 if it is unknown.
+    ``sync`` is false for durability ``async``. ``us`` is the DRaaS server's standby name. ``expected`` is the system
+    identifier of the protected database, or 0 if it is unknown.
     """
     if expected and state.system_identifier not in {None, expected}:
         text = f"the primary's address leads to another database system, {state.system_identifier}"
@@ -141,11 +157,15 @@ def problems(
 
 
 def guard_stands_in(found: Iterable[CommitWaitProblem] | None) -> bool:
+    """Decide from the primary's problems whether the guard is confirming commits in place of our standbys."""
     return any(each.text == GOES_ON for each in found or ())
 
 
 def _while_guard_stands_in(found: Iterable[CommitWaitProblem]) -> tuple[CommitWaitProblem, ...]:
-    """What would make commits wait is then only the cause of the period."""
+    """Reword the problems for the time in which the guard confirms commits, and put that fact first.
+
+    What would make commits wait is then only the cause of the unprotected period.
+    """
     causes = (
         CommitWaitProblem(Effect.UNCONFIRMED, each.text.removeprefix(WAIT), each.hint.partition("; or to go on")[0])
         if each.text.startswith(WAIT) and not each.hint.startswith(START_OTHER)
@@ -159,6 +179,7 @@ def _while_guard_stands_in(found: Iterable[CommitWaitProblem]) -> tuple[CommitWa
 
 
 def _not_required(state: PrimaryState, us: str) -> CommitWaitProblem:
+    """Describe the problem that synchronous_standby_names does not require the DRaaS server, with its remedy."""
     names = state.standby_names
     advice = state.names_hint(state.wanted_names(us))
     if late := sorted(set(state.agents) - set(listed_standbys(state.wanted_names(us)))):
@@ -176,6 +197,7 @@ def _not_required(state: PrimaryState, us: str) -> CommitWaitProblem:
 
 
 def _settings(state: PrimaryState, *, sync: bool) -> Iterator[CommitWaitProblem]:
+    """Yield a problem for each value of synchronous_commit, of the server or an override, that is not safe."""
     name, wanted = "synchronous_commit", "on" if sync else "remote_write"
     if state.synchronous_commit is None:
         text = f"synchronous_commit of the server is hidden by a setting of role {state.role} or of its database"
@@ -192,6 +214,7 @@ def _settings(state: PrimaryState, *, sync: bool) -> Iterator[CommitWaitProblem]
 
 
 def _effect(value: str, *, sync: bool) -> Effect | None:
+    """Return what a value of synchronous_commit does to commits, or None if they wait for two stores."""
     return {
         Confirmed.ON_STORES: None,
         Confirmed.WITHIN_MAX_LAG: Effect.BOUNDED,
@@ -202,6 +225,10 @@ def _effect(value: str, *, sync: bool) -> Effect | None:
 
 
 def _meaning(effect: Effect, value: str, whose: str) -> str:
+    """Put into words what a value of synchronous_commit does to commits.
+
+    ``whose`` is "" for the server's value, or a text such as " of role app" for an override.
+    """
     commits, setting = f"commits{whose}", f"synchronous_commit is {canonical(value)}"
     match effect:
         case Effect.UNCONFIRMED:
@@ -215,7 +242,11 @@ def _meaning(effect: Effect, value: str, whose: str) -> str:
 
 
 def _standbys(state: PrimaryState, us: str) -> Iterator[CommitWaitProblem]:
-    """Check the standbys when the setting requires ours: is it the DRaaS server, and do all required ones stream?"""
+    """Yield the problems of the connected standbys, given that synchronous_standby_names requires ours.
+
+    The standby with our name has to be the DRaaS server, no other standby may confirm in its place, and all required
+    standbys have to stream.
+    """
     if state.slot_lost:
         text = f"commits wait: the primary no longer keeps the WAL for replication slot {state.slot}"
         yield CommitWaitProblem(Effect.BLOCKED, text, "threefold protect, or threefold snapshot")
@@ -252,6 +283,7 @@ def _standbys(state: PrimaryState, us: str) -> Iterator[CommitWaitProblem]:
 
 
 def _draas_server(ours: WalSender | None, state: PrimaryState) -> Iterator[CommitWaitProblem]:
+    """Yield the problem of the DRaaS server's connection ``ours``, if it is absent, not ready or not counted."""
     if ours is None:
         if not state.slot_lost:
             text = "commits wait: no DRaaS server is connected to the primary"
@@ -266,6 +298,7 @@ def _draas_server(ours: WalSender | None, state: PrimaryState) -> Iterator[Commi
 
 
 def _missing_agent(state: PrimaryState, name: str, us: str) -> CommitWaitProblem:
+    """Describe the problem that commits wait for the files agent ``name``, which is absent or still scanning."""
     rest = (each for each in listed_standbys(state.standby_names) if each.startswith(FILES_STANDBY) and each != name)
     release = state.names_hint(standby_names(state.manager, rest, current=state.standby_names, us=us))
     if any(each.name == name for each in state.senders):

@@ -52,7 +52,10 @@ class CollationReader:
     _digests: dict[Collation, Mapping[str, str]] = field(default_factory=dict)
 
     async def in_use(self, rows: Rows) -> dict[int, Collation]:
-        """The collations that the database of ``rows`` uses, by OID. One that cannot be measured has no digests."""
+        """Return the collations that one database uses, by OID, with digests of how each sorts and changes case.
+
+        ``rows`` runs a query in that database. A collation that cannot be measured has no digests.
+        """
         found = {}
         for row in await rows(IN_USE):
             collation = Collation(**{name: value for name, value in row.items() if name not in {"oid", "name"}})
@@ -64,12 +67,13 @@ class CollationReader:
         return found
 
     def with_digests(self, collation: Collation) -> Collation:
+        """Return the collation with the digests that were measured for its definition, or with empty ones."""
         digests = self._digests.get(collation.definition, {})
         return replace(collation, sorting=digests.get("sorting", ""), casing=digests.get("casing", ""))
 
 
 def listed_needs(row: Mapping[str, Any]) -> DatabaseNeeds:
-    """The needs that a row of `DATABASES` shows, without a connection to that database."""
+    """Derive what a database needs of a machine from its row of `DATABASES`, without connecting to it."""
     locales = tuple(sorted({row["datcollate"], row["datctype"]} - _EVERYWHERE))
     own = Collation(
         row["provider"],
@@ -85,7 +89,10 @@ def listed_needs(row: Mapping[str, Any]) -> DatabaseNeeds:
 
 
 async def with_contents(listed: DatabaseNeeds, rows: Rows, collations: Mapping[int, Collation]) -> DatabaseNeeds:
-    """Add what the objects inside the database need. Raises ThreefoldError."""
+    """Add to a database's needs what the objects inside it need, such as collations, extensions and libraries.
+
+    ``rows`` runs a query in that database. Raises ThreefoldError.
+    """
     (row,) = await rows(_CONTENTS)
     return replace(
         listed,
@@ -98,7 +105,10 @@ async def with_contents(listed: DatabaseNeeds, rows: Rows, collations: Mapping[i
 
 
 async def read_needs(dsn: str, application_name: str) -> tuple[tuple[DatabaseNeeds, ...], Installation]:
-    """The needs of the databases that accept clients, and what the machine offers. Raises ThreefoldError."""
+    """Read what each database of a server needs of a machine, and what the server's own machine offers.
+
+    Only databases that accept clients are included. Raises ThreefoldError.
+    """
     async with read_only_session(dsn, application_name=application_name) as sql:
         listed = [listed_needs(row) for row in await sql.rows(DATABASES) if row["open"]]
         (row,) = await sql.rows(_INSTALLATION)

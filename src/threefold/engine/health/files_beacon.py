@@ -22,6 +22,8 @@ _FORMAT: Final = DocumentFormat("files beacon")
 
 
 class FilesProblemKind(StrEnum):
+    """The kinds of problems that a files agent reports about a set."""
+
     ROOT_MISSING = "root-missing"  # a path or a volume is absent, or is another one; the stored files are kept
     UNREADABLE = "unreadable"  # these files are not protected
     TOO_FEW_WATCHES = "too-few-watches"  # commits do not wait for the folders without a watch
@@ -37,7 +39,7 @@ class FilesProblemKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class FilesProblem:
-    """``kind``: a `FilesProblemKind`, or one of a later version."""
+    """A problem that a files agent reports about a set. ``kind`` is a `FilesProblemKind`, or one of a later version."""
 
     kind: str
     message: str
@@ -59,14 +61,17 @@ class RestoreLeft:
 
 @dataclass(frozen=True, slots=True)
 class SetStatus:
-    """One set. Times are ISO 8601 by the agent's clock; "" is none.
+    """The state of one set of files, as its agent reports it. Times are ISO 8601 by the agent's clock, or "".
 
-    ``waits``: the agent confirms a position only when this set's files are stored, except the pending ones. Otherwise
-    the set is scanned, and a change is stored within ``scan_seconds``: the pause and the measured time of a scan.
-    ``files``, ``bytes``: the stored ones. ``pending_*``: changes that commits do not wait for, and that are not
-    stored yet. ``store_seconds``: the longest measured time from a change until it was stored, among recent ones.
-    ``accepted``: the gaps that the settings accept. ``notes``: advice, and why a lookup of rows has failed; a note
-    changes no state. The next agent continues with ``missing_files`` and ``lookup_fails_since`` (row_findings.py).
+    - With ``waits``, the agent confirms a position only when this set's files are stored, except the pending ones.
+      Otherwise the set is scanned, and a change is stored within ``scan_seconds``, which is the pause plus the measured
+      time of a scan.
+    - ``files`` and ``bytes`` count what is stored. The ``pending_*`` fields describe changes that commits do not wait
+      for, and that are not stored yet.
+    - ``store_seconds`` is the longest measured time from a recent change until it was stored.
+    - ``accepted`` has the gaps that the settings accept. ``notes`` has advice, and why a lookup of rows has failed; a
+      note changes no state.
+    - The next agent continues with ``missing_files`` and ``lookup_fails_since`` (row_findings.py).
     """
 
     name: str
@@ -86,17 +91,18 @@ class SetStatus:
     accepted: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
     watches: int = 0  # the folders that need an inotify watch; 0 if they are not counted
-    has_fanotify: bool = False  # it watches the other folders
+    has_fanotify: bool = False  # the agent watches the other folders with fanotify
     missing_files: int = 0  # those that rows refer to and that the stores lack, also if that is accepted
     lookup_fails_since: str = ""
-    restore: RestoreLeft | None = None  # an unfinished one
+    restore: RestoreLeft | None = None  # the state of an unfinished restore
 
 
 @dataclass(frozen=True, slots=True)
 class AgentStatus:
-    """``state``: running, waiting (``reason`` says for what), or stopped. ``at``: ISO 8601 in UTC.
+    """What a files agent reports about itself and its sets in its beacon.
 
-    ``stored_to``: after the connection has ended, its last position, once everything is stored.
+    ``state`` is running, waiting (``reason`` says for what), or stopped. ``at`` is ISO 8601 in UTC. ``stored_to`` is
+    the last position of a connection to the primary that has ended, once everything is stored.
     """
 
     standby: str
@@ -110,11 +116,12 @@ class AgentStatus:
 
 
 def beacon_key(standby: str) -> str:
+    """Return the object key of the beacon of the files agent with this standby name."""
     return f"beacons/files-{standby}"
 
 
 async def write_agent(stores: Mapping[str, ObjectStore], status: AgentStatus, keyring: Keyring, clock: Clock) -> bool:
-    """Returns whether two stores took it."""
+    """Write a files agent's beacon to the stores, and return whether two of them accepted it."""
     key = beacon_key(status.standby)
     answers = await write_beacon(stores, key, _FORMAT.seal(asdict(status), key, keyring, nonce_from(clock.new_id())))
     return sum(answer is None for answer in answers.values()) >= QUORUM
@@ -123,7 +130,10 @@ async def write_agent(stores: Mapping[str, ObjectStore], status: AgentStatus, ke
 async def find_agent(
     stores: Mapping[str, ObjectStore], keyring: Keyring, standby: str
 ) -> tuple[AgentStatus | None, bool]:
-    """The newest beacon of this agent, and whether the answer is certain: one was read, or two stores have none."""
+    """Return the newest beacon of the files agent ``standby`` or None, and whether that answer is certain.
+
+    It is certain if a beacon was read, or if two stores have none.
+    """
     key = beacon_key(standby)
     copies = await read_beacon(stores, key, lambda body: _FORMAT.open(body, key, keyring, _status))
     newest = copies.newest(lambda status: status.at)
@@ -131,10 +141,12 @@ async def find_agent(
 
 
 def _status(record: Mapping[str, Any]) -> AgentStatus:
+    """Convert the JSON record of an agent's beacon into an `AgentStatus`, without fields of later versions."""
     return AgentStatus(**known_fields(AgentStatus, record) | {"sets": tuple(map(_set, record["sets"]))})
 
 
 def _set(record: Mapping[str, Any]) -> SetStatus:
+    """Convert the JSON record of one set in an agent's beacon into a `SetStatus`."""
     problems = tuple(FilesProblem(**known_fields(FilesProblem, each)) for each in record["problems"])
     texts = {name: tuple(record.get(name, ())) for name in ("pending_paths", "accepted", "notes")}
     restore = RestoreLeft(**known_fields(RestoreLeft, record["restore"])) if record.get("restore") else None

@@ -42,7 +42,7 @@ _AFTER_A_START: Final = frozenset({*Cause, FilesProblemKind.FAILING}) - {Cause.F
 
 @dataclass(frozen=True, slots=True)
 class WantedSet:
-    """A set in the settings. ``waits``: commits are meant to wait for it."""
+    """A set of files as the settings name it. ``waits`` means that commits are meant to wait for it."""
 
     name: str
     path: str
@@ -52,10 +52,11 @@ class WantedSet:
 
 @dataclass(frozen=True, slots=True)
 class SetCondition:
-    """``faults``: by `Cause` or `FilesProblemKind`. ``status``: None unless a running agent reports the set.
+    """The judgement of how well one set of files is protected.
 
-    ``runs``: its agent is connected; None: unknown. ``rpo_s``: None if it is unknown, or if no time limits the loss.
-    ``restore``: what an unfinished recovery has yet to bring into the set.
+    ``faults`` are keyed by `Cause` or `FilesProblemKind`. ``status`` is None unless a running agent reports the set.
+    ``runs`` says whether its agent is connected, and is None if that is unknown. ``rpo_s`` is None if it is unknown, or
+    if no time limits the loss. ``restore`` is what an unfinished recovery has yet to bring into the set.
     """
 
     wanted: WantedSet
@@ -69,28 +70,32 @@ class SetCondition:
 
     @property
     def protection(self) -> Protection:
+        """Return the set's state: that of its gravest fault, or "protected" if it has none."""
         return min((each.protection for each in self.faults.values()), key=GRAVEST.index, default=Protection.PROTECTED)
 
     @property
     def lossless(self) -> bool:
-        """Whether each file that was closed before a confirmed commit is on two stores."""
+        """Return whether each file that was closed before a confirmed commit is on two stores."""
         return self.rpo_s == 0
 
     @property
     def is_settled(self) -> bool:
-        """Whether the set has no fault of the kinds that are usual for a moment after a start."""
+        """Return whether the set is free of the faults that are usual for a moment after its agent's start."""
         return _AFTER_A_START.isdisjoint(self.faults)
 
 
 def assess_files(
     sets: Sequence[WantedSet], beacons: Mapping[str, BeaconSeen], commits: Commits, now: datetime
 ) -> tuple[SetCondition, ...]:
-    """``beacons``: by standby name; one that is absent could not be read."""
+    """Judge how well each set of files is protected, from its agent's beacon and what the primary shows.
+
+    ``beacons`` is keyed by standby name. A beacon that is absent from it could not be read.
+    """
     return tuple(_assess(each, beacons.get(each.standby, (None, False)), commits, now) for each in sets)
 
 
 def with_files(database: Assessment, sets: Sequence[SetCondition]) -> Assessment:
-    """The protection of the database together with its files."""
+    """Combine the assessment of the database with the conditions of its sets of files."""
     if not sets:
         return database
     found = dict.fromkeys((*database.reasons, *(reason for each in sets for reason in each.faults.values())))
@@ -100,7 +105,10 @@ def with_files(database: Assessment, sets: Sequence[SetCondition]) -> Assessment
 
 
 def with_restore(condition: SetCondition, left: RestoreLeft | None) -> SetCondition:
-    """Add an unfinished restore. An interrupted one is a fault, but no risk: the stores have the missing files."""
+    """Add an unfinished restore of files, ``left``, to a set's condition.
+
+    An interrupted restore is a fault, but no risk: the stores have the missing files.
+    """
     if left is None or left.running:
         return replace(condition, restore=left)
     text = f"files {condition.wanted.name}: their restore was interrupted, {describe_left(left)}"
@@ -110,12 +118,14 @@ def with_restore(condition: SetCondition, left: RestoreLeft | None) -> SetCondit
 
 
 def describe_left(left: RestoreLeft) -> str:
+    """Put into words what an unfinished restore has yet to bring, such as "with 12 files (3.4 MB) to go"."""
     if left.files is None:
         return "with all old files to go"
     return f"with {plural(left.files, 'file')} ({size(left.bytes or 0)}) to go"
 
 
 def _assess(wanted: WantedSet, seen: BeaconSeen, commits: Commits, now: datetime) -> SetCondition:
+    """Judge one set of files. Its agent must be connected, reach the stores, run, and report the set."""
     (beacon, certain), agent = seen, f"the files agent {wanted.standby}"
     if commits.agents is None:
         text = f"unknown whether {agent} runs: the primary does not show its standbys"
@@ -142,6 +152,7 @@ def _assess(wanted: WantedSet, seen: BeaconSeen, commits: Commits, now: datetime
 
 
 def _absent(standby: str, seen: BeaconSeen) -> Reason:
+    """Explain that new files are unprotected because their agent is not connected, using its last beacon."""
     beacon, certain = seen
     if beacon is None:
         how = "has not run yet" if certain else "is not connected"
@@ -154,6 +165,7 @@ def _absent(standby: str, seen: BeaconSeen) -> Reason:
 
 
 def _of_running(wanted: WantedSet, status: SetStatus, link: AgentLink, commits: Commits, now: datetime) -> SetCondition:
+    """Judge a set whose agent runs and reports it: collect its faults, and calculate its RPO."""
     holds_commits = all(each.effect is Effect.BLOCKED for each in commits.problems or ())
     synchronous = wanted.waits and status.waits and link.awaited and holds_commits
     starting = status.starting or not link.confirms
@@ -174,6 +186,7 @@ def _of_running(wanted: WantedSet, status: SetStatus, link: AgentLink, commits: 
 
 
 def _problems(status: SetStatus) -> Iterator[tuple[str, Reason]]:
+    """Turn the problems that an agent reports about a set into one reason for each kind of problem."""
     for kind in dict.fromkeys(each.kind for each in status.problems):
         of_kind = [each for each in status.problems if each.kind == kind]
         protection = Protection.UNPROTECTED if kind == FilesProblemKind.FAILING else Protection.DEGRADED
@@ -181,6 +194,7 @@ def _problems(status: SetStatus) -> Iterator[tuple[str, Reason]]:
 
 
 def _describe_pending(status: SetStatus) -> str:
+    """Put into words how many files of a set are not stored yet, with the first of their paths."""
     amount = f"{plural(status.pending_files, 'file')} ({size(status.pending_bytes)})"
     if status.first_copy:
         return f"the first copy is not finished: {amount} to go"
@@ -189,6 +203,7 @@ def _describe_pending(status: SetStatus) -> str:
 
 
 def _not_waiting(wanted: WantedSet, status: SetStatus, link: AgentLink, commits: Commits) -> tuple[str, Reason]:
+    """Return the cause and the reason for a set whose files commits do not wait for, with a remedy if one exists."""
     text = "commits do not wait for them"
     if not status.waits:
         return Cause.FOLLOWS, Reason(Protection.DEGRADED, f"they are scanned, and {text}")
@@ -204,4 +219,5 @@ def _not_waiting(wanted: WantedSet, status: SetStatus, link: AgentLink, commits:
 
 
 def _age_s(at: str, now: datetime) -> float:
+    """Return the seconds since the ISO 8601 time ``at``, or 0 if it is empty or in the future."""
     return max((now - datetime.fromisoformat(at)).total_seconds(), 0.0) if at else 0.0

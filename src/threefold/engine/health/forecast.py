@@ -24,7 +24,11 @@ Forecast = Mapping[str, Reason | None]
 
 @dataclass(frozen=True, slots=True)
 class Slot:
-    """``retained``: the WAL that it keeps, in bytes. ``safe``: how much more until it is given up; None: no limit."""
+    """A replication slot of the primary, with the WAL that it keeps.
+
+    ``retained`` is that WAL in bytes. ``safe`` is how many more bytes it may keep before PostgreSQL gives it up, and
+    None without a limit.
+    """
 
     name: str
     active: bool
@@ -34,7 +38,11 @@ class Slot:
 
 @dataclass(frozen=True, slots=True)
 class PrimaryOutlook:
-    """``expires_s``: until the role's password ends; None: never. ``free``: bytes for pg_wal; None: unknown."""
+    """The facts about the primary from which future failures are predicted: the role's password, slots and disk.
+
+    ``expires_s`` is the time until the role's password ends, and None if it never does. ``free`` is the free space for
+    pg_wal in bytes, and None if it is unknown.
+    """
 
     role: str
     expires_s: float | None = None
@@ -44,18 +52,20 @@ class PrimaryOutlook:
     free: float | None = None
 
     def room(self, slot: Slot) -> float | None:
-        """How much more WAL the slot can keep; None if no limit is known."""
+        """Return how many more bytes of WAL the slot can keep, by its limit and the disk; None if neither is known."""
         return min((each for each in (slot.safe, self.free) if each is not None), default=None)
 
 
 def of_rejected_login(message: str, hint: str) -> Reason:
+    """Build the warning that Threefold's role cannot log in, so that commits stop with the next new connection."""
     return Reason(Protection.DEGRADED, f"Threefold's role cannot log in, so {_STOPS}: {message}", hint)
 
 
 def for_observer(forecast: Forecast, *, elsewhere: bool) -> Forecast:
-    """Leave out a rejection that concerns only the asking process: it has no password, or its host is not admitted.
+    """Remove from a forecast a rejected login that concerns only the asking process, and not the DRaaS server.
 
-    ``elsewhere``: it runs on another host than the DRaaS server.
+    That is the case if the process has no password, or if pg_hba.conf does not admit it and it runs ``elsewhere``, on
+    another host than the DRaaS server.
     """
     text = reason.text if (reason := forecast.get(ROLE)) else ""
     own = "no password supplied" in text or (elsewhere and "pg_hba.conf" in text)
@@ -63,10 +73,12 @@ def for_observer(forecast: Forecast, *, elsewhere: bool) -> Forecast:
 
 
 def of_primary(outlook: PrimaryOutlook, own_slot: str) -> Forecast:
+    """Predict from the primary's facts whether the role's password expires soon, or a slot keeps too much WAL."""
     return {ROLE: _of_password(outlook), SLOTS: next(_of_slots(outlook, own_slot), None)}
 
 
 def of_certificate(whose: str, ends: datetime, now: datetime) -> Reason | None:
+    """Return a warning if the certificate of ``whose`` has ended or ends within `NOTICE`, and otherwise None."""
     if ends - now > NOTICE:
         return None
     when = f"ends in {duration((ends - now).total_seconds())}" if ends > now else "has ended"
@@ -87,6 +99,7 @@ def room_text(outlook: PrimaryOutlook, own_slot: str) -> str:
 
 
 def _of_password(outlook: PrimaryOutlook) -> Reason | None:
+    """Return a warning if the password of our role has expired or expires within `NOTICE`, and otherwise None."""
     if outlook.expires_s is None or outlook.expires_s > NOTICE.total_seconds():
         return None
     when = f"expires in {duration(outlook.expires_s)}" if outlook.expires_s > 0 else "has expired"
@@ -95,6 +108,7 @@ def _of_password(outlook: PrimaryOutlook) -> Reason | None:
 
 
 def _of_slots(outlook: PrimaryOutlook, own_slot: str) -> Iterator[Reason]:
+    """Yield a warning for each slot that will fill the disk, or is ours and near its limit; the largest first."""
     for slot in sorted(outlook.slots, key=lambda each: -each.retained):
         room, keeps = outlook.room(slot), f"replication slot {slot.name} keeps {size(slot.retained)} of WAL"
         drop = f"if no program needs it, on the primary: SELECT pg_drop_replication_slot({literal(slot.name)});"
@@ -108,7 +122,7 @@ def _of_slots(outlook: PrimaryOutlook, own_slot: str) -> Iterator[Reason]:
 
 
 def _will_fill_disk(slot: Slot, outlook: PrimaryOutlook) -> bool:
-    """Whether nothing but the disk limits the slot, and it keeps more than checkpoints explain."""
+    """Decide whether nothing but the disk limits a replication slot, and it keeps more WAL than is normal."""
     if slot.safe is not None and (outlook.free is None or slot.safe < outlook.free):
         return False
     usual = outlook.max_wal_bytes * (_MANY_CHECKPOINTS if slot.active else 1)
@@ -116,6 +130,7 @@ def _will_fill_disk(slot: Slot, outlook: PrimaryOutlook) -> bool:
 
 
 def _lasting(outlook: PrimaryOutlook, room: float) -> str:
+    """Put into words how long ``room`` bytes last at the average rate of WAL. Returns "" if the rate is unknown."""
     return (
         f", about {duration(max(room, 0) / outlook.wal_per_second)} at the average rate"
         if outlook.wal_per_second

@@ -41,7 +41,11 @@ SELECT current_user AS role, pg_size_bytes(current_setting('max_wal_size'))::flo
 async def read_forecast(
     primary: PrimaryAddress, certificates: Mapping[str, str | Path], now: datetime, timeout_s: float
 ) -> Forecast:
-    """``certificates``: by their owner's name, an https URL or a PEM file. What does not answer in time is left out."""
+    """Measure what will stop the protection later: the role's login, slots, certificates and sort orders.
+
+    ``certificates`` maps an owner's name to an https URL or a PEM file. A subject that does not answer in time is left
+    out of the result.
+    """
     places = {**certificates, **_of_connection(primary.dsn)}
     reading_ends = asyncio.gather(*(_end_of(place, primary, timeout_s) for place in places.values()))
     reading_nodes = replica_order.of_nodes(primary.dsn, _SESSION, timeout_s)
@@ -55,7 +59,10 @@ async def read_forecast(
 
 
 async def read_primary_outlook(dsn: str, timeout_s: float) -> PrimaryOutlook:
-    """Raises BadInput if the login is rejected, Unavailable."""
+    """Read from the primary when our role's password expires, and how much WAL its slots keep and can keep.
+
+    Raises BadInput if the login is rejected, and Unavailable if the primary does not answer.
+    """
     async with read_only_session(dsn, application_name=_SESSION, timeout_s=timeout_s) as link:
         (row,) = await link.rows(_OUTLOOK)
     free = await asyncio.to_thread(_free_bytes, row["folder"], row["started"]) if row["folder"] else None
@@ -64,7 +71,10 @@ async def read_primary_outlook(dsn: str, timeout_s: float) -> PrimaryOutlook:
 
 
 async def _of_primary(primary: PrimaryAddress, timeout_s: float) -> Forecast:
+    """Return the forecast for our role and the slots, after trying both an SQL and a replication login."""
+
     async def log_in_for_replication() -> None:
+        """Open and close a replication connection, to see whether that login is accepted."""
         link = await ReplicationLink.connect(primary.dsn, application_name=_SESSION, connect_timeout_s=timeout_s)
         await link.close()
 
@@ -81,7 +91,10 @@ async def _of_primary(primary: PrimaryAddress, timeout_s: float) -> Forecast:
 
 
 def _free_bytes(folder: str, started: int) -> float | None:
-    """The free space for pg_wal, if this is the server's machine: postmaster.pid has its start."""
+    """Return the free space for the primary's pg_wal, or None unless the primary runs on this machine.
+
+    It does if postmaster.pid in the data ``folder`` has the server's start time, ``started``.
+    """
     with suppress(OSError, ValueError):
         if abs(int(read_pid_file(Path(folder)).started) - started) <= 1:
             return shutil.disk_usage(Path(folder, "pg_wal")).free
@@ -89,7 +102,10 @@ def _free_bytes(folder: str, started: int) -> float | None:
 
 
 def _of_connection(dsn: str) -> dict[str, str | Path]:
-    """The certificates without which the primary cannot be reached. libpq checks the server's only if asked to."""
+    """Return the certificates that a connection with ``dsn`` depends on, by their owner's name.
+
+    A value is a file, or "" for the certificate that the primary presents. libpq checks that one only if asked to.
+    """
     given = conninfo_to_dict(dsn)
     files = {"sslcert": "Threefold's role", "sslrootcert": "the primary's authority"}
     found: dict[str, str | Path] = {whose: Path(str(given[key])) for key, whose in files.items() if given.get(key)}
@@ -98,7 +114,11 @@ def _of_connection(dsn: str) -> dict[str, str | Path]:
 
 
 async def _end_of(place: str | Path, primary: PrimaryAddress, timeout_s: float) -> datetime | None:
-    """When a certificate ends; of a file with several, the last. ``place``: "" for the primary. None: unknown."""
+    """Return when the certificate at ``place`` expires, or None if it cannot be read.
+
+    ``place`` is a PEM file, an https URL, or "" for the primary. Of a file with several certificates, the last end
+    counts, without those of their issuers.
+    """
     from cryptography import x509  # noqa: PLC0415 - a slow import, which most systems do not need
 
     with suppress(OSError, ValueError, ThreefoldError, asyncio.IncompleteReadError):
@@ -112,7 +132,10 @@ async def _end_of(place: str | Path, primary: PrimaryAddress, timeout_s: float) 
 
 
 async def _presented(url: str, primary: PrimaryAddress) -> bytes:
-    """The certificate that a server presents. It is not verified, because nothing but the handshake is sent."""
+    """Fetch the TLS certificate that the server at ``url`` presents, or the primary if ``url`` is empty.
+
+    The certificate is not verified, because nothing but the handshake is sent.
+    """
     if url:
         host, port = urlsplit(url).hostname or "", urlsplit(url).port or 443
     else:

@@ -31,7 +31,7 @@ from threefold.engine.health.protection import (
 from threefold.kernel.words import exact_duration
 from threefold.postgres.host_choice import HostState, conflict
 
-_WAITING_S: Final = 2.0  # a commit that waits for this long, while something else is wrong, waits for that
+_WAITING_S: Final = 2.0  # after a wait this long while another fault exists, commits are reported as waiting
 _PROTECT: Final = re.compile(r"threefold protect(?! --)")
 _FILES_AGENT: Final = re.compile(r"threefold files run(?: --standby \w+)?")
 _UNKNOWN_LOSSES: Final = Reason(
@@ -44,14 +44,16 @@ _UNKNOWN_LOSSES: Final = Reason(
 class Copy(Protocol):
     """The copy of a managed database (engine/source/assessment.py)."""
 
-    def added_to(self, of_copy: Assessment) -> Assessment: ...
+    def added_to(self, of_copy: Assessment) -> Assessment:
+        """Extend the assessment of the local copy by how well that copy follows its managed source."""
 
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """What the user has chosen, and which commands this user runs. ``limit_s``: [system] max_wait; None: forever.
+    """The user's choices that the advice depends on: the limit of the wait, and the commands to name in hints.
 
-    ``protect`` and ``files`` start these processes; "": their own verbs. ``go_on``: "" if the settings exclude a guard.
+    ``limit_s`` is [system] max_wait, and None for "forever". ``protect`` and ``files`` are the commands that start the
+    DRaaS server and the files agent; "" means their own verbs. ``go_on`` is "" if the settings exclude a guard.
     """
 
     limit_s: float | None = None
@@ -63,15 +65,17 @@ class Setup:
 
     @property
     def way_out(self) -> str:
+        """Return the advice for waiting commits: the commands that suspend the protection, or end it."""
         go_on = f"to go on unprotected until the protection is back: {self.go_on}\n" if self.go_on else ""
         return f"{go_on}to end the protection for good: {self.release}"
 
 
 @dataclass(frozen=True, slots=True)
 class Core:
-    """What was observed of the path of a commit. The fields are the arguments of `assess`.
+    """What was observed of the path of a commit: the primary, the leader and the stores.
 
-    ``only``: a collector that does not see the leader gives its one reason instead. ``held_back``: why no epoch begins.
+    Most fields are the arguments of `assess`. A collector that does not see the leader gives its one reason in ``only``
+    instead. ``held_back`` says why no epoch begins.
     """
 
     commits: Commits
@@ -86,7 +90,10 @@ class Core:
 
 @dataclass(frozen=True, slots=True)
 class Surroundings:
-    """All else that was observed. ``faults``: those that leave commits protected. ``losses``: None: unknown."""
+    """What was observed apart from the path of a commit: files, losses, other hosts, and further faults.
+
+    ``faults`` are those that leave commits protected. ``losses`` is None if they are unknown.
+    """
 
     setup: Setup = Setup()
     faults: Sequence[Reason] = ()
@@ -99,7 +106,11 @@ class Surroundings:
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """The user sees ``whole``. ``database`` leaves out the files, and ``commits`` all that has its own alert."""
+    """The judgement of a system, in three scopes.
+
+    The user sees ``whole``. ``database`` leaves out the files, and ``commits`` leaves out all that has an alert of its
+    own.
+    """
 
     whole: Assessment
     database: Assessment
@@ -107,6 +118,7 @@ class Health:
 
 
 def judge(core: Core, around: Surroundings) -> Health:
+    """Combine all observations of a system into its state, with the reasons and the advice for the user."""
     commits = _of_commits(core)
     faults = [*around.faults, *filter(None, [missing_guard(core.commits, around.setup)])]
     database = degraded(commits, faults)
@@ -121,13 +133,19 @@ def judge(core: Core, around: Surroundings) -> Health:
 
 
 def degraded(assessment: Assessment, reasons: Sequence[Reason]) -> Assessment:
-    """Add faults despite which commits wait for the stores. They only turn "protected" into "degraded"."""
+    """Add faults to an assessment, despite which commits still wait for the stores.
+
+    They only turn "protected" into "degraded".
+    """
     state = Protection.DEGRADED if reasons and assessment.protection is Protection.PROTECTED else assessment.protection
     return replace(assessment, protection=state, reasons=(*assessment.reasons, *reasons))
 
 
 def missing_guard(commits: Commits, setup: Setup) -> Reason | None:
-    """Why commits would wait longer than the limit; None also if that is unknown."""
+    """Return a warning if max_wait is set, but no guard is ready to end the wait of commits.
+
+    Returns None if a guard is ready, or if that is unknown.
+    """
     if setup.limit_s is None or commits.guard in {None, GUARD_SESSION}:
         return None
     text = f"commits would wait longer than max_wait, {exact_duration(setup.limit_s)}"
@@ -137,12 +155,16 @@ def missing_guard(commits: Commits, setup: Setup) -> Reason | None:
 
 
 def _lacking(assessment: Assessment, left_out: Sequence[LeftOut]) -> Assessment:
-    """Add the files that no set protects. A disaster would lose them, although commits wait for the stores."""
+    """Add to an assessment the files that no set protects, unless the settings accept these gaps.
+
+    A disaster would lose these files, although commits wait for the stores.
+    """
     reasons = [each.reason for each in left_out if not each.accepted]
     return replace(degraded(assessment, reasons), protected=False) if reasons else assessment
 
 
 def _of_commits(core: Core) -> Assessment:
+    """Assess the path of a commit alone, and report commits that wait although no other reason explains it."""
     if core.only is not None:
         return Assessment(core.only.protection, False, (core.only,))
     found = assess(
@@ -164,7 +186,10 @@ def _of_commits(core: Core) -> Assessment:
 
 
 def _with(assessment: Assessment, reasons: Sequence[Reason]) -> Assessment:
-    """Add reasons of any severity. Each precedes the others of its severity."""
+    """Add reasons of any severity to an assessment, whose state becomes that of the gravest reason.
+
+    Each added reason precedes the others of its severity.
+    """
     if not reasons:
         return assessment
     every = tuple(sorted((*reasons, *assessment.reasons), key=lambda each: GRAVEST.index(each.protection)))
@@ -173,7 +198,7 @@ def _with(assessment: Assessment, reasons: Sequence[Reason]) -> Assessment:
 
 
 def _concluded(assessment: Assessment, core: Core, around: Surroundings) -> Assessment:
-    """Add what the state means for the users, and name the commands of this setup."""
+    """Finish an assessment: say whether users can still save, and put this setup's commands into the hints."""
     goes_on = core.only is None and guard_stands_in(core.commits.problems)
     reasons = tuple(_for_user(each, around.setup) for each in (_going_on if goes_on else iter)(assessment.reasons))
     waits = [each for each in reasons if _says_that_commits_wait(each)]
@@ -185,32 +210,41 @@ def _concluded(assessment: Assessment, core: Core, around: Surroundings) -> Asse
 
 
 def _says_that_commits_wait(reason: Reason) -> bool:
+    """Decide by its text whether a reason reports that commits are blocked."""
     return reason.protection is Protection.UNPROTECTED and "commits wait" in reason.text
 
 
 def _only_stores_confirm(core: Core) -> bool:
-    """Whether the primary has answered, and neither it, a guard nor a spool confirms commits without the stores."""
+    """Decide whether commits can return only through the stores, so that a failure of those stops all writes.
+
+    That is so if the primary has answered, and neither it, a guard nor a spool confirms commits without the stores.
+    """
     problems, spools = core.commits.problems, core.leader is not None and core.leader.state == "spooling"
     return problems is not None and not spools and not any(each.effect is Effect.UNCONFIRMED for each in problems)
 
 
 def _has_lost_leader(core: Core) -> bool:
-    """Whether no leader reports, and the last one saw commits wait for it."""
+    """Decide whether no leader reports, although the last leader saw that commits wait for it."""
     return core.only is not None and core.only.protection is Protection.UNPROTECTED and _only_stores_confirm(core)
 
 
 def _going_on(reasons: Sequence[Reason]) -> Iterator[Reason]:
-    """The guard's reason comes first. The others are its causes, and commits do not wait for them."""
+    """Reword the reasons for the time in which the guard confirms commits, and put the guard's reason first.
+
+    The other reasons are its causes, so they lose their prefix "commits wait".
+    """
     for each in sorted(reasons, key=lambda reason: reason.text != GOES_ON):
         yield each if each.hint.startswith(START_OTHER) else replace(each, text=each.text.removeprefix(WAIT))
 
 
 def _way_out(commits: Commits, setup: Setup) -> str:
+    """Return the advice on how work can go on while commits wait, including when a guard will end the wait."""
     if setup.limit_s is None or commits.guard != GUARD_SESSION:
         return setup.way_out
     return f"the guard lets work go on when a commit has waited for {exact_duration(setup.limit_s)}\n{setup.way_out}"
 
 
 def _for_user(reason: Reason, setup: Setup) -> Reason:
+    """Replace the commands in a reason's hint by those with which this user starts the DRaaS server and the agent."""
     hint = _PROTECT.sub(lambda found: setup.protect or found[0], reason.hint)
     return replace(reason, hint=_FILES_AGENT.sub(lambda found: setup.files or found[0], hint))

@@ -17,6 +17,8 @@ from threefold.storage.stores.beacons import BeaconCopies
 
 
 class LeaderFeed:
+    """Keeps the newest status of the leader that this process knows, and tracks whether it is still current."""
+
     def __init__(self) -> None:
         self.status: LeaderStatus | None = None
         self.commit_wait = Histogram()
@@ -33,17 +35,20 @@ class LeaderFeed:
         self._unchanged_since = inf
 
     def written(self, status: LeaderStatus, behind_bytes: Mapping[str, int], now: float) -> None:
-        """Record this process's own status."""
+        """Record the status that this process, as the leader, has just built."""
         self.status, self.behind_bytes, self._own = status, behind_bytes, True
         self._idle_since = min(self._idle_since, now) if status.idle_s else inf
         self._changed_at = self._observed_at = self._unchanged_since = now
 
     def read_all(self, copies: BeaconCopies[LeaderStatus], now: float) -> None:
-        """Record a read of the beacon from all stores."""
+        """Record the result of reading the leader's beacon from all stores."""
         self.read(copies.by_store, now, certain=len(copies.by_store) + copies.absent >= QUORUM)
 
     def read(self, copies: Mapping[str, LeaderStatus], now: float, *, certain: bool) -> None:
-        """Record copies of the beacon, by store. ``certain``: enough stores answered to rule out a newer one."""
+        """Record the copies of the leader's beacon that were read, by store, and keep the newest.
+
+        ``certain`` means that enough stores answered to rule out a newer beacon.
+        """
         self.read_at, continuous = now, self.observes(now)
         known = self.status
         newer = {store: each for store, each in copies.items() if known is None or sequence(each) > sequence(known)}
@@ -58,35 +63,39 @@ class LeaderFeed:
             self._observed_at = now
 
     def slot_measured(self, retained_bytes: float | None, now: float) -> None:
+        """Record how many bytes of WAL the primary keeps for our replication slot."""
         self._slot_bytes, self._slot_measured_at = retained_bytes, now
 
     def slot_bytes(self, now: float) -> float | None:
-        """The WAL that the primary keeps for the slot, if this process has measured it recently."""
+        """Return how much WAL the primary keeps for our slot, or None unless this process has measured it recently."""
         return self._slot_bytes if now - self._slot_measured_at <= LEADER_SILENT_S else None
 
     def observes(self, now: float) -> bool:
-        """Whether this process would have noticed a recent status."""
+        """Return whether this process has looked recently enough that it would have noticed a new beacon."""
         return now - self._observed_at <= LEADER_SILENT_S
 
     def current(self, now: float) -> LeaderStatus | None:
-        """The status, if it is known to be recent."""
+        """Return the leader's status if it was seen to change recently, and otherwise None."""
         return self.status if now - self._changed_at <= LEADER_SILENT_S else None
 
     def age_s(self, now: float) -> float:
+        """Return the seconds since the leader's status was last seen to change; infinite if it never was."""
         return now - self._changed_at
 
     def leads(self, now: float) -> bool:
+        """Return whether this process is the leader: the current status is its own, and does not say "stopped"."""
         status = self.current(now)
         return self._own and status is not None and status.state != "stopped"
 
     def idle_since(self, now: float) -> float:
-        """Since when this process is an idle leader; infinite if it is none."""
+        """Return the monotonic time since which this process is an idle leader; infinite if it is none."""
         return self._idle_since if self.leads(now) else inf
 
     def is_idle(self, now: float) -> bool:
+        """Return whether this process is the leader, and is idle."""
         return self.idle_since(now) <= now
 
     def is_silent(self, now: float) -> bool:
-        """Whether the stores show that no leader reports."""
+        """Return whether this process has watched the beacon stay unchanged for so long that no leader reports."""
         limit = LEADER_SILENT_S + (WAKE_S if self.status and self.status.idle_s else 0)
         return self.observes(now) and self._observed_at - self._unchanged_since > limit

@@ -27,7 +27,10 @@ _ADD: Final = "add [[files]] (docs/howto/protect-files.md)"
 
 @dataclass(frozen=True, slots=True)
 class LeftOut:
-    """One gap. ``subject``: the name of the set, or of the database. An accepted gap is no reason in the state."""
+    """A gap in the protection: files that no set in the settings protects.
+
+    ``subject`` is the name of the set, or of the database. An accepted gap is no reason in the state.
+    """
 
     kind: str
     subject: str
@@ -37,14 +40,17 @@ class LeftOut:
 
     @property
     def key(self) -> str:
+        """Return the value with which the setting ``accept`` names this gap, such as ``keys:gitea``."""
         return f"{self.kind}:{self.subject}"
 
     @property
     def hint(self) -> str:
+        """Return the advice for this gap: how to close it, or else how to accept it."""
         return f"{self.remedy}; or {accept_hint(self.key)}"
 
     @property
     def reason(self) -> Reason:
+        """Return this gap as a reason why the protection is degraded."""
         return Reason(Protection.DEGRADED, self.text, self.hint)
 
 
@@ -59,10 +65,11 @@ class RowsElsewhere:
 
 @dataclass(frozen=True, slots=True)
 class Coverage:
-    """What the settings say. ``sets``: the names in [[files]]. ``accept``: the setting.
+    """What the settings protect and accept, from which the methods find the files that are left out.
 
-    ``databases`` has the `database` of each set that names one. ``buckets`` and ``referenced`` name the sets that are
-    a bucket or have `references`: they hold attachments, and no keys.
+    ``sets`` has the names in [[files]], and ``accept`` is the setting of that name. ``databases`` has the `database` of
+    each set that names one. ``buckets`` and ``referenced`` name the sets that are a bucket or have `references`: they
+    hold attachments, and no keys.
     """
 
     sets: Collection[str] = ()
@@ -72,7 +79,7 @@ class Coverage:
     referenced: Collection[str] = ()
 
     def forgotten_sets(self, stored: Iterable[str]) -> tuple[LeftOut, ...]:
-        """Describe each of the sets in the stores that the settings do not name."""
+        """Return a gap for each set of files that the stores have, but that the settings do not name."""
         return tuple(
             self._gap(
                 SET,
@@ -85,12 +92,15 @@ class Coverage:
         )
 
     def to_count(self, found: Iterable[Application]) -> list[Application]:
-        """Choose the applications that can have files at another provider, and whose database no bucket names."""
+        """Choose the applications whose rows have to be counted for files in a bucket or at another provider.
+
+        An application is left out if a set that is a bucket names its database.
+        """
         covered = {self.databases.get(name) for name in self.buckets}
         return [each for each in found if each.has_providers and each.database not in covered]
 
     def files_elsewhere(self, counted: Iterable[RowsElsewhere]) -> Iterator[LeftOut]:
-        """Describe each application that has files in a bucket or at another provider."""
+        """Yield a gap for each application whose counted rows have files in a bucket or at another provider."""
         for each in counted:
             if rows := sum(each.places.values()):
                 name, database = each.application.preset.name, each.application.database
@@ -102,7 +112,10 @@ class Coverage:
                 yield self._gap(ELSEWHERE, database, text, remedy)
 
     def not_counted(self, counted: Iterable[RowsElsewhere]) -> Iterator[tuple[str, ThreefoldError]]:
-        """Say which applications were not checked, each with its error. An accepted gap needs no check."""
+        """Yield a text and the error for each application whose files at other providers could not be counted.
+
+        An accepted gap needs no check, and is left out.
+        """
         for each in counted:
             name, database = each.application.preset.name, each.application.database
             if each.error and not is_accepted(f"{ELSEWHERE}:{database}", self.accept):
@@ -118,7 +131,7 @@ class Coverage:
             )
 
     def missing_keys(self, found: Sequence[Application]) -> tuple[LeftOut, ...]:
-        """Describe the keys that no set has, for the applications whose other files have a set.
+        """Return a gap for each application whose other files have a set, but whose key files have none.
 
         A folder without `references` may have any keys if `threefold init` does not give its name. Like `init`, this
         gives a short name such as `keys` to one application, preferably to the one whose other set has a short name.
@@ -132,7 +145,10 @@ class Coverage:
         return tuple(gap for application in protected for gap in self._keys_of(application, folders))
 
     def _protected(self, found: Sequence[Application]) -> list[Application]:
-        """Choose the applications that have a set for other files than keys. Those with a short name come first."""
+        """Choose the applications that have a set for other files than keys.
+
+        Those whose set has a short name, without the database's name, come first.
+        """
         short, others, free = [], [], list(self.sets)
         for application in found:
             files = [each for each in application.files if not each.keys]
@@ -146,7 +162,10 @@ class Coverage:
         return short + others
 
     def _take(self, application: Application, files: PresetFiles, free: list[str]) -> str | None:
-        """Remove the set of these files from ``free`` and return its name, so that it covers only one application."""
+        """Find the set that protects these ``files`` of an application among the ``free`` names, or return None.
+
+        The returned name is removed from ``free``, so that a set covers only one application.
+        """
         for name in _names(application, files):
             if name in free and self.databases.get(name, application.database) == application.database:
                 free.remove(name)
@@ -154,6 +173,7 @@ class Coverage:
         return None
 
     def _keys_of(self, application: Application, free: list[str]) -> Iterator[LeftOut]:
+        """Yield a gap if none of the ``free`` sets holds key files that the application needs."""
         absent = [each for each in application.files if each.keys and not self._take(application, each, free)]
         if lacking := [each for each in absent if not each.optional]:
             holds = " and ".join(dict.fromkeys(each.holds for each in lacking))
@@ -165,14 +185,19 @@ class Coverage:
             yield self._gap(KEYS, application.database, text, f"{_ADD} for {places}")
 
     def _gap(self, kind: str, subject: str, text: str, remedy: str) -> LeftOut:
+        """Build a gap, marked as accepted if the setting ``accept`` matches it."""
         return LeftOut(kind, subject, text, remedy, is_accepted(f"{kind}:{subject}", self.accept))
 
 
 def _names(application: Application, files: PresetFiles) -> tuple[str, ...]:
-    """List the names that `threefold init` can give to the set of these files. The short one is the last."""
+    """List the names that `threefold init` can give to the set for these files of an application.
+
+    The last one is the short name, without the database's name.
+    """
     long = f"{files.name}-{application.database}"
     return long, re.sub(r"[^a-z0-9]+", "-", long.lower())[:52].strip("-"), files.name
 
 
 def _first(names: Sequence[str]) -> str:
+    """Join the first few names for a message, followed by "..." if there are more."""
     return ", ".join(names[:_MAX_NAMES]) + ", ..." * (len(names) > _MAX_NAMES)

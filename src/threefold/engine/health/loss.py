@@ -24,18 +24,24 @@ _UNANSWERED: Final = "the clients of the last ones may not have received an answ
 
 
 def reason_of_part(reason: str, *, lacks: bool) -> str:
-    """The reason to store with a part that ends. ``lacks``: the next primary lacks WAL of it."""
+    """Return the text to store as the reason why a part of the log ended, with the mark of a possible loss.
+
+    The mark is added only with ``lacks``, which means that the next primary lacks WAL of this part.
+    """
     return reason + _MARK if lacks else reason
 
 
 def marked(earlier: Iterable[EarlierPart]) -> list[EarlierPart]:
-    """The parts that may hold lost commits."""
+    """Return those of the earlier parts of the log that are marked as possibly holding lost commits."""
     return [part for part in earlier if part.reason.endswith(_MARK)]
 
 
 @dataclass(frozen=True, slots=True)
 class LostTable:
-    """Rows of the lost transactions. ``replaced``: one of them truncated or dropped the table."""
+    """How many rows the lost transactions changed in one table.
+
+    ``replaced`` means that one of them truncated or dropped the table.
+    """
 
     database: str
     table: str
@@ -47,12 +53,14 @@ class LostTable:
 
 @dataclass(frozen=True, slots=True)
 class LossCount:
-    """What the log has after ``fork``, the LSN up to which the next primary has the same WAL.
+    """The count of the lost transactions: those that the log has after ``fork``.
 
-    ``transactions`` includes the ``prepared`` ones, which have not ended, and those ``without_table``. Unless
-    ``exact``, there may be more. ``first`` and ``last``: their times, by the old primary's clock. ``all_tables``: false
-    if some began before the WAL that was read. ``command`` recovers them; empty if the part has no snapshot.
-    ``deliberate``: a person chose the fork, and nothing was counted.
+    ``fork`` is the LSN up to which the next primary has the same WAL. ``transactions`` includes the ``prepared`` ones,
+    which have not ended, and those ``without_table``. Unless ``exact``, there may be more. ``first`` and ``last`` are
+    their times, by the old primary's clock. ``all_tables`` is false if some began before the WAL that was read.
+
+    ``command`` recovers the transactions, and is empty if the part has no snapshot. ``deliberate`` means that a person
+    chose the fork, and nothing was counted.
     """
 
     fork: str
@@ -70,11 +78,15 @@ class LossCount:
 
 @dataclass(frozen=True, slots=True)
 class Acceptance:
+    """The decision of a person to accept a loss: when it was made, and by whom."""
+
     at: str
     by: str
 
 
 class LossState(StrEnum):
+    """What is known and decided about a possible loss."""
+
     UNKNOWN = "unknown"  # not counted yet, or the count cannot be read
     OPEN = "open"
     ACCEPTED = "accepted"
@@ -84,7 +96,10 @@ class LossState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """A marked part. ``trouble``: why its documents cannot be read."""
+    """A part of the log that may hold lost commits, with their count and their acceptance if these exist.
+
+    ``trouble`` says why the stored count cannot be read.
+    """
 
     part: EarlierPart
     count: LossCount | None = None
@@ -93,11 +108,12 @@ class Loss:
 
     @property
     def id(self) -> int:
-        """The epoch that began the next part."""
+        """Return the number by which users name this loss: that of the epoch that began the next part."""
         return self.part.ended_by
 
     @property
     def state(self) -> LossState:
+        """Return whether the loss is uncounted, open, accepted or deliberate, or has turned out to have no commits."""
         if self.accepted is not None:
             return LossState.ACCEPTED
         if self.count is None:
@@ -108,21 +124,24 @@ class Loss:
 
     @property
     def undecided(self) -> bool:
+        """Return whether the loss is uncounted or open, so that it is reported and prune keeps its data."""
         return self.state in {LossState.UNKNOWN, LossState.OPEN}
 
     @property
     def accept_command(self) -> str:
+        """Return the command with which a person accepts this loss."""
         return f"threefold status --accept-loss {self.id}"
 
 
 def amount(count: LossCount | None) -> str:
-    """``92``, ``at least 92`` or ``an unknown number of``."""
+    """Put the number of lost transactions into words: ``92``, ``at least 92`` or ``an unknown number of``."""
     if count is None or not (count.transactions or count.exact):
         return "an unknown number of"
     return f"{'' if count.exact else 'at least '}{count.transactions:,}"
 
 
 def period(count: LossCount | None) -> str:
+    """Put into words when the lost transactions were written: ``at ...``, ``from ... to ...``, or unknown."""
     if count is None or not count.first:
         return "at an unknown time"
     first, last = _moment(count.first), _moment(count.last)
@@ -130,7 +149,7 @@ def period(count: LossCount | None) -> str:
 
 
 def places(count: LossCount | None) -> str:
-    """The tables with the most rows."""
+    """Put into words where the lost transactions wrote: the tables with the most rows, and whether there are more."""
     if count is None or not count.transactions:
         return "unknown tables"
     names = [f"{each.table} (database {each.database})" for each in count.tables[:_NAMED_TABLES]]
@@ -144,7 +163,10 @@ def places(count: LossCount | None) -> str:
 
 
 def remedy(loss: Loss, separator: str = "\n") -> str:
-    """How to see the transactions, and how to end the alarm. Each step ends with its command."""
+    """Tell the operator how to recover the lost transactions into a copy, and how to end the alarm.
+
+    Each step ends with its command. ``separator`` stands between the steps.
+    """
     if loss.count is None:
         return f"`threefold protect` counts them, and logs a failure; to go on without them: {loss.accept_command}"
     if not loss.count.command:
@@ -154,7 +176,7 @@ def remedy(loss: Loss, separator: str = "\n") -> str:
 
 
 def describe(loss: Loss) -> str:
-    """The text for an undecided loss."""
+    """Describe an undecided loss for the operator: which primary lacks how many transactions, when and where."""
     count, server = loss.count, f"the primary that took over at {_moment(loss.part.ended)}"
     if count is None:
         return f"unknown whether {server} lacks confirmed commits: {loss.trouble or 'they are not counted yet'}"
@@ -166,10 +188,14 @@ def describe(loss: Loss) -> str:
 
 
 def loss_reasons(losses: Iterable[Loss]) -> list[Reason]:
-    """New commits are protected despite a loss, so it degrades the protection."""
+    """Turn each undecided loss into a reason in the system's state.
+
+    New commits are protected despite a loss, so it only degrades the protection. An uncounted loss makes it unknown.
+    """
     reasons = [(each, Reason(Protection.DEGRADED, describe(each), remedy(each))) for each in losses if each.undecided]
     return [reason if each.count else replace(reason, protection=Protection.UNKNOWN) for each, reason in reasons]
 
 
 def _moment(iso: str) -> str:
+    """Format an ISO 8601 time in UTC for a message, to the second."""
     return f"{datetime.fromisoformat(iso):%Y-%m-%d %H:%M:%S} UTC"

@@ -46,7 +46,8 @@ _SITE_STANDBY: Final = "threefold_standby_"  # standby/upstream.py
 _OPERATOR_HASH: Final = "cnpg.config_sha256"
 _OPERATOR_ARCHIVER: Final = "/controller/manager "
 
-# Every role may run it. Without pg_monitor, `altered`, `replicas` and `receivers` are empty. It has no per cent sign.
+# Every role may run this query. Without pg_monitor, `altered`, `replicas` and `receivers` are empty.
+# It has no per cent sign.
 SIGNS_QUERY: Final = f"""
 WITH s AS MATERIALIZED (SELECT name, source, sourcefile, reset_val FROM pg_settings)
 SELECT current_setting('cluster_name') AS cluster,
@@ -66,6 +67,8 @@ SELECT current_setting('cluster_name') AS cluster,
 
 
 class Tool(StrEnum):
+    """The tools that Threefold recognises as the manager of a cluster."""
+
     PATRONI = "Patroni"
     CLOUDNATIVEPG = "CloudNativePG"
 
@@ -80,10 +83,14 @@ class PatroniVersion(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Manager:
-    """``cluster``: its name in the tool; empty if it is unknown. ``altered``: the settings that ALTER SYSTEM has set.
+    """The tool that manages a server's cluster, with the facts that advice for that cluster needs.
 
-    The next two name the connected standbys, without the DRaaS server and the agents. ``replicas`` can be members of
-    the cluster. ``receivers`` cannot: subscribers, the standby of a recovery site, and programs like pg_receivewal.
+    ``cluster`` is the cluster's name in the tool, and empty if it is unknown. ``altered`` has the settings that ALTER
+    SYSTEM has set.
+
+    ``replicas`` and ``receivers`` name the connected standbys, without the DRaaS server and the agents. ``replicas``
+    can be members of the cluster. ``receivers`` cannot: they are subscribers, the standby of a recovery site, and
+    programs like pg_receivewal.
     """
 
     tool: Tool
@@ -97,12 +104,12 @@ class Manager:
         return f"{self.tool} cluster {self.cluster}" if self.cluster else f"{self.tool} cluster"
 
     def record(self) -> dict[str, str]:
-        """For JSON output."""
+        """Return the tool and the cluster's name for JSON output."""
         return {"tool": self.tool.lower(), "cluster": self.cluster}
 
 
 def recognise(signs: Mapping[str, Any]) -> Manager | None:
-    """The manager of a running server, from the row of `SIGNS_QUERY`. None: a plain server."""
+    """Recognise Patroni or CloudNativePG from a server's row of `SIGNS_QUERY`. Returns None for a plain server."""
     cluster, altered = _text(signs["cluster"]), frozenset(map(_text, signs["altered"]))
     if _PATRONI_OPTIONS.issubset(map(_text, signs["command_line"])):
         tool = Tool.PATRONI
@@ -119,6 +126,7 @@ def recognise(signs: Mapping[str, Any]) -> Manager | None:
 
 
 def _patroni_version(signs: Mapping[str, Any]) -> PatroniVersion:
+    """Infer from the row of `SIGNS_QUERY` whether this Patroni is too old, or is known to keep our standby name."""
     if any(map(is_ours, listed_standbys(_text(signs["written_names"])))):
         return PatroniVersion.KEEPS_OUR_NAME
     is_old = set(map(_text, signs["patroni_sessions"])) == {_OLD_SESSION}
@@ -126,7 +134,7 @@ def _patroni_version(signs: Mapping[str, Any]) -> PatroniVersion:
 
 
 def recorded_manager(record: ServerRecord) -> Manager | None:
-    """The manager of the server whose settings a snapshot or the leader has recorded."""
+    """Recognise Patroni or CloudNativePG from the settings that a snapshot or the leader has recorded."""
     sees_files = any(each.file for each in record.settings)
     signs = {
         "cluster": record.value("cluster_name") or "",
@@ -143,14 +151,15 @@ def recorded_manager(record: ServerRecord) -> Manager | None:
 
 
 def is_ours(name: str, us: str = APPLICATION_NAME) -> bool:
-    """Whether a standby's name is that of the DRaaS server or of a files agent."""
+    """Decide whether a standby's name is that of the DRaaS server or of a files agent."""
     return name.lower() == us.lower() or name.lower().startswith(FILES_STANDBY)
 
 
 def _others(names: Collection[str | bytes]) -> set[str]:
+    """Return, in lower case, those standby names that belong neither to the DRaaS server nor to a files agent."""
     return {name for name in map(str.lower, map(_text, names)) if not is_ours(name)}
 
 
 def _text(value: str | bytes) -> str:
-    """A database in SQL_ASCII returns bytes."""
+    """Return a value of a query as text: a database in SQL_ASCII returns bytes."""
     return value.decode(errors="replace") if isinstance(value, bytes) else value

@@ -44,9 +44,10 @@ _YAML_WORDS: Final = frozenset({"y", "n", "yes", "no", "on", "off", "true", "fal
 def standby_names(
     manager: Manager | None, agents: Iterable[str] = (), *, current: str = "", us: str = APPLICATION_NAME
 ) -> str:
-    """The value with which commits wait for Threefold and its files ``agents``, on whichever node leads.
+    """Build the synchronous_standby_names with which commits wait for Threefold on whichever node leads.
 
-    For CloudNativePG it includes members. They only say how many replicas to wait for.
+    The value includes the files ``agents``. For CloudNativePG it also includes members of the cluster, which only say
+    how many replicas to wait for.
     """
     if manager is None:
         return wanted_standby_names(agents, current=current, us=us)
@@ -62,12 +63,15 @@ def standby_names(
 
 
 def is_instance(manager: Manager, name: str) -> bool:
-    """Whether CloudNativePG gives this name to an instance of the cluster."""
+    """Decide whether ``name`` is one that CloudNativePG gives to an instance of the cluster."""
     return re.fullmatch(rf"{re.escape(manager.cluster.lower())}-(\d+|placeholder)", name) is not None
 
 
 def replaced_standbys(manager: Manager | None, current: str, wanted: str) -> str:
-    """Says which standbys commits no longer wait for with the ``wanted`` value; empty if there are none."""
+    """Warn which standbys commits cease to wait for if synchronous_standby_names changes to ``wanted``.
+
+    Returns "" if there are none, and for a server without a manager.
+    """
     gone = [name for name in dict.fromkeys(listed_standbys(current)) if name not in listed_standbys(wanted)]
     gone = [name for name in gone if not is_ours(name)]
     if manager is None:
@@ -84,9 +88,10 @@ def replaced_standbys(manager: Manager | None, current: str, wanted: str) -> str
 
 
 def change(manager: Manager | None, settings: Mapping[str, str], *, restart: bool = False, slot: str = "") -> str:
-    """The steps that put ``settings`` into force on every node, on lines of their own.
+    """Write the steps that put ``settings`` into force on every node: SQL, patronictl commands, or YAML.
 
-    ``slot``: a replication slot that Patroni must keep as well.
+    Each step for a manager is on a line of its own. ``restart`` adds the restart that a setting needs. ``slot`` is a
+    replication slot that Patroni must keep as well.
     """
     if manager is None:
         statements = (f"ALTER SYSTEM SET {name} = {literal(value)};" for name, value in settings.items())
@@ -102,7 +107,10 @@ def change(manager: Manager | None, settings: Mapping[str, str], *, restart: boo
 
 
 def hint(manager: Manager | None, settings: Mapping[str, str], *, current: str = "", slot: str = "") -> str:
-    """`change` as the end of a one-line hint. ``current``: the value of synchronous_standby_names."""
+    """Write how to put ``settings`` into force, like `change`, but as the end of a one-line hint.
+
+    ``current`` is the present value of synchronous_standby_names.
+    """
     if manager is None:
         return f"on the primary: {change(None, settings)}"
     if manager.altered.intersection(settings):
@@ -120,11 +128,12 @@ def hint(manager: Manager | None, settings: Mapping[str, str], *, current: str =
 
 
 def reset(names: Iterable[str]) -> str:
-    """The statements that remove values of ALTER SYSTEM from one node."""
+    """Write the SQL that removes the values which ALTER SYSTEM has given to these settings on one node."""
     return " ".join([*(f"ALTER SYSTEM RESET {name};" for name in names), RELOAD])
 
 
 def restart_nodes(manager: Manager | None) -> str:
+    """Write the step that restarts PostgreSQL on every node, in the terms of the manager, if any."""
     if manager is None:
         return _RESTART
     if manager.tool is Tool.CLOUDNATIVEPG:
@@ -133,7 +142,7 @@ def restart_nodes(manager: Manager | None) -> str:
 
 
 def keep_slot(manager: Manager, slot: str) -> str:
-    """How to have the replication slot on every node."""
+    """Write the command or the YAML with which the manager keeps our replication slot on every node."""
     if manager.tool is Tool.PATRONI:
         return _edit_config(manager, {}, slot)
     slots = {"highAvailability": {"enabled": True}, "synchronizeReplicas": {"enabled": True}}
@@ -141,14 +150,21 @@ def keep_slot(manager: Manager, slot: str) -> str:
 
 
 def drop_slot(manager: Manager | None, slot: str) -> str:
-    """Patroni creates a permanent slot again, and drops a slot that it does not know."""
+    """Write the SQL or the command that removes our replication slot permanently.
+
+    Patroni would create a permanent slot again, and drops a slot that it does not know. So for Patroni, the command
+    removes the slot from its configuration.
+    """
     if manager is not None and manager.tool is Tool.PATRONI:
         return f"{_edit_config(manager, {})} -s {shlex.quote(f'slots.{slot}=null')}"
     return f"SELECT pg_drop_replication_slot({literal(slot)});"
 
 
 def admit(manager: Manager | None, rules: Sequence[str]) -> str:
-    """How to add lines to pg_hba.conf. Patroni gets no command: one would replace the list that admits its replicas."""
+    """Write the instructions for adding ``rules`` to pg_hba.conf, in the terms of the manager, if any.
+
+    Patroni gets no command for that: one would replace the list that admits its replicas.
+    """
     if manager is None:
         return "\n".join([f"at the top of pg_hba.conf, and run {RELOAD}", *(f"  {rule}" for rule in rules)])
     entries = [f"  - {_scalar(rule)}" for rule in rules]
@@ -166,7 +182,11 @@ def admit(manager: Manager | None, rules: Sequence[str]) -> str:
 
 
 def add_hook() -> str:
-    """Not for the dynamic configuration: a node on which the command fails is never promoted."""
+    """Write the YAML that makes Patroni run `threefold catch-up` before it promotes a node.
+
+    It is meant for each node's file and not for the dynamic configuration, because a node on which the command fails is
+    never promoted.
+    """
     return "\n".join(
         [
             "# in each node's patroni.yml; test it with a switchover",
@@ -178,21 +198,22 @@ def add_hook() -> str:
 
 
 def is_verbatim(advice: str) -> bool:
-    """Whether the text has a command or YAML, which must be printed without wrapping."""
+    """Decide whether a text of advice has a command or YAML, and so must be printed without wrapping."""
     return re.search(r"patronictl |^apt-get |^(?:spec|postgresql):$|^  - ", advice, re.MULTILINE) is not None
 
 
 def _lists_ours(settings: Mapping[str, str]) -> bool:
+    """Decide whether ``settings`` put the DRaaS server or a files agent into synchronous_standby_names."""
     return any(map(is_ours, listed_standbys(settings.get(NAMES, ""))))
 
 
 def _needs_version(manager: Manager, settings: Mapping[str, str]) -> bool:
-    """Whether this Patroni may remove the ``settings``."""
+    """Decide whether the advice must name a minimum version of Patroni, as this one may remove our standby name."""
     return _lists_ours(settings) and manager.version is not PatroniVersion.KEEPS_OUR_NAME
 
 
 def _version_lines(manager: Manager, settings: Mapping[str, str]) -> list[str]:
-    """Comments for a shell, which name the version of Patroni that the ``settings`` need."""
+    """Write the shell comments that name the version of Patroni that ``settings`` need, if that is in doubt."""
     if not _needs_version(manager, settings):
         return []
     if manager.version is PatroniVersion.BEFORE_3_2:
@@ -208,7 +229,10 @@ def _version_lines(manager: Manager, settings: Mapping[str, str]) -> list[str]:
 
 
 def _edit_config(manager: Manager, settings: Mapping[str, str], slot: str = "") -> str:
-    """patronictl reads each value as YAML, and removes a key whose value is null."""
+    """Write the ``patronictl edit-config`` command that applies ``settings`` and makes ``slot`` permanent.
+
+    patronictl reads each value as YAML, and removes a key whose value is null.
+    """
     words = ["patronictl", "edit-config", *([manager.cluster] if manager.cluster else [])]
     if _lists_ours(settings):
         words += ["-s", "synchronous_mode=false"]
@@ -221,10 +245,16 @@ def _edit_config(manager: Manager, settings: Mapping[str, str], slot: str = "") 
 
 
 def _resource(manager: Manager) -> str:
+    """Name the Kubernetes resource of a CloudNativePG cluster, for the advice."""
     return f"the CloudNativePG Cluster {manager.cluster}".rstrip()
 
 
 def _spec(manager: Manager, settings: Mapping[str, str]) -> dict[str, Any]:
+    """Translate PostgreSQL ``settings`` into the ``spec`` of a CloudNativePG Cluster.
+
+    synchronous_standby_names becomes the section ``synchronous``. If commits wait for a replica, enough instances are
+    requested for one to be left after a fail-over.
+    """
     spec: dict[str, Any] = {"postgresql": {}}
     if parameters := {name: value for name, value in settings.items() if name != NAMES}:
         spec["postgresql"]["parameters"] = parameters
@@ -249,6 +279,7 @@ def _spec(manager: Manager, settings: Mapping[str, str]) -> dict[str, Any]:
 
 
 def _block(mapping: Mapping[str, Any], indent: str = "") -> Iterator[str]:
+    """Yield the lines of a mapping as indented YAML."""
     for key, value in mapping.items():
         if isinstance(value, dict):
             yield f"{indent}{key}:"
@@ -258,6 +289,7 @@ def _block(mapping: Mapping[str, Any], indent: str = "") -> Iterator[str]:
 
 
 def _flow(value: Any) -> str:
+    """Write a value as YAML on one line, with braces and brackets."""
     if isinstance(value, dict):
         return "{" + ", ".join(f"{key}: {_flow(each)}" for key, each in value.items()) + "}"
     if isinstance(value, list):
@@ -266,5 +298,6 @@ def _flow(value: Any) -> str:
 
 
 def _scalar(text: str) -> str:
+    """Write a text as a YAML string, with quotes unless it is certain to be read as that text."""
     plain = re.fullmatch(r"[a-z][a-z0-9_ ./-]*", text) and text not in _YAML_WORDS
     return text if plain else json.dumps(text)

@@ -58,14 +58,14 @@ class Override:
 
     @property
     def whose(self) -> str:
-        """The role or database that has the value, for messages."""
+        """Name the role or database to which this value applies, for messages, such as "role app in database shop"."""
         if self.role is None:
             return f"database {self.database}" if self.database else "every role"
         return f"role {self.role}" + (f" in database {self.database}" if self.database else "")
 
     @property
     def reset(self) -> str:
-        """The statement that removes it."""
+        """Return the ALTER statement that removes this override."""
         if self.role is None and self.database:
             return f"ALTER DATABASE {identifier(self.database)} RESET {self.name};"
         role = "ALL" if self.role is None else identifier(self.role)
@@ -75,6 +75,8 @@ class Override:
 
 @dataclass(frozen=True, slots=True)
 class DatabaseFacts:
+    """What `threefold check` has found inside one database of the primary."""
+
     name: str
     unlogged: tuple[str, ...] = ()
     unseen: str = ""  # why it could not be checked
@@ -84,6 +86,8 @@ class DatabaseFacts:
 
 @dataclass(frozen=True, slots=True)
 class StandbyFacts:
+    """A standby that is connected to the primary, as pg_stat_replication shows it."""
+
     application_name: str
     state: str
     sync_state: str
@@ -109,6 +113,11 @@ class NodeFacts:
 
 @dataclass(frozen=True, slots=True)
 class Facts:
+    """All that `threefold check` has read from the primary and its cluster.
+
+    ``replication`` and ``monitor`` are rights.
+    """
+
     role: str
     replication: bool
     monitor: bool
@@ -130,13 +139,15 @@ class Facts:
 
     @property
     def replica_nodes(self) -> list[NodeFacts]:
+        """Return the hosts of the connection string that are replicas in a managed cluster."""
         return [node for node in self.nodes if node.in_recovery and node.manager is not None]
 
     @property
     def slot_is_shared(self) -> bool:
-        """Whether the replicas show that the manager keeps our slot on every node."""
+        """Return whether the replicas show that the manager keeps our replication slot on every node."""
         return bool(self.replica_nodes) and all(self.slot in node.slots for node in self.replica_nodes)
 
     @property
     def major(self) -> int:
+        """Return the primary's major version of PostgreSQL, such as 17."""
         return int(self.settings["server_version_num"]) // 10_000

@@ -25,6 +25,8 @@ _VOTING: Final = frozenset({"voting", "behind"})
 
 
 class Protection(StrEnum):
+    """The states of a system's protection, as `threefold status` shows them."""
+
     PROTECTED = "protected"
     DEGRADED = "degraded"  # one more failure would end the protection, or the settings limit it (async)
     UNPROTECTED = "unprotected"
@@ -33,7 +35,7 @@ class Protection(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Reason:
-    """Why the database is not fully protected. ``since_s``: for how long, if known."""
+    """One reason why the database is not fully protected. ``since_s`` says for how long, if that is known."""
 
     protection: Protection
     text: str
@@ -43,12 +45,13 @@ class Reason:
 
 @dataclass(frozen=True, slots=True)
 class Commits:
-    """What the primary reports. ``problems`` is None if it did not answer; ``error`` says why.
+    """What the primary reports about whether its commits wait for the stores.
 
-    ``since_s``: how long the problems have been the same, or how long the primary has not answered.
-    ``agents``: the connected files agents; None: unknown. ``wanted_names``: see `PrimaryState`; empty: unknown.
-    ``manager``: the tool that owns the primary's settings, if the primary has answered this process.
-    ``guard``, ``waiting_s``: see `PrimaryState`; None and 0: unknown.
+    - ``problems`` is None if the primary did not answer; ``error`` then says why.
+    - ``since_s`` says how long the problems have been the same, or how long the primary has not answered.
+    - ``agents`` are the connected files agents, and None if they are unknown.
+    - ``manager`` is the tool that owns the primary's settings, if the primary has answered this process.
+    - ``wanted_names``, ``guard`` and ``waiting_s`` are as in `PrimaryState`. They are "", None and 0 if unknown.
     """
 
     problems: tuple[CommitWaitProblem, ...] | None
@@ -63,10 +66,11 @@ class Commits:
 
 @dataclass(frozen=True, slots=True)
 class LeaderSeen:
-    """The DRaaS server. It reported ``state`` and ``reason`` ``age_s`` ago; None if the clocks differ too much.
+    """What an observer knows of the DRaaS server from its last report.
 
-    ``ended``: how its process on this machine ended or stopped; empty if it is not known to have done so.
-    ``unasked``: it was idle, its next report is not due, and this process could not wake it.
+    It reported ``state`` and ``reason`` ``age_s`` seconds ago; that is None if the clocks differ too much. ``ended``
+    says how its process on this machine ended or stopped, and is empty unless that is known. ``unasked`` means that it
+    was idle, its next report is not due, and this process could not wake it.
     """
 
     state: str
@@ -77,19 +81,21 @@ class LeaderSeen:
 
     @property
     def lives(self) -> bool:
+        """Return whether the DRaaS server appears to run: it has not ended, and its last report is not too old."""
         return not self.ended and self.state != "stopped" and (self.age_s or 0.0) <= LEADER_SILENT_S
 
     @property
     def begins_epoch(self) -> bool:
-        """Whether a new epoch is about to begin. Commits wait during that time, which is short."""
+        """Return whether the DRaaS server is about to begin a new epoch. Commits wait during that short time."""
         return self.lives and self.state == "between-epochs" and (self.age_s or 0.0) <= _EPOCH_BEGINS_S
 
 
 @dataclass(frozen=True, slots=True)
 class StoreSeen:
-    """One store. ``state``: as the leader reported it. ``answers``: it has just answered this process.
+    """What an observer knows of one store.
 
-    ``wrote_s``: seconds since it accepted a write; None: unknown.
+    ``state`` is what the leader reported. ``answers`` means that the store has just answered this process. ``wrote_s``
+    is the seconds since it accepted a write, and None if that is unknown.
     """
 
     name: str
@@ -100,24 +106,27 @@ class StoreSeen:
 
     @property
     def takes_writes(self) -> bool:
+        """Return whether the store is known to have accepted a write within the last `STALE_S` seconds."""
         return self.wrote_s is not None and self.wrote_s <= STALE_S
 
     @property
     def counts(self) -> bool:
-        """Whether the store counts as one of the two that a commit needs."""
+        """Return whether the store can be one of the two that a commit needs: it answers, takes writes, and votes."""
         return self.answers and self.takes_writes and self.state in _VOTING
 
     @property
     def well(self) -> bool:
+        """Return whether the store has no fault at all: it counts for commits, and is not behind."""
         return self.counts and self.state == "voting"
 
 
 @dataclass(frozen=True, slots=True)
 class Assessment:
-    """``protected`` is true only if it was measured. ``reasons``: the most severe first.
+    """A state of the protection, with its reasons, the most severe first.
 
-    judgement.py sets the rest. ``nobody_can_save``: no commit returns. ``goes_on``: the guard confirms commits.
-    ``way_out``: how work can go on without protection, if commits wait for Threefold.
+    ``protected`` is true only if it was measured that each confirmed commit is on two stores. judgement.py sets the
+    last three fields. ``nobody_can_save`` means that no commit returns, and ``goes_on`` that the guard confirms
+    commits. ``way_out`` says how work can go on without protection, if commits wait for Threefold.
     """
 
     protection: Protection
@@ -129,7 +138,7 @@ class Assessment:
 
     @property
     def holds(self) -> bool:
-        """Whether the system is as protected as its settings allow, although it may have a fault."""
+        """Return whether the system is as protected as its settings allow, although it may have a fault."""
         return self.protection in {Protection.PROTECTED, Protection.DEGRADED}
 
 
@@ -142,10 +151,11 @@ def assess(
     snapshot_pending: bool = False,
     upgrade: str = "",
 ) -> Assessment:
-    """``leader`` is None if no store has a beacon. ``snapshots``: their number; None: unknown.
+    """Decide whether the database is protected, from what was seen of the primary, the leader and the stores.
 
-    ``snapshot_pending``: the newest part of the log has no snapshot yet (beacon.py).
-    ``upgrade``: says that an upgrade of PostgreSQL is in progress.
+    ``leader`` is None if no store has a beacon. ``snapshots`` is their number, or None if it is unknown.
+    ``snapshot_pending`` means that the newest part of the log has no snapshot yet (beacon.py). ``upgrade`` is a text
+    that says that an upgrade of PostgreSQL is in progress, or "".
     """
     begins = leader is not None and leader.begins_epoch
     found = [*_of_commits(commits, begins=begins), *_of_leader(leader, stores, commits), *_of_stores(leader, stores)]
@@ -180,7 +190,10 @@ _OF_EFFECT: Final = {
 
 
 def _of_fence(leader: LeaderSeen | None) -> Reason | None:
-    """A DRaaS server that a catch-up keeps from leading states the cause and the way out (protect/admission.py)."""
+    """Return the reason that a DRaaS server reports while a catch-up keeps it from leading, or None.
+
+    Its beacon states the cause and the way out (protect/admission.py).
+    """
     if leader is None or not leader.lives or leader.state != "waiting-for-primary":
         return None
     text, _, hint = leader.reason.partition("; ")
@@ -188,7 +201,11 @@ def _of_fence(leader: LeaderSeen | None) -> Reason | None:
 
 
 def _of_commits(commits: Commits, *, begins: bool) -> Iterator[Reason]:
-    """``begins``: the leader is between two epochs. It is not connected to the primary then, but will be soon."""
+    """Yield a reason for each problem that the primary reports, or one reason if it does not answer.
+
+    ``begins`` means that the leader is between two epochs. It is not connected to the primary then, but will be soon,
+    so blocked commits only degrade the state.
+    """
     if commits.problems is None:
         text = f"the primary does not answer, and may not wait for the stores: {commits.error}"
         hint = "is PostgreSQL running, and reachable from here? `threefold check` also tests the login"
@@ -200,6 +217,7 @@ def _of_commits(commits: Commits, *, begins: bool) -> Iterator[Reason]:
 
 
 def _of_leader(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...], commits: Commits) -> Iterator[Reason]:
+    """Yield the reason against the DRaaS server, if any: it never ran, has ended, is silent, or does not stream."""
     has_quorum = sum(each.answers for each in stores) >= QUORUM
     if leader is None:
         if has_quorum:
@@ -230,12 +248,15 @@ def _of_leader(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...], commits
 
 
 def _commits_need_leader(commits: Commits) -> bool:
-    """Whether the primary was seen to hold commits until a DRaaS server confirms them."""
+    """Decide whether the primary was seen to hold commits until a DRaaS server confirms them."""
     return commits.problems is not None and all(each.effect in _HELD_BACK for each in commits.problems)
 
 
 def _of_state(leader: LeaderSeen, unconnected: Protection) -> Iterator[Reason]:
-    """``unconnected``: how to rate a leader without a connection to the primary."""
+    """Yield the reason for a running leader that reports another state than streaming.
+
+    ``unconnected`` is the rating for a leader without a connection to the primary.
+    """
     why = f" ({leader.reason})" if leader.reason else ""
     match leader.state:
         case "waiting-for-stores":
@@ -251,6 +272,7 @@ def _of_state(leader: LeaderSeen, unconnected: Protection) -> Iterator[Reason]:
 
 
 def _of_stores(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...]) -> Iterator[Reason]:
+    """Yield the reasons that concern the stores: each faulty store, or that fewer than two take writes."""
     if leader is None or not leader.lives:  # nothing is written then: only whether a store answers is known
         for each in stores:
             if not each.answers:
@@ -273,10 +295,12 @@ def _of_stores(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...]) -> Iter
 
 
 def _list(stores: Iterable[StoreSeen]) -> str:
+    """Describe the problems of several stores in one line."""
     return "; ".join(_describe_store_problem(each) for each in stores)
 
 
 def _describe_store_problem(store: StoreSeen) -> str:
+    """Put into words what is wrong with a store: it does not answer, takes no writes, or has another state."""
     why = f" ({store.reason})" if store.reason else ""
     if not store.answers:
         return f"{store.name} does not answer{why}"
@@ -286,4 +310,5 @@ def _describe_store_problem(store: StoreSeen) -> str:
 
 
 def _since(store: StoreSeen) -> float | None:
+    """Return for how long a faulty store has accepted no write, or None if the store is well or that is unknown."""
     return None if store.well else store.wrote_s

@@ -20,7 +20,10 @@ class Recognised:
 
 
 async def application_in(sql: SqlLink, database: str) -> Application | None:
-    """The application in the session's database. Reads only pg_class, so it needs no privilege."""
+    """Recognise a known application by its tables in the session's database, or return None.
+
+    It reads only pg_class, so it needs no privilege.
+    """
     rows = await sql.rows(
         "SELECT nspname, array_agg(relname::text) AS tables FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace"
         " WHERE relkind IN ('r', 'p') AND relname = ANY(%s) GROUP BY 1 ORDER BY nspname <> 'public', 1",
@@ -34,7 +37,7 @@ async def application_in(sql: SqlLink, database: str) -> Application | None:
 
 
 async def recognise(dsn: str, *, timeout_s: float = 10, within_s: float = inf) -> Recognised:
-    """Look into each database of the server, beginning with that of ``dsn``.
+    """Find the known applications in all databases of a server, beginning with the database of ``dsn``.
 
     The databases that are not read after ``within_s`` count as unseen. Raises BadInput or Unavailable if the connection
     to the database of ``dsn`` fails.

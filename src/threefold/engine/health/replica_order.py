@@ -22,11 +22,14 @@ from threefold.storage.vault.server_record import Collation
 SUBJECT: Final = "sort-order"
 # Only a restart brings a server other libraries. A new database can bring another collation.
 _STATE: Final = "SELECT concat(pg_postmaster_start_time(), ' ', max(oid), ' ', count(*)) AS state FROM pg_database"
-_measured: dict[str, tuple[str, Sequence[Collation]]] = {}  # by address: the state, and the collations then
+_measured: dict[str, tuple[str, Sequence[Collation]]] = {}  # by address: `_STATE`, and the collations then
 
 
 async def of_nodes(dsn: str, session: str, timeout_s: float) -> dict[str, Reason | None]:
-    """The entry for a forecast. It is empty unless at least two hosts of ``dsn`` answer."""
+    """Compare how the hosts of ``dsn`` sort text, and return the result as an entry of a forecast.
+
+    The result is empty unless at least two hosts answer. ``session`` is the application_name to connect with.
+    """
     nodes = hosts.split(dsn) if hosts.has_several(dsn) else []
     answers = await asyncio.gather(*(_collations(each, session, timeout_s) for each in nodes))
     known = {node.name: found for node, found in zip(nodes, answers, strict=True) if found is not None}
@@ -34,7 +37,7 @@ async def of_nodes(dsn: str, session: str, timeout_s: float) -> dict[str, Reason
 
 
 def disagreement(nodes: Mapping[str, Sequence[Collation]]) -> Reason | None:
-    """The warning about the first collation whose order differs between the nodes. Pure."""
+    """Return a warning about the first collation whose order differs between the nodes, or None. Pure."""
     orders: dict[Collation, dict[str, list[str]]] = {}
     for name, collations in nodes.items():
         for definition, sorting in {each.definition: each.sorting for each in collations if each.sorting}.items():
@@ -52,6 +55,10 @@ def disagreement(nodes: Mapping[str, Sequence[Collation]]) -> Reason | None:
 
 
 async def _collations(node: Host, session: str, timeout_s: float) -> Sequence[Collation] | None:
+    """Return the measured collations of one node, or None if it does not answer in time.
+
+    They are measured again only after a restart of the node, or when its databases have changed.
+    """
     with suppress(ThreefoldError, TimeoutError):
         async with asyncio.timeout(timeout_s):
             async with read_only_session(node.dsn, application_name=session, timeout_s=timeout_s) as sql:

@@ -12,7 +12,7 @@ STALE_S: Final = 10.0
 
 
 class StoreWrites:
-    """The answers of one epoch. Times are monotonic."""
+    """Tracks when each store last accepted a beacon during one epoch. Times are monotonic."""
 
     def __init__(self, began: float) -> None:
         self._began = began
@@ -20,7 +20,7 @@ class StoreWrites:
         self._refusals: dict[str, str] = {}
 
     def record(self, stores: Mapping[str, object], answers: Mapping[str, None | Unknown], now: float) -> None:
-        """Record the answers to one beacon. A store that is missing in ``answers`` did not answer in time."""
+        """Record the stores' answers to one write of the beacon. A store without an answer counts as refusing it."""
         for name in stores:
             answer = answers.get(name, Unknown("did not answer"))
             if answer is None:
@@ -30,10 +30,11 @@ class StoreWrites:
                 self._refusals[name] = answer.reason
 
     def refusal(self, name: str, now: float) -> str:
-        """Why the store has accepted no beacon for a while; empty if it has."""
+        """Return why a store has accepted no beacon for more than `STALE_S`, or "" if it has accepted one."""
         if now - self._accepted.get(name, self._began) <= STALE_S:
             return ""
         return self._refusals.get(name, "")
 
     def ages(self, now: float) -> dict[str, float]:
+        """Return the seconds since each store last accepted a beacon. Stores that never did are left out."""
         return {name: round(now - at, 1) for name, at in self._accepted.items()}

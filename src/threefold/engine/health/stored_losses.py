@@ -37,6 +37,8 @@ T = TypeVar("T")
 
 
 class StoredLosses:
+    """Reads and writes the counts and the acceptances of losses in the stores."""
+
     def __init__(self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> None:
         self._stores = stores
         self._keyring = keyring
@@ -44,13 +46,17 @@ class StoredLosses:
         self._documents = StoredDocuments(stores, keyring, clock, _KIND)
 
     async def parts_before(self, leader: LeaderStatus) -> tuple[EarlierPart, ...]:
-        """The parts before the leader's, from its slot 0. Raises as `read_extent`."""
+        """Return the parts of the log that precede the leader's part, as the slot 0 of its epoch lists them.
+
+        Raises what `read_extent` raises.
+        """
         if not leader.part:
             return ()
         statuses = await Driver(self._stores, self._clock).run(read_store_statuses(tuple(self._stores)))
         codec = Codec(self._keyring, agreed_format(statuses, self._keyring, QUORUM).log)
 
         async def accept(body: bytes) -> tuple[EarlierPart, ...]:
+            """Verify that a store's copy is the leader's slot 0, and return the earlier parts that it lists."""
             start = await asyncio.to_thread(codec.fork().open, body)
             if (start.header.epoch, start.header.slot) != (leader.epoch, 0):
                 raise Damaged("the object is not the slot of its key")
@@ -63,26 +69,36 @@ class StoredLosses:
             return (await read_extent(self._stores, self._keyring, self._clock)).earlier
 
     async def read(self, earlier: Iterable[EarlierPart]) -> tuple[Loss, ...]:
-        """One for each marked part, oldest first."""
+        """Return a `Loss`, with its stored count and acceptance, for each marked part in ``earlier``, oldest first."""
         return tuple(await asyncio.gather(*map(self._loss, marked(earlier))))
 
     async def put_count(self, loss: Loss, count: LossCount) -> LossCount:
-        """Returns the stored count: another leader may have been first. Raises as `StoredDocuments.put`."""
+        """Store the count of a loss, and return the count that is stored: another leader may have been first.
+
+        Raises what `StoredDocuments.put` raises.
+        """
         return _count(json.loads(await self._documents.put(_name(loss.part, "count"), _encode(count))))
 
     async def accept(self, loss: Loss, by: str) -> Acceptance:
-        """Returns the first decision. Raises as `StoredDocuments.put`."""
+        """Store that the person ``by`` accepts a loss, and return the acceptance that was stored first.
+
+        Raises what `StoredDocuments.put` raises.
+        """
         decision = Acceptance(self._clock.now().isoformat(timespec="seconds"), by)
         return _acceptance(json.loads(await self._documents.put(_name(loss.part, "accepted"), _encode(decision))))
 
     async def _loss(self, part: EarlierPart) -> Loss:
+        """Read the count and the acceptance of one marked part of the log."""
         (count, trouble), (accepted, _) = await asyncio.gather(
             self._document(_name(part, "count"), _count), self._document(_name(part, "accepted"), _acceptance)
         )
         return Loss(part, count, accepted, trouble)
 
     async def _document(self, name: str, convert: Callable[[Any], T]) -> tuple[T | None, str]:
-        """The document, or None and the reason if it cannot be read."""
+        """Read a JSON document about a loss, and return its converted content and "".
+
+        Returns None and "" if the document is absent, and None and the reason if it cannot be read.
+        """
         try:
             body = await self._documents.read(name)
             return None if body is None else convert(json.loads(body)), ""
@@ -93,17 +109,21 @@ class StoredLosses:
 
 
 def _name(part: EarlierPart, what: str) -> str:
+    """Return the name of a part's document, where ``what`` is "count" or "accepted"."""
     return f"{part.ended_by:010}-{what}"
 
 
 def _encode(document: LossCount | Acceptance) -> bytes:
+    """Serialise a count or an acceptance as the JSON of its document."""
     return json.dumps(asdict(document)).encode()
 
 
 def _count(record: Any) -> LossCount:
+    """Convert the JSON record of a stored count into a `LossCount`, without fields of later versions."""
     tables = tuple(LostTable(**known_fields(LostTable, each)) for each in record["tables"])
     return LossCount(**known_fields(LossCount, record) | {"tables": tables})
 
 
 def _acceptance(record: Any) -> Acceptance:
+    """Convert the JSON record of a stored acceptance into an `Acceptance`, without fields of later versions."""
     return Acceptance(**known_fields(Acceptance, record))

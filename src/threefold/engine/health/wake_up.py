@@ -25,7 +25,7 @@ from threefold.storage.stores.store import ObjectStore
 KEY: Final = "beacons/wake-up"
 # While the primary has a session with one of these names, the leader is not idle. Earlier builds use them too.
 SESSIONS: Final = ("threefold status", "threefold snapshot", "threefold sentinel", "threefold wait")
-ANSWER_S: Final = 4.0  # for the leader's next check, and its write
+ANSWER_S: Final = 4.0  # allows for the leader's next check for requests, and for its write of the beacon
 OTHER_COPIES_S: Final = 1.0
 _FORMAT: Final = DocumentFormat("wake-up")
 _LOGIN_S: Final = 2.0
@@ -36,18 +36,18 @@ Stores = Mapping[str, ObjectStore]
 
 
 async def current_leader(stores: Stores, keyring: Keyring, clock: Clock) -> LeaderStatus | None:
-    """As `read_leader`, but wakes an idle leader through the stores."""
+    """Return the leader's newest beacon or None. An idle leader is first woken through the stores."""
     leader = await read_leader(stores, keyring)
     return await wake_by_stores(stores, keyring, clock, leader) if leader and may_wake(leader, clock) else leader
 
 
 async def wake_by_stores(stores: Stores, keyring: Keyring, clock: Clock, idle: LeaderStatus) -> LeaderStatus:
-    """The leader's answer, or else ``idle``."""
+    """Ask an idle leader through the stores for a new beacon, and return that, or ``idle`` if none arrives."""
     return await next_beacon(stores, keyring, clock, idle, await request_wake_up(stores, keyring, clock, idle)) or idle
 
 
 def may_wake(leader: LeaderStatus, clock: Clock) -> bool:
-    """Whether the beacon is that of an idle leader that may still run."""
+    """Decide whether it is worth waking the leader: its beacon is that of an idle leader that may still run."""
     if not leader.idle_s or (leader.machine == this_machine() and not psutil.pid_exists(leader.pid)):
         return False
     return clock.now() - datetime.fromisoformat(leader.at) < _LONG_GONE
@@ -56,13 +56,16 @@ def may_wake(leader: LeaderStatus, clock: Clock) -> bool:
 async def wake_at_primary(
     stores: Stores, keyring: Keyring, clock: Clock, idle: LeaderStatus, dsn: str
 ) -> LeaderStatus | None:
-    """The leader's answer, if any. Raises ThreefoldError without a session."""
+    """Wake an idle leader by opening a session on its primary, and return its new beacon, or None without one.
+
+    Raises ThreefoldError if the session cannot be opened.
+    """
     async with read_only_session(dsn, application_name=SESSIONS[0], timeout_s=_LOGIN_S):
         return await next_beacon(stores, keyring, clock, idle, ANSWER_S)
 
 
 async def request_wake_up(stores: Stores, keyring: Keyring, clock: Clock, idle: LeaderStatus) -> float:
-    """Write the request. Returns the seconds within which a living leader writes a beacon.
+    """Ask an idle leader for a new beacon through the stores, and return within how many seconds it is due.
 
     The time since this machine's earlier request counts, so that only the first command after a disaster waits.
     """
@@ -78,7 +81,7 @@ async def request_wake_up(stores: Stores, keyring: Keyring, clock: Clock, idle: 
 
 
 def is_requested(body: bytes, keyring: Keyring, first_idle: LeaderStatus) -> bool:
-    """Whether the request was made after the leader became idle."""
+    """Decide whether ``body`` is a request to wake up that was made after the beacon ``first_idle``."""
     try:
         return tuple(_decode(body, keyring)["beacon"]) >= sequence(first_idle)
     except Damaged:
@@ -88,7 +91,10 @@ def is_requested(body: bytes, keyring: Keyring, first_idle: LeaderStatus) -> boo
 async def next_beacon(
     stores: Stores, keyring: Keyring, clock: Clock, idle: LeaderStatus, within_s: float
 ) -> LeaderStatus | None:
-    """Wait for a later beacon, and briefly for its other copies: each proves that its store accepts writes."""
+    """Wait up to ``within_s`` for a later beacon of the leader than ``idle``, and return it, or None.
+
+    It also waits briefly for the beacon's other copies: each proves that its store accepts writes.
+    """
     until, newer = clock.monotonic() + within_s, list[LeaderStatus]()
     while clock.monotonic() < until:
         await clock.sleep(_POLL_S)
@@ -99,4 +105,5 @@ async def next_beacon(
 
 
 def _decode(body: bytes, keyring: Keyring) -> dict[str, Any]:
+    """Decrypt a request to wake up. Raises Damaged."""
     return _FORMAT.open(body, KEY, keyring, dict)
