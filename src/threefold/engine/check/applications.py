@@ -13,6 +13,7 @@ NO_FILES: Final = "Files outside the database (attachments, keys) are not protec
 
 
 def without_files(application: Application) -> PreflightFinding:
+    """Warn that an application keeps files outside the database, and that the settings do not protect them."""
     needed = [each for each in application.files if not each.optional]
     holds = " and ".join(dict.fromkeys(each.holds for each in needed))
     detail = (
@@ -24,7 +25,7 @@ def without_files(application: Application) -> PreflightFinding:
 
 
 def of_left_out(gaps: Iterable[LeftOut]) -> list[PreflightFinding]:
-    """Warn about each gap, unless the settings accept it."""
+    """Turn each gap in the protection of files into a warning, or into a note if the settings accept the gap."""
     return [
         PreflightFinding("files", Level.FINE, f"accepted: {each.text}")
         if each.accepted
@@ -34,7 +35,10 @@ def of_left_out(gaps: Iterable[LeftOut]) -> list[PreflightFinding]:
 
 
 def written_after_row(found: Iterable[Application]) -> list[PreflightFinding]:
-    """Name a limit that no setting removes, so it is no warning."""
+    """Note each kind of file that an application writes after the commit of its row, so that a disaster can lose it.
+
+    No setting removes this limit, so the finding is no warning.
+    """
     return [
         PreflightFinding("files", Level.FINE, after_row_text(application, each))
         for application in found
@@ -44,6 +48,7 @@ def written_after_row(found: Iterable[Application]) -> list[PreflightFinding]:
 
 
 def after_row_text(application: Application, files: PresetFiles) -> str:
+    """Explain that a disaster can leave an application's newest rows without the files that it writes later."""
     return (
         f"{application.preset.name} writes {files.holds} after their rows. The row's commit does not wait for such a "
         "file, which is stored when it is closed, so a disaster can leave the newest rows without their files"

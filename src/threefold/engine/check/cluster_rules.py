@@ -26,7 +26,11 @@ _SAME_ON_ALL: Final = ("synchronous_commit", "fsync", "full_page_writes", "max_s
 
 
 def judge_cluster(facts: Facts, *, sync: bool, us: str, awaited: Sequence[str] = ()) -> list[PreflightFinding]:
-    """``awaited``: the files agents that commits are meant to wait for."""
+    """Return the findings about whether the protection goes on when another node of the cluster leads.
+
+    ``sync`` is false for durability ``async``. ``us`` is the DRaaS server's standby name, and ``awaited`` has the files
+    agents that commits are meant to wait for.
+    """
     manager, broken = facts.manager, Level.FAILED if sync else Level.WARNING
     findings = [*_writable(facts), *(each for node in facts.nodes for each in _node(facts, node, us, broken))]
     if manager is None:
@@ -44,14 +48,17 @@ def judge_cluster(facts: Facts, *, sync: bool, us: str, awaited: Sequence[str] =
 
 
 def with_catch_up(findings: Sequence[PreflightFinding], replica: str) -> list[PreflightFinding]:
-    """Replace the reminder of the hook, if the log shows that it has succeeded on ``replica``."""
+    """Replace the warning about Patroni's pre_promote hook by a good finding, if the hook is known to work.
+
+    ``replica`` is the node on which the log shows a successful catch-up, or "" if there is none.
+    """
     detail = f"`{advice.HOOK}` has succeeded on {replica}, and no promotion without it has followed; each node needs it"
     seen = PreflightFinding(_PRE_PROMOTE, Level.FINE, detail)
     return [seen if replica and each.name == _PRE_PROMOTE else each for each in findings]
 
 
 def login_remedy(manager: Manager | None, role: str, error: ThreefoldError, database: str) -> str:
-    """The hint of a refused login, in the manager's terms if pg_hba.conf is the cause."""
+    """Return the remedy for a refused login: the manager's steps if pg_hba.conf is the cause, else the hint."""
     if manager is None or not is_access_rule(error.message):
         return error.hint
     address = client_address(error.message)
@@ -62,7 +69,10 @@ def login_remedy(manager: Manager | None, role: str, error: ThreefoldError, data
 
 
 def one_address(manager: Manager, host: str) -> str:
-    """What is wrong with a connection string that has this one host; empty if it follows the primary."""
+    """Explain why a connection string with only this host may lose a cluster's primary at a switchover.
+
+    Returns "" if the host is known to follow the primary.
+    """
     if manager.tool is Tool.CLOUDNATIVEPG:
         service = f"{manager.cluster}-rw"
         if host.partition(":")[0].partition(".")[0] == service:
@@ -72,6 +82,7 @@ def one_address(manager: Manager, host: str) -> str:
 
 
 def _addresses(facts: Facts, manager: Manager) -> Iterator[PreflightFinding]:
+    """Warn if the connection string does not reach every node that the manager may promote."""
     nodes, name = facts.nodes, "nodes"
     if len(nodes) == 1:
         if detail := one_address(manager, nodes[0].name):
@@ -88,6 +99,7 @@ def _addresses(facts: Facts, manager: Manager) -> Iterator[PreflightFinding]:
 
 
 def _writable(facts: Facts) -> Iterator[PreflightFinding]:
+    """Fail the check if more than one server in the connection string accepts writes."""
     servers = {(each.system, each.started): each.name for each in facts.nodes if not (each.error or each.in_recovery)}
     if len(servers) > 1:
         detail = f"{len(servers)} servers accept writes: {', '.join(servers.values())}"
@@ -95,7 +107,11 @@ def _writable(facts: Facts) -> Iterator[PreflightFinding]:
 
 
 def _node(facts: Facts, node: NodeFacts, us: str, broken: Level) -> Iterator[PreflightFinding]:
-    """A host other than the primary. Each finding says what would happen after its promotion."""
+    """Check that a replica admits Threefold, and has the primary's commit settings.
+
+    Each finding says what would happen after the replica's promotion. The primary itself yields none. ``broken`` is the
+    level for a difference with which commits would stop waiting.
+    """
     name = f"node {node.name}"
     if len(facts.nodes) == 1 or not (node.error or node.in_recovery):
         return
@@ -118,7 +134,10 @@ def _node(facts: Facts, node: NodeFacts, us: str, broken: Level) -> Iterator[Pre
 
 
 def _differing(facts: Facts, node: NodeFacts, us: str, broken: Level) -> Iterator[tuple[str, Level]]:
-    """Values of ALTER SYSTEM on a managed node have a finding of their own."""
+    """Yield the settings in which a replica differs harmfully from the primary, each with the level of its finding.
+
+    Values of ALTER SYSTEM on a managed node are left out, because they have a finding of their own.
+    """
     if NAMES not in node.altered and _awaited(facts.settings[NAMES], us) - _awaited(node.settings[NAMES], us):
         yield NAMES, broken
     for name in _SAME_ON_ALL:
@@ -128,10 +147,12 @@ def _differing(facts: Facts, node: NodeFacts, us: str, broken: Level) -> Iterato
 
 
 def _awaited(names: str, us: str) -> set[str]:
+    """Return Threefold's standbys that every commit waits for with this value of synchronous_standby_names."""
     return {name for name in listed_standbys(names) if is_ours(name, us) and our_ack_is_required(names, name)}
 
 
 def _difference(facts: Facts, node: NodeFacts, name: str, level: Level) -> PreflightFinding:
+    """Build the finding that the setting ``name`` differs between a replica and the primary, with its remedy."""
     value, manager = facts.settings[name], facts.manager
     detail = f"{name} is {node.settings[name]!r} on this replica, and {value!r} on the primary"
     if name == NAMES:
@@ -148,7 +169,10 @@ def _difference(facts: Facts, node: NodeFacts, name: str, level: Level) -> Prefl
 
 
 def _leftovers(facts: Facts, manager: Manager, us: str, awaited: Sequence[str]) -> Iterator[PreflightFinding]:
-    """The manager gets synchronous_standby_names first, so that commits wait throughout."""
+    """Report the nodes on which ALTER SYSTEM has set a value that hides the manager's value.
+
+    In the remedy, the manager gets synchronous_standby_names first, so that commits wait throughout.
+    """
     for node in facts.nodes:
         if not (names := sorted(node.altered.intersection(SETTINGS))):
             continue
@@ -164,7 +188,10 @@ def _leftovers(facts: Facts, manager: Manager, us: str, awaited: Sequence[str]) 
 
 
 def _members_awaited(facts: Facts, manager: Manager, us: str, remedy: str) -> Iterator[PreflightFinding]:
-    """Once commits wait for Threefold: with Patroni they must wait for no member, with CloudNativePG for one."""
+    """Check that commits wait for the right members of the cluster, once they wait for Threefold.
+
+    With Patroni they must wait for no member, and with CloudNativePG for one.
+    """
     names = facts.settings[NAMES]
     if not our_ack_is_required(names, us):
         return
@@ -182,6 +209,7 @@ def _members_awaited(facts: Facts, manager: Manager, us: str, remedy: str) -> It
 
 
 def _slot(facts: Facts, manager: Manager) -> Iterator[PreflightFinding]:
+    """Check that the manager keeps our replication slot on the replicas, so that a promotion needs no snapshot."""
     lacking = [node.name for node in facts.replica_nodes if facts.slot not in node.slots]
     remedy = advice.keep_slot(manager, facts.slot)
     if facts.slot_is_shared:
@@ -197,6 +225,7 @@ def _slot(facts: Facts, manager: Manager) -> Iterator[PreflightFinding]:
 
 
 def _hook(manager: Manager) -> Iterator[PreflightFinding]:
+    """Remind a user of Patroni to set `threefold catch-up` as the pre_promote hook, which SQL does not show."""
     if manager.tool is Tool.PATRONI:
         detail = (
             f"unknown whether Patroni runs `{advice.HOOK}`, which replaces synchronous_mode. Without it, a promoted "

@@ -44,10 +44,11 @@ _MAX_REFERENCES: Final = 1000
 
 @dataclass(frozen=True, slots=True)
 class LocalSet:
-    """A set as this machine would see it. ``servers``: the folders of known servers, with what they are.
+    """A set of files from the settings, with what is needed to check it on this machine.
 
-    ``withheld``: the excluded paths with Threefold's secrets. ``owners``, ``follow``, ``accept``: the settings.
-    ``others``: the paths of the other sets of this host.
+    ``servers`` has the folders of known servers, each with what it is. ``withheld`` has the excluded paths with
+    Threefold's secrets. ``owners``, ``follow`` and ``accept`` are the settings of these names. ``others`` has the paths
+    of the other sets of this host.
     """
 
     name: str
@@ -63,10 +64,14 @@ class LocalSet:
 
 
 async def check_path(files: LocalSet, clock: Clock) -> tuple[list[PreflightFinding], Survey | None]:
-    """The findings, and the survey unless the path could not be read."""
+    """Check the path of a set of files on this machine: that it exists, is readable, and can be stored.
+
+    Returns the findings, and the survey of the files, which is None if the path could not be read.
+    """
     name, until = f"files {files.name}", clock.monotonic() + _SURVEY_S
 
     def look() -> tuple[list[PreflightFinding], Survey]:
+        """Walk the set and derive its findings. This blocks, so it runs in a thread."""
         found = survey(
             files.root, excluding(files.exclude), lambda: clock.monotonic() < until, files.follow, files.others
         )
@@ -94,7 +99,11 @@ async def check_path(files: LocalSet, clock: Clock) -> tuple[list[PreflightFindi
 
 
 def _servers(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
-    """Storing such a folder changes it, without end. The survey cannot recognise one that this user may not read."""
+    """Fail the check if the set contains the folder of a PostgreSQL server or of a store.
+
+    Storing such a folder changes it, without end. The survey cannot recognise a folder that this user may not read, so
+    the known folders in ``files.servers`` are checked too.
+    """
     root, excluded, inside = files.root.resolve(), excluding(files.exclude), dict(found.servers)
     for folder, kind in files.servers.items():
         if (real := folder.resolve()).is_relative_to(root) and os.path.lexists(real):
@@ -108,6 +117,7 @@ def _servers(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
 
 
 def _contents(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
+    """Report how many files the set has, or warn if it has none or some are unreadable."""
     name, root = f"files {files.name}", _path(files.root)
     if found.unreadable.count:
         detail = f"user {_user()} cannot read {_some(found.unreadable, 'path')}"
@@ -122,6 +132,7 @@ def _contents(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
 
 
 def _links(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
+    """Report symbolic links that lead out of the set, and entries of the setting `follow` that are no links."""
     name, key, accepted, others = f"files {files.name}", f"link:{files.name}/", Examples(), Examples()
     to_follow = list(files.follow)
     for link in files.follow:
@@ -145,6 +156,7 @@ def _links(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
 
 
 def _left_out(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
+    """Note which files of the set are not stored on purpose: Threefold's secrets, and special files."""
     name = f"files {files.name}"
     if present := [each for each in files.withheld if os.path.lexists(files.root / each)]:
         detail = f"not stored, because no store may have a store's key: {', '.join(present)}"
@@ -154,21 +166,23 @@ def _left_out(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
 
 
 def _owners(files: LocalSet) -> Iterator[PreflightFinding]:
+    """Note that a recovery keeps the numeric owners, if the set is a container's volume and `owners` is unset."""
     if files.owners is None and is_volume(files.root):
         detail = "a container's volume: a recovery keeps the numbers of its owners"
         yield PreflightFinding(f"files {files.name}", Level.FINE, detail)
 
 
 def _file_system(files: LocalSet) -> Iterator[PreflightFinding]:
+    """Warn if commits are meant to wait for a set on a remote file system, which can only be scanned."""
     if files.waits and (kind := remote_file_system(files.root)):
         detail = f"commits cannot wait for files on {kind}: they are scanned, and a disaster loses the newest"
         yield PreflightFinding(f"files {files.name}", Level.WARNING, detail, "set wait = false in [[files]]")
 
 
 def check_watches(sets: Sequence[tuple[Survey, SetStatus | None]]) -> Iterator[PreflightFinding]:
-    """Compare the limit on watches with the folders of this machine's sets that commits wait for.
+    """Check that this machine allows an inotify watch for each folder of the sets that commits wait for.
 
-    Each set comes with its agent's report, whose count replaces an unfinished one.
+    Each set's survey comes with its agent's report, whose count replaces an unfinished one.
     """
     counts = [_count_watches(*each) for each in sets]
     folders, complete = sum(count for count, _ in counts), all(is_whole for _, is_whole in counts)
@@ -192,7 +206,7 @@ def check_watches(sets: Sequence[tuple[Survey, SetStatus | None]]) -> Iterator[P
 
 
 def _count_watches(found: Survey, status: SetStatus | None) -> tuple[int, bool]:
-    """The watches that a set needs, and whether that count is finished."""
+    """Return how many inotify watches a set needs, and whether that count is finished."""
     if status is None or status.starting or not (status.watches or status.has_fanotify):
         return found.folders, found.complete
     return status.watches if status.has_fanotify else max(status.watches, found.folders), True
@@ -201,7 +215,10 @@ def _count_watches(found: Survey, status: SetStatus | None) -> tuple[int, bool]:
 async def check_query(
     name: str, query: str, dsn: str, database: str, root: Path | None, follow: tuple[str, ...] = ()
 ) -> PreflightFinding:
-    """Run the reference query on the primary. With ``root``, look for the files of its first rows there."""
+    """Check that the query in a set's `references` runs on the primary.
+
+    With ``root``, also look there for the files that the query's first rows refer to.
+    """
     title, folder = f"references of {name}", None if root is None else Folder(root, follow=follow)
     try:
         dsn = await primary_dsn(dsn)
@@ -225,6 +242,10 @@ async def check_query(
 
 
 async def _run_query(link: Connection, name: str, query: str, folder: Folder | None) -> tuple[Level, str, str]:
+    """Run a set's reference query, and return the level, the detail and the remedy of its finding.
+
+    With a ``folder``, the files of the first rows are looked for in it.
+    """
     if folder is None:
         async with read_only(link, name):
             await normalised(link, name, query)
@@ -240,15 +261,18 @@ async def _run_query(link: Connection, name: str, query: str, folder: Folder | N
 
 
 def _some(examples: Examples, noun: str) -> str:
+    """Put a count of paths into words, with the first of them, such as "5 links (a, b, c, ...)"."""
     more = ", ..." if examples.count > len(examples.first) else ""
     return f"{plural(examples.count, noun)} ({', '.join(map(shown, examples.first))}{more})"
 
 
 def _path(path: Path) -> str:
+    """Format a path for a message, with unprintable bytes escaped."""
     return shown(os.fsencode(path))
 
 
 def _user() -> str:
+    """Return the name of the user who runs the check, or the numeric id if it has no name."""
     try:
         return pwd.getpwuid(os.getuid()).pw_name
     except KeyError:  # in a container

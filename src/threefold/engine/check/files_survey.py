@@ -28,13 +28,17 @@ class Examples:
     first: list[bytes] = field(default_factory=list)
 
     def add(self, path: bytes) -> None:
+        """Count a path, and keep it as an example if it is among the first few."""
         self.count += 1
         self.first += [path][: _MAX_EXAMPLES - len(self.first)]
 
 
 @dataclass
 class Survey:
-    """Paths are relative to the set. ``complete``: false if the time ran out, so that the counts are lower bounds."""
+    """What a walk through a set of files has found. Paths are relative to the set.
+
+    ``complete`` is false if the time ran out, so that the counts are lower bounds.
+    """
 
     files: int = 0
     size: int = 0
@@ -53,9 +57,10 @@ def survey(
     follow: Sequence[str] = (),
     others: Sequence[Path] = (),
 ) -> Survey:
-    """Walk the set. ``follow``: its setting. ``others``: the paths of the other sets of this host.
+    """Walk a set of files while ``has_time`` allows, count its files, and note what could not be stored.
 
-    Raises OSError if the root is absent or cannot be reached.
+    ``follow`` is the set's setting of that name, and ``others`` has the paths of the other sets of this host. Raises
+    OSError if the root is absent or cannot be reached.
     """
     base, found = os.fsencode(root.resolve()), Survey()
     if not stat.S_ISDIR((info := root.stat()).st_mode):
@@ -89,7 +94,7 @@ def survey(
 
 
 def _add_entry(found: Survey, stored: folders.Folder, path: bytes, entry: os.DirEntry[bytes], *, follow: bool) -> bool:
-    """Returns whether it is a folder."""
+    """Add one entry of a folder to the survey, and return whether it is a folder that has to be walked too."""
     try:
         info = entry.stat(follow_symlinks=follow)
     except FileNotFoundError:
@@ -109,6 +114,7 @@ def _add_entry(found: Survey, stored: folders.Folder, path: bytes, entry: os.Dir
 
 
 def _add_file(found: Survey, whole: bytes, path: bytes, info: os.stat_result) -> None:
+    """Count a file in the survey, and note if it is unreadable. ``whole`` is its absolute path."""
     found.files += 1
     found.size += info.st_size
     if not os.access(whole, os.R_OK):

@@ -35,7 +35,10 @@ _NAME: Final = "log"
 
 @dataclass(frozen=True, slots=True)
 class LogCheck:
-    """``caught_up``: the replica whose catch-up has succeeded, if no promotion without one has followed."""
+    """The result of comparing the primary with the log.
+
+    ``caught_up`` names the replica whose catch-up has succeeded, if no promotion without a catch-up has followed.
+    """
 
     finding: PreflightFinding
     caught_up: str = ""
@@ -52,9 +55,10 @@ async def check_log(
     gate: FeatureGate = allow_all,
     switch: int = 0,
 ) -> LogCheck:
-    """``spool``: the file on this machine that holds commits that the log does not have yet.
+    """Check whether `threefold protect` would continue the log for this primary, begin a new part, or refuse.
 
-    ``switch``: the one that made the primary's site active. It has ended the fences of earlier catch-ups.
+    ``spool`` is the file on this machine that holds commits that the log does not have yet, if one exists. ``switch``
+    is the number of the switch that made the primary's site active. It has ended the fences of earlier catch-ups.
     """
     if spool is not None:
         detail = f"{spool} holds confirmed changes: `threefold protect` writes them to the log first"
@@ -81,7 +85,10 @@ async def held_back(
     membership: Membership,
     gate: FeatureGate,
 ) -> HeldBack | None:
-    """The error with which `threefold protect` waits for older processes; None if it does not, or that is unknown."""
+    """Find out whether `threefold protect` cannot begin a new part of the log because of older processes.
+
+    Returns the error with which it waits for them, or None if it does not wait or that is unknown.
+    """
     try:
         if await gate(Feature.LOG_PARTS):
             await _decide(stores, keyring, clock, primary, membership, gate)
@@ -91,7 +98,11 @@ async def held_back(
 
 
 def finding(decision: Continuation | NewPart | None, lost_slot: str) -> PreflightFinding:
-    """Describe the decision. ``lost_slot``: why the primary has invalidated our replication slot."""
+    """Turn the result of comparing the primary with the log into a finding.
+
+    ``decision`` is None if there is no log yet. ``lost_slot`` says why the primary has invalidated our replication
+    slot, or is "".
+    """
     slot = f"; the replication slot was lost ({lost_slot}), and protect creates it again" if lost_slot else ""
     if decision is None:
         return PreflightFinding(_NAME, Level.FINE, "the stores hold no log yet: protect begins one")
@@ -112,7 +123,11 @@ async def _decide(
     *,
     switch: int = 0,
 ) -> tuple[Continuation | NewPart | None, str]:
-    """The decision, and `LogCheck.caught_up`. Raises Barred if a catch-up has fenced this primary."""
+    """Compare the primary with the log as `threefold protect` would, without writing anything.
+
+    Returns the decision, which is None without a log, and the value for `LogCheck.caught_up`. Raises Barred if a
+    catch-up has fenced this primary.
+    """
     driver = Driver(stores, clock)
     async with await ReplicationLink.connect(primary.dsn, application_name="threefold check", clock=clock) as link:
         statuses = await driver.run(read_store_statuses(tuple(stores)))
@@ -140,6 +155,7 @@ async def _decide(
 
 
 async def _caught_up(heirs: Heirs, link: ReplicationLink) -> str:
+    """Return the name of the newest ready heir, or "" if there is none or a later promotion had no catch-up."""
     if not (ready := ready_heirs(heirs)):
         return ""
     timeline = (await link.identify()).timeline

@@ -29,20 +29,21 @@ _MEMBER: Final = re.compile(r"(?:^| )application_name=(?:'((?:[^'\\]|\\.)*)'|(\S
 
 
 async def manager_in(sql: SqlLink) -> Manager | None:
-    """Raises ThreefoldError."""
+    """Ask over an open session which tool manages the server; None for a plain server. Raises ThreefoldError."""
     return recognise((await sql.rows(SIGNS_QUERY))[0])
 
 
 async def manager_at(dsn: str, *, timeout_s: float = _TIMEOUT_S) -> Manager | None:
-    """Raises ThreefoldError."""
+    """Connect to ``dsn`` and ask which tool manages the server; None for a plain one. Raises ThreefoldError."""
     async with read_only_session(dsn, application_name=_APPLICATION, timeout_s=timeout_s) as sql:
         return await manager_in(sql)
 
 
 async def managed_nodes(dsn: str) -> dict[str, Manager]:
-    """The hosts of ``dsn`` that answer within seconds and have a manager, by name."""
+    """Return the manager of each host of ``dsn`` that has one and answers within seconds, by the host's name."""
 
     async def ask(host: Host) -> Manager | None:
+        """Return the manager of one host, or None if it has none or does not answer."""
         with suppress(ThreefoldError):
             return await manager_at(host.dsn, timeout_s=hosts.SURVEY_S)
         return None
@@ -53,11 +54,12 @@ async def managed_nodes(dsn: str) -> dict[str, Manager]:
 
 
 async def query_nodes(dsn: str) -> tuple[NodeFacts, ...]:
-    """In the order of ``dsn``. Raises BadInput for an invalid one."""
+    """Collect the facts of each host of ``dsn``, in their order. Raises BadInput for an invalid ``dsn``."""
     return tuple(await asyncio.gather(*map(_node, dict.fromkeys(hosts.split(dsn)))))
 
 
 async def _node(host: Host) -> NodeFacts:
+    """Collect one host's role, settings and slots, and test its replication login. An error becomes a fact."""
     try:
         async with read_only_session(host.dsn, application_name=_APPLICATION, timeout_s=_TIMEOUT_S) as sql:
             (row,) = await sql.rows(_NODE, list(SETTINGS))
@@ -83,6 +85,7 @@ async def _node(host: Host) -> NodeFacts:
 
 
 async def _replication_error(host: Host) -> ThreefoldError | None:
+    """Try a replication login on a host, and return its error, or None if it succeeds."""
     try:
         async with await ReplicationLink.connect(host.dsn, application_name=_APPLICATION):
             return None

@@ -31,7 +31,10 @@ __all__ = ["Facts", "Level", "PreflightFinding", "judge", "query_primary", "try_
 
 
 async def query_primary(dsn: str, slot: str) -> Facts:
-    """Query the primary. Raises BadInput or Unavailable if not even an ordinary connection is possible."""
+    """Collect all facts that `threefold check` judges from the primary. ``slot`` names our replication slot.
+
+    Raises BadInput or Unavailable if not even an ordinary connection is possible.
+    """
     async with read_only_session(dsn) as sql:
         (who,) = await sql.rows(
             "SELECT rolname, rolreplication OR rolsuper AS replication, pg_is_in_recovery() AS in_recovery,"
@@ -69,10 +72,11 @@ async def query_primary(dsn: str, slot: str) -> Facts:
 
 
 async def _hidden(dsn: str, seen: list[Row]) -> dict[str, str]:
-    """The server's own values of the settings that ALTER ROLE or ALTER DATABASE hides from our session.
+    """Read the server's own values of the settings that ALTER ROLE or ALTER DATABASE hides from our session.
 
-    A connection for physical replication belongs to no database, and PostgreSQL applies no overrides to it. Values that
-    it does not return are left out, and count as unknown.
+    ``seen`` has the rows of pg_settings that are not hidden. A connection for physical replication belongs to no
+    database, and PostgreSQL applies no overrides to it. Values that it does not return are left out, and count as
+    unknown.
     """
     missing = set(OVERRIDABLE) - {row["name"] for row in seen}
     found: dict[str, str] = {}
@@ -86,7 +90,10 @@ async def _hidden(dsn: str, seen: list[Row]) -> dict[str, str]:
 
 
 async def try_replication(dsn: str, facts: Facts | None = None) -> PreflightFinding:
-    """Whether the role and pg_hba.conf allow a replication connection; pg_hba.conf has separate lines for these."""
+    """Check that our role can open a replication connection, for which pg_hba.conf has separate lines.
+
+    With ``facts``, the remedy is in the terms of the cluster's manager.
+    """
     try:
         # Use another application_name: the primary could take this connection for the standby that commits wait for.
         async with await ReplicationLink.connect(dsn, application_name="threefold check") as link:
@@ -99,11 +106,13 @@ async def try_replication(dsn: str, facts: Facts | None = None) -> PreflightFind
 
 
 async def _count(sql: SqlLink, query: str) -> int:
+    """Run a query that selects one ``count(*)``, and return that number."""
     (row,) = await sql.rows(query)
     return int(row["count"])
 
 
 async def _overrides(sql: SqlLink) -> tuple[Override, ...]:
+    """Read all settings that ALTER ROLE and ALTER DATABASE have set on the server."""
     found = await sql.rows(
         "SELECT d.datname, r.rolname, unnest(s.setconfig) AS setting FROM pg_db_role_setting s"
         " LEFT JOIN pg_database d ON d.oid = s.setdatabase LEFT JOIN pg_roles r ON r.oid = s.setrole"
@@ -113,6 +122,7 @@ async def _overrides(sql: SqlLink) -> tuple[Override, ...]:
 
 
 async def _standbys(sql: SqlLink) -> tuple[StandbyFacts, ...]:
+    """Read the standbys that are connected to the primary, without the connections of the guard."""
     found = await sql.rows(
         "SELECT application_name, state, sync_state, flush_lsn IS NOT NULL AS confirms"
         " FROM pg_stat_replication WHERE state IS NOT NULL AND (replay_lsn - '0/0')::int8 IS DISTINCT FROM %s",
@@ -122,6 +132,7 @@ async def _standbys(sql: SqlLink) -> tuple[StandbyFacts, ...]:
 
 
 async def _tablespaces(sql: SqlLink) -> tuple[str, ...]:
+    """Describe each user-defined tablespace as "NAME at LOCATION"."""
     found = await sql.rows(
         "SELECT spcname, pg_tablespace_location(oid) AS location FROM pg_tablespace WHERE spcname NOT LIKE 'pg\\_%%'"
     )
@@ -129,6 +140,7 @@ async def _tablespaces(sql: SqlLink) -> tuple[str, ...]:
 
 
 async def _size(sql: SqlLink) -> int | None:
+    """Return the total size of all databases in bytes, or None if our role cannot read it."""
     try:
         (row,) = await sql.rows("SELECT sum(pg_database_size(oid))::bigint AS size FROM pg_database")
     except ThreefoldError:
@@ -137,12 +149,16 @@ async def _size(sql: SqlLink) -> int | None:
 
 
 async def _databases(dsn: str, sql: SqlLink) -> tuple[DatabaseFacts, ...]:
-    """All databases that allow connections. Unlogged tables are only visible from within each one."""
+    """Collect the facts of each database that allows connections, with a session in each.
+
+    Unlogged tables are visible only from within their database.
+    """
     found = await sql.rows("SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate ORDER BY datname")
     return tuple([await _database(dsn, row["datname"]) for row in found])
 
 
 async def _database(dsn: str, name: str) -> DatabaseFacts:
+    """Find one database's unlogged tables, invalid unique indexes and application, or why it cannot be read."""
     try:
         async with read_only_session(dsn, dbname=name, timeout_s=10) as inside:
             tables = await inside.rows(

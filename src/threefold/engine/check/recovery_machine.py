@@ -28,7 +28,10 @@ _REBUILDS_IN_IMAGE: Final = (
 
 
 async def check_machines(dsn: str, major: int, find_binaries: Callable[[int], Binaries]) -> list[PreflightFinding]:
-    """All are warnings at most: commits are protected whatever this machine lacks."""
+    """Report what a recovery of this primary needs of a machine, and whether this machine has it.
+
+    All findings are warnings at most: commits are protected whatever this machine lacks.
+    """
     try:
         record = await record_server(dsn)
     except ThreefoldError:  # other findings say why
@@ -37,7 +40,7 @@ async def check_machines(dsn: str, major: int, find_binaries: Callable[[int], Bi
 
 
 def of_record(record: ServerRecord, major: int) -> Iterator[PreflightFinding]:
-    """What the databases use, and what a recovery machine therefore needs. Pure."""
+    """Report the collations and extensions that the databases use, and what a recovery machine needs. Pure."""
     for name, provider in (("C library collations", "c"), ("ICU collations", "i")):
         used = [each for each in record.collations if each.provider == provider]
         if outdated := [each for each in used if each.version not in {"", each.actual}]:
@@ -62,6 +65,7 @@ def of_record(record: ServerRecord, major: int) -> Iterator[PreflightFinding]:
 async def _of_this_machine(
     record: ServerRecord, major: int, find_binaries: Callable[[int], Binaries]
 ) -> list[PreflightFinding]:
+    """Check whether this machine has the programs and libraries for a recovery, and sorts like the primary."""
     try:
         binaries = find_binaries(major)
         check = MachineCheck(binaries, NoProgress(), records=[record])

@@ -43,6 +43,8 @@ _DAY = timedelta(days=1)
 
 
 class Level(Enum):
+    """The severity of a finding."""
+
     FINE = "fine"
     WARNING = "warning"
     FAILED = "failed"
@@ -52,8 +54,8 @@ class Level(Enum):
 class PreflightFinding:
     """The result of one check.
 
-    ``remedy``: SQL to run on the primary as it is, in which other steps are comments. For a cluster also a command or
-    YAML of its manager.
+    ``remedy`` is SQL that can be run on the primary as it is, because its other steps are comments. For a cluster, it
+    can also be a command or YAML of the manager.
     """
 
     name: str
@@ -71,9 +73,10 @@ def judge(
     agents: tuple[str, ...] = (),
     awaited: tuple[str, ...] = (),
 ) -> list[PreflightFinding]:
-    """Return all findings, in the order in which they are best solved.
+    """Check the primary's facts against all rules, and return the findings in the best order for solving them.
 
-    ``agents``: the standby names of all files agents. ``awaited``: those that commits are meant to wait for.
+    ``sync`` is false for durability ``async``. ``application_name`` is the DRaaS server's standby name. ``agents`` has
+    the standby names of all files agents, and ``awaited`` those that commits are meant to wait for.
     """
     return [
         *_primary(facts),
@@ -92,7 +95,7 @@ def judge(
 
 
 def names_remedy(facts: Facts, agents: Iterable[str], us: str) -> str:
-    """How to make commits wait for the DRaaS server and the ``agents``."""
+    """Write the steps that make commits wait for the DRaaS server ``us`` and for the files ``agents``."""
     wanted = advice.standby_names(facts.manager, agents, current=facts.settings[advice.NAMES], us=us)
     return advice.change(facts.manager, {advice.NAMES: wanted}, slot="" if facts.slot_is_shared else facts.slot)
 
@@ -101,6 +104,7 @@ def names_remedy(facts: Facts, agents: Iterable[str], us: str) -> str:
 
 
 def _primary(facts: Facts) -> Iterator[PreflightFinding]:
+    """Check that the server has a supported version, takes writes, and is reached without a pooler."""
     version = facts.settings["server_version"].split()[0]
     remedy = f"-- PostgreSQL {MAJORS[0]} to {MAJORS[-1]} can be protected: pg_upgrade"
     yield _finding(facts.major in MAJORS, "version", f"PostgreSQL {version}", f"PostgreSQL {version}", remedy)
@@ -115,6 +119,7 @@ def _primary(facts: Facts) -> Iterator[PreflightFinding]:
 
 
 def _rights(facts: Facts) -> Iterator[PreflightFinding]:
+    """Check that our role may replicate, has pg_monitor, and may read the rules of pg_hba.conf."""
     role, who = identifier(facts.role), facts.role
     yield _finding(
         facts.replication, "role", f"{who} may replicate", f"{who} may not replicate", f"ALTER ROLE {role} REPLICATION;"
@@ -133,6 +138,7 @@ def _rights(facts: Facts) -> Iterator[PreflightFinding]:
 
 
 def _capacity(facts: Facts, us: str, agents: tuple[str, ...]) -> Iterator[PreflightFinding]:
+    """Check wal_level, and that enough WAL senders and replication slots are free for Threefold's processes."""
     level = facts.settings["wal_level"]
     if level in {"replica", "logical"}:
         yield PreflightFinding("wal_level", Level.FINE, f"wal_level is {level}")
@@ -155,6 +161,10 @@ def _capacity(facts: Facts, us: str, agents: tuple[str, ...]) -> Iterator[Prefli
 
 
 def _commits_wait(facts: Facts, us: str, agents: tuple[str, ...], *, sync: bool) -> Iterator[PreflightFinding]:
+    """Check that synchronous_standby_names makes every commit wait for the DRaaS server and the files ``agents``.
+
+    It also warns if commits wait for a standby of ours that is not connected.
+    """
     name, names = "synchronous_standby_names", facts.settings["synchronous_standby_names"]
     listed, streams = listed_standbys(names), _streams(facts, us)
     wanted = names_remedy(facts, agents, us)
@@ -190,6 +200,10 @@ def _commits_wait(facts: Facts, us: str, agents: tuple[str, ...], *, sync: bool)
 def _listed_agents(
     facts: Facts, listed: tuple[str, ...], agents: tuple[str, ...], wanted: str
 ) -> Iterator[PreflightFinding]:
+    """Check each files agent in synchronous_standby_names: it has to be configured, connected, and confirming.
+
+    ``agents`` are those that commits are meant to wait for, and ``wanted`` is the remedy that lists only them.
+    """
     for agent in dict.fromkeys(each for each in listed if each.startswith(FILES_STANDBY)):
         connected = _streams(facts, agent)
         if agent not in agents:
@@ -205,7 +219,10 @@ def _listed_agents(
 
 
 def _shared_names(facts: Facts, us: str) -> Iterator[PreflightFinding]:
-    """PostgreSQL counts connections: a second one with any listed name can confirm in the place of ours."""
+    """Fail the check if two connected standbys share our name or another name in synchronous_standby_names.
+
+    PostgreSQL counts connections: a second one with any listed name can confirm in the place of ours.
+    """
     for name in dict.fromkeys((us.lower(), *listed_standbys(facts.settings["synchronous_standby_names"]))):
         same = sum(each.state not in {"startup", "backup"} for each in _named(facts, name))
         if same > 1:
@@ -215,14 +232,17 @@ def _shared_names(facts: Facts, us: str) -> Iterator[PreflightFinding]:
 
 
 def _named(facts: Facts, name: str) -> list[StandbyFacts]:
+    """Return the connected standbys whose application_name is ``name``, in upper or lower case."""
     return [each for each in facts.standbys if each.application_name.lower() == name.lower()]
 
 
 def _streams(facts: Facts, name: str) -> bool:
+    """Decide whether a standby of this name is connected to the primary, in any state."""
     return bool(_named(facts, name))
 
 
 def _confirms(facts: Facts, name: str) -> bool:
+    """Decide whether a standby of this name streams, and has reported a flush position."""
     return any(each.state == "streaming" and each.confirms for each in _named(facts, name))
 
 
@@ -239,6 +259,7 @@ _ASYNC = {
 
 
 def _what_commits_wait_for(facts: Facts, *, sync: bool) -> Iterator[PreflightFinding]:
+    """Check that synchronous_commit suits the durability, on the server and in each role's or database's override."""
     name, wanted = "synchronous_commit", "on" if sync else "remote_write"
     known = (_SYNC if sync else _ASYNC) | {
         "remote_apply": (Level.FAILED, _HANGS),
@@ -261,6 +282,7 @@ def _what_commits_wait_for(facts: Facts, *, sync: bool) -> Iterator[PreflightFin
 
 
 def _cut_commits(facts: Facts) -> Iterator[PreflightFinding]:
+    """Warn about a statement_timeout or transaction_timeout, which can interrupt a COMMIT that waits."""
     for name in ("statement_timeout", "transaction_timeout"):
         for override, value in _values(facts, name):
             if re.fullmatch(r"0\s*[a-z]*", value):
@@ -283,6 +305,7 @@ _CHECKSUMS = {
 
 
 def _safety_of_pages(facts: Facts) -> Iterator[PreflightFinding]:
+    """Check the settings that protect the primary's own pages: fsync, full_page_writes and data_checksums."""
     for name, danger in (
         ("fsync", "a crash of the primary's machine damages its files"),
         ("full_page_writes", "a crash leaves half-written pages, which WAL cannot repair"),
@@ -302,6 +325,7 @@ def _safety_of_pages(facts: Facts) -> Iterator[PreflightFinding]:
 
 
 def _slot_and_link(facts: Facts) -> Iterator[PreflightFinding]:
+    """Check wal_sender_timeout, and the settings that limit how long our replication slot keeps its WAL."""
     name, timeout_ms = "wal_sender_timeout", int(facts.settings.get("wal_sender_timeout", -1))
     if timeout_ms < 0:
         detail = "the server's value is unknown, because the role overrides it"
@@ -328,6 +352,7 @@ def _slot_and_link(facts: Facts) -> Iterator[PreflightFinding]:
 
 
 def _pending(facts: Facts) -> Iterator[PreflightFinding]:
+    """Warn about changed settings that take effect only after a restart."""
     if facts.pending_restart:
         names = ", ".join(facts.pending_restart)
         yield PreflightFinding(
@@ -342,6 +367,10 @@ def _pending(facts: Facts) -> Iterator[PreflightFinding]:
 
 
 def _contents(facts: Facts) -> Iterator[PreflightFinding]:
+    """Report what matters for a recovery in the databases' contents, such as unlogged tables and invalid indexes.
+
+    It also names unreadable databases, tablespaces, WAL archiving and the total size.
+    """
     for database in facts.databases:
         if database.unseen:
             detail = f"database {database.name} could not be checked: {database.unseen}"
@@ -367,6 +396,7 @@ def _contents(facts: Facts) -> Iterator[PreflightFinding]:
 
 
 def _wal_summaries(facts: Facts, snapshot_interval: timedelta) -> Iterator[PreflightFinding]:
+    """Check that the primary keeps the WAL summaries with which a snapshot reads only the changed blocks."""
     name = "summarize_wal"
     if name not in facts.settings:
         return
@@ -391,7 +421,10 @@ def _wal_summaries(facts: Facts, snapshot_interval: timedelta) -> Iterator[Prefl
 
 
 def _values(facts: Facts, name: str) -> Iterator[tuple[Override | None, str]]:
-    """The server's own value (with None), then the values that ALTER DATABASE and ALTER ROLE set."""
+    """Yield every value of the setting ``name``, each with the override that sets it.
+
+    The server's own value comes first, with None. The values of ALTER DATABASE and ALTER ROLE follow.
+    """
     if name in facts.settings:
         yield None, facts.settings[name]
     yield from ((override, override.value) for override in facts.overrides if override.name == name)
@@ -400,6 +433,7 @@ def _values(facts: Facts, name: str) -> Iterator[tuple[Override | None, str]]:
 def _finding(
     good: bool, name: str, fine: str, otherwise_detail: str, remedy: str, *, otherwise: Level = Level.FAILED
 ) -> PreflightFinding:
+    """Build a good finding with the text ``fine`` if ``good`` is true, and otherwise a bad one with its remedy."""
     return (
         PreflightFinding(name, Level.FINE, fine)
         if good
@@ -408,14 +442,17 @@ def _finding(
 
 
 def _set(facts: Facts, name: str, level: Level, detail: str, value: str, *, restart: bool = False) -> PreflightFinding:
+    """Build a finding whose remedy sets the server's setting ``name`` to ``value``."""
     return PreflightFinding(name, level, detail, advice.change(facts.manager, {name: value}, restart=restart))
 
 
 def _overridden(override: Override, level: Level, detail: str) -> PreflightFinding:
+    """Build a finding about a role's or database's override of a setting, whose remedy removes the override."""
     return PreflightFinding(f"{override.name} of {override.whose}", level, detail, override.reset)
 
 
 def _first_names(names: Iterable[str], max_names: int = 5) -> str:
+    """Join the first few names for a message, followed by how many more there are."""
     listed = list(names)
     more = f" and {len(listed) - max_names} more" if len(listed) > max_names else ""
     return ", ".join(listed[:max_names]) + more

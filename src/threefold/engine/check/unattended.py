@@ -10,13 +10,17 @@ from threefold.engine.health.primary_facts import Facts
 
 
 def of_forecast(forecast: Forecast) -> Iterator[PreflightFinding]:
+    """Turn each predicted failure of a forecast, such as an expiring certificate, into a warning."""
     for subject, reason in forecast.items():
         if reason is not None:
             yield PreflightFinding(subject.partition("/")[0], Level.WARNING, reason.text, reason.hint)
 
 
 def of_guard(facts: Facts, awaited: int) -> Iterator[PreflightFinding]:
-    """Check what a guard needs: a WAL sender for each of the ``awaited`` standbys, and one to replace a frozen one."""
+    """Warn if the guard could not work on this primary, for lack of pg_monitor or of free WAL senders.
+
+    It needs a WAL sender for each of the ``awaited`` standbys, and one more to replace a frozen guard.
+    """
     if not facts.monitor:
         detail = f"the guard cannot see which commits wait: {facts.role} lacks pg_monitor"
         yield PreflightFinding("max_wait", Level.WARNING, detail, "see the finding about monitoring")
