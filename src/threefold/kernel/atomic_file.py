@@ -15,6 +15,8 @@ _BY_UMASK: Final = 0o666
 
 
 class Owner(NamedTuple):
+    """The numeric user and group that own a file."""
+
     uid: int
     gid: int
 

@@ -37,21 +37,21 @@ _NOT_SUPPORTED: Final = {errno.EINVAL, errno.EOPNOTSUPP}
 _NOT_ALLOCATED: Final = _NOT_SUPPORTED | {errno.EBADF}
 _O_DIRECT: Final[int] = getattr(os, "O_DIRECT", 0)  # Linux
 _HUGE_PAGE_BYTES: Final = 2 << 20
-_free_buffers: list[memoryview] = []  # as many as were in use at the same time
+_free_buffers: list[memoryview] = []  # grows to the most buffers that were in use at the same time
 
 
 class BulkFile:
-    """An open file. All methods raise OSError, as the system calls do."""
+    """A large open file that is written and read with direct I/O where possible. All methods raise OSError."""
 
     def __init__(self, path: Path, flags: int, mode: int = 0o600) -> None:
-        """``flags`` and ``mode``: see open(2)."""
+        """Open the file, with ``flags`` and ``mode`` as for open(2)."""
         self.fd = os.open(path, flags | os.O_CLOEXEC, mode)
         self._flags = fcntl.fcntl(self.fd, fcntl.F_GETFL)
         self._direct_supported = _O_DIRECT != 0
         self._direct = False
 
     def write(self, pieces: Sequence[bytes], position: int) -> None:
-        """Write all pieces, one after the other, starting at ``position``."""
+        """Write the pieces into the file as one contiguous range that begins at ``position``."""
         filled = 0
         with aligned_buffer() as buffer:
             for piece in pieces:
@@ -67,7 +67,10 @@ class BulkFile:
             self.write_buffer(buffer[:filled], position)
 
     def read_piece(self, position: int, *, direct: bool) -> bytes:
-        """Read `PIECE_BYTES`, or up to the end of the file. ``position``: a multiple of that size."""
+        """Read `PIECE_BYTES` at ``position``, which is a multiple of that size, or fewer at the end of the file.
+
+        With ``direct``, the read bypasses the page cache if the file system allows that.
+        """
         if direct and self._direct_supported:
             with self._direct_io(), aligned_buffer() as buffer:
                 self._switch(direct=True)
@@ -79,7 +82,7 @@ class BulkFile:
         os.close(self.fd)
 
     def write_buffer(self, data: memoryview, position: int) -> None:
-        """Write the beginning of an `aligned_buffer` without copying it."""
+        """Write ``data``, which is the beginning of an `aligned_buffer`, at ``position`` without copying it."""
         whole = len(data) - len(data) % _ALIGNMENT
         if whole >= _MIN_DIRECT_BYTES and position % _ALIGNMENT == 0 and self._direct_supported:
             done = self._put_direct(data[:whole], position)
@@ -108,6 +111,7 @@ class BulkFile:
             self._direct_supported = False
 
     def _switch(self, *, direct: bool) -> None:
+        """Turn O_DIRECT on or off for the open file, unless it is in that mode already."""
         if direct != self._direct:
             fcntl.fcntl(self.fd, fcntl.F_SETFL, self._flags | (_O_DIRECT if direct else 0))
             self._direct = direct
@@ -143,7 +147,10 @@ def aligned_buffer() -> Iterator[memoryview]:
 
 
 def _new_buffers() -> list[memoryview]:
-    """The buffers of one huge page. The mapping is twice as large, so that it contains an aligned one."""
+    """Allocate one huge page of memory, and return it as buffers for direct I/O.
+
+    The mapping is twice as large as the page, so that it contains an aligned one.
+    """
     # A private mapping, because a forked child would otherwise write into the same buffer.
     memory = mmap.mmap(-1, 2 * _HUGE_PAGE_BYTES, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
     with suppress(AttributeError, OSError):  # no transparent huge pages

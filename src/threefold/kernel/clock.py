@@ -17,21 +17,22 @@ class Clock(Protocol):
     """A source of time and random numbers."""
 
     def now(self) -> datetime:
-        """Wall-clock time, UTC."""
+        """Return the wall-clock time in UTC."""
         ...
 
     def monotonic(self) -> float:
-        """Seconds since an arbitrary start; never decreases."""
+        """Return the seconds since an arbitrary start. The value never decreases."""
         ...
 
-    async def sleep(self, seconds: float) -> None: ...
+    async def sleep(self, seconds: float) -> None:
+        """Suspend the calling task for ``seconds`` of this clock's time."""
 
     def random(self) -> float:
-        """A random number, 0 ≤ x < 1. For jitter, not for secrets."""
+        """Return a random number, 0 ≤ x < 1. It is meant for jitter, not for secrets."""
         ...
 
     def new_id(self) -> str:
-        """A unique random id: 128 bits as 32 hexadecimal digits."""
+        """Return a unique random id: 128 bits as 32 hexadecimal digits."""
         ...
 
 

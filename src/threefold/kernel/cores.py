@@ -1,4 +1,4 @@
-"""The number of threads for work that keeps a core busy."""
+"""Chooses the number of threads for work that keeps a core busy."""
 
 from __future__ import annotations
 
@@ -13,13 +13,16 @@ _THREADS_MAX: Final = 8  # one event loop feeds them, and each needs some MiB of
 
 
 def compute_threads(root: Path = Path("/")) -> int:
-    """One thread for each core that this process may use, up to a limit. ``root``: the folder with proc and sys."""
+    """Return how many threads to use for CPU-bound work: one for each core that this process may use, at most 8.
+
+    ``root`` is the folder that contains proc and sys.
+    """
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     return min(cores, _THREADS_MAX, *_quotas(root))
 
 
 def _quotas(root: Path) -> Iterator[int]:
-    """The processor quotas (``docker --cpus``, ``CPUQuota=``) of this process's cgroup and its parents, in cores."""
+    """Yield the processor quotas (``docker --cpus``, ``CPUQuota=``) of our cgroup and its parents, in cores."""
     try:
         lines = (root / "proc/self/cgroup").read_text(errors="surrogateescape").splitlines()
     except OSError:

@@ -16,10 +16,14 @@ from contextlib import contextmanager, suppress
 
 @contextmanager
 def deadline(descriptor: int, seconds: float) -> Iterator[None]:
-    """Shut the socket ``descriptor`` down after ``seconds``. Raises TimeoutError if that happened within the block."""
+    """Limit the time of the queries in a ``with`` block, by shutting their socket down after ``seconds``.
+
+    Raises TimeoutError at the end of the block if that has happened.
+    """
     expired = False
 
     def expire() -> None:
+        """Note that the time is over, and shut the socket down, which ends the waiting query."""
         nonlocal expired
         expired = True
         shut_down(descriptor)
@@ -37,6 +41,6 @@ def deadline(descriptor: int, seconds: float) -> Iterator[None]:
 
 
 def shut_down(descriptor: int) -> None:
-    """End the connection without waiting for the other end. The descriptor stays open, and belongs to its owner."""
+    """End a socket's connection without waiting for the peer. The descriptor stays open for its owner to close."""
     with suppress(OSError), socket.socket(fileno=os.dup(descriptor)) as line:
         line.shutdown(socket.SHUT_RDWR)

@@ -23,7 +23,10 @@ LONGEST: Final = timedelta(days=36500)  # keeps every date that is computed from
 
 
 def duration(text: object) -> timedelta:
-    """``250ms``, ``1s``, ``5m``, ``1h30m``, ``7 days``, and `LONGEST` for anything longer. Raises ValueError."""
+    """Parse a duration that a user wrote, such as ``250ms``, ``1s``, ``5m``, ``1h30m`` or ``7 days``.
+
+    Anything longer than `LONGEST` is shortened to that. Raises ValueError for an invalid or ambiguous text.
+    """
     if isinstance(text, timedelta):
         return min(text, LONGEST)
     plain = plain_blanks(str(text)).strip()

@@ -12,8 +12,8 @@ from typing import ClassVar
 class ThreefoldError(Exception):
     """The base class of all errors that are shown to the user.
 
-    ``message``: what happened. ``hint``: what to do. ``kind``: its name in JSON output, which never changes. A class
-    that was renamed states its first one: ``class NotFound(ThreefoldError, kind="NotThere")``.
+    ``message`` says what happened, and ``hint`` what to do. ``kind`` is the error's name in JSON output, which never
+    changes. A class that was renamed states its first name: ``class NotFound(ThreefoldError, kind="NotThere")``.
     """
 
     exit_code: ClassVar[int] = 1

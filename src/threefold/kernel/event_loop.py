@@ -16,10 +16,14 @@ from threefold.kernel.resolver import is_name, resolve
 
 
 class EventLoop(uvloop.Loop):
+    """An uvloop event loop that resolves each host name in a thread of its own."""
+
     async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:
+        """Resolve a host name with resolver.py, and leave numeric addresses to uvloop."""
         return await (resolve if is_name(host) else super().getaddrinfo)(host, port, **options)
 
     async def create_connection(self, protocol_factory: Any, host: Any = None, port: Any = None, **options: Any) -> Any:
+        """Connect as uvloop does, but resolve a host name with resolver.py, and try its addresses in turn."""
         if not is_name(host):
             return await super().create_connection(protocol_factory, host, port, **options)
         if options.get("ssl") and options.get("server_hostname") is None:

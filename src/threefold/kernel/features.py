@@ -12,6 +12,8 @@ from enum import StrEnum
 
 
 class Feature(StrEnum):
+    """A format or protocol that earlier builds do not know, and that is used only when every process knows it."""
+
     LOG_PARTS = "log-parts"  # slot 0 lists earlier parts (quorum/parts.py)
     INCREMENTAL_SNAPSHOTS = "incremental-snapshots"  # manifest version 2
     POSTGRESQL_UPGRADES = "postgresql-upgrades"  # quorum/upgrade_notice.py; parts with another system identifier
@@ -28,5 +30,5 @@ FeatureGate = Callable[[Feature], Awaitable[str]]
 
 
 async def allow_all(_: Feature) -> str:
-    """The gate for a caller that is the only process of its system."""
+    """Allow every feature. This is the `FeatureGate` for a caller that is the only process of its system."""
     return ""

@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 def sync_folder(folder: Path) -> None:
-    """A new, renamed or deleted file survives a power failure only after this (fsync(2))."""
+    """Flush a folder's entries to disk, so that a new, renamed or deleted file survives a power failure (fsync(2))."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)

@@ -43,10 +43,16 @@ DECLINED: Final = b"D"  # nothing was done: an HTTP request creates the object, 
 
 
 def session_key(signing_key: bytes, bucket: str, nonce: str) -> bytes:
-    """The key of one connection. ``signing_key``: that of the request which opened it (Signature Version 4)."""
+    """Derive the key that authenticates the frames of one connection to the storage server.
+
+    ``signing_key`` is that of the request which opened the connection (Signature Version 4).
+    """
     return hmac.digest(signing_key, f"{PROTOCOL}\n{bucket}\n{nonce}".encode(), "sha256")
 
 
 def tag(session: bytes, number: int, key: bytes, digest: bytes) -> bytes:
-    """The tag of a frame. ``number`` counts from 0; ``digest``: the SHA-256 of the body."""
+    """Calculate the tag that authenticates one frame under the connection's ``session`` key.
+
+    ``number`` counts the frames from 0. ``key`` is the object's key, and ``digest`` the SHA-256 of its body.
+    """
     return blake2s(number.to_bytes(8) + digest + key, key=session, digest_size=TAG_BYTES).digest()

@@ -48,7 +48,7 @@ class Fault(StrEnum):
 
 
 class NotSent(Unavailable, kind="Unavailable"):
-    """The receiver has not got the request. ``cause``: why the connection could not be opened."""
+    """The request has not reached the receiver. ``cause`` says why the connection could not be opened."""
 
     def __init__(self, message: str, cause: OSError | None = None) -> None:
         super().__init__(message)
@@ -73,7 +73,10 @@ class Reading(Enum):
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Request:
-    """Credentials in ``url`` are sent as Basic authentication. Its path and query are not normalised."""
+    """An HTTP request, with the rules for its connection and for reading its response.
+
+    Credentials in ``url`` are sent as Basic authentication. Its path and query are not normalised.
+    """
 
     method: str
     url: str
@@ -88,22 +91,27 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Response:
+    """An HTTP response, with as much of its body as the request asked for."""
+
     status: int
     body: bytes = b""
     headers: Mapping[str, str] = field(default_factory=dict)  # names in lower case
 
     @property
     def accepted(self) -> bool:
+        """Return whether the status is one of success, 2xx."""
         return 200 <= self.status < 300
 
     def json(self) -> Any:
+        """Parse the body as JSON. Raises ValueError if it is invalid."""
         return json.loads(self.body)
 
 
 async def send(request: Request, timeout_s: float) -> Response:
-    """``timeout_s`` limits the total time. Nothing is sent after it, or after a cancellation.
+    """Send an HTTP request once, and return its response within ``timeout_s`` in total.
 
-    Raises NotSent, NoAnswer.
+    Nothing is sent after that time, or after a cancellation. Raises NotSent if the receiver has not got the request,
+    and NoAnswer if it may have.
     """
     if not _load.cache_info().currsize:
         await asyncio.wrap_future(in_own_thread(_load))
@@ -118,18 +126,25 @@ async def send(request: Request, timeout_s: float) -> Response:
 
 
 def send_blocking(request: Request, timeout_s: float) -> Response:
-    """As `send`, for a caller with a thread of its own. ``timeout_s`` limits each wait, not the total time."""
+    """Send an HTTP request once, and block the calling thread until the response arrives.
+
+    Unlike in `send`, ``timeout_s`` limits each wait, and not the total time. Raises NotSent or NoAnswer.
+    """
     _load()
     return _Exchange(request, timeout_s).run()
 
 
 def timed_out(timeout_s: float) -> NoAnswer:
+    """Build the error for a request that had no response within ``timeout_s``."""
     return NoAnswer(f"{Fault.TIMEOUT} within {timeout_s:g} s")
 
 
 @cache
 def _load() -> None:
-    """The import takes longer than many requests, so it happens on first use and outside their time limit."""
+    """Import httpx once, before the first request.
+
+    The import takes longer than many requests, so it happens on first use and outside their time limit.
+    """
     try:
         for name in ("httpx", "httpcore"):
             import_module(name)
@@ -149,6 +164,7 @@ class _Exchange:
         self._ended = False
 
     def run(self) -> Response:
+        """Send the request and read the response, blocking this thread. Raises NotSent or NoAnswer."""
         import httpx  # noqa: PLC0415 - see `_load`
 
         proxy = ""
@@ -165,7 +181,7 @@ class _Exchange:
             self.end()
 
     def end(self) -> None:
-        """Interrupt the connection, or the one that is being opened."""
+        """Abort the exchange: shut its connection down, now or as soon as it is open, and drop the request's body."""
         with self._lock:
             self._ended, self._body = True, None
             if self._socket is not None:
@@ -174,6 +190,7 @@ class _Exchange:
                 self._socket = None
 
     def _trace(self, event: str, details: Mapping[str, Any]) -> None:
+        """Keep the socket when httpx reports that it has connected, so that `end` can interrupt the connection."""
         if event == "connection.connect_tcp.complete":
             with self._lock:
                 self._socket = details["return_value"].get_extra_info("socket").dup()  # TLS detaches the original
@@ -181,6 +198,7 @@ class _Exchange:
                 self.end()
 
     def _prepare(self, *, direct: bool) -> httpx.Request:
+        """Convert our request into one for httpx. ``direct`` means that it does not go through a proxy."""
         import httpx  # noqa: PLC0415
 
         request, parts = self._request, urlsplit(self._request.url)
@@ -202,9 +220,11 @@ class _Exchange:
         return httpx.Request(request.method, url, headers=headers, content=content, extensions=extensions)
 
     def _pieces(self, size: int) -> Iterator[bytes]:
+        """Yield the request's body of ``size`` bytes in pieces, which are empty once `end` has dropped the body."""
         return ((self._body or b"")[start : start + _PIECE_BYTES] for start in range(0, size, _PIECE_BYTES))
 
     def _read(self, pieces: Iterator[bytes]) -> bytes:
+        """Read the response's body as far as the request's ``reading`` says, and keep at most ``max_bytes``."""
         import httpx  # noqa: PLC0415
 
         limit, reading, body = self._request.max_bytes, self._request.reading, bytearray()
@@ -219,6 +239,7 @@ class _Exchange:
 
 
 def _proxy_for(request: Request) -> str:
+    """Return the URL of the environment's proxy for this request, or "" for a direct connection."""
     from urllib.request import getproxies, proxy_bypass  # noqa: PLC0415 - as slow to import as httpx
 
     parts = urlsplit(request.url)
@@ -229,7 +250,10 @@ def _proxy_for(request: Request) -> str:
 
 
 def _transport(request: Request, proxy: str) -> httpx.HTTPTransport:
-    """Each TLS context is given, because httpx would trust certifi's authorities instead of the system's."""
+    """Create the httpx transport for one request, with its TLS settings and its proxy.
+
+    Each TLS context is given, because httpx would trust certifi's authorities instead of the system's.
+    """
     import httpx  # noqa: PLC0415
 
     secure = urlsplit(request.url).scheme == "https"
@@ -242,7 +266,10 @@ def _transport(request: Request, proxy: str) -> httpx.HTTPTransport:
 
 
 def _failure(error: Exception, timeout_s: float, *, proxied: bool) -> NotSent | NoAnswer:
-    """The text of httpx's errors is never passed on: it can quote the URL, a header or the response."""
+    """Convert an error of httpx into NotSent or NoAnswer, by whether the receiver may have got the request.
+
+    The text of httpx's errors is never passed on: it can quote the URL, a header or the response.
+    """
     import httpx  # noqa: PLC0415
 
     match error:

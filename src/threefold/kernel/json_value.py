@@ -12,7 +12,10 @@ from threefold.kernel.lsn import Lsn
 
 
 def json_value(value: Any) -> Any:
-    """The value in types that `json.dumps` writes. An LSN is an int in Python, and gets PostgreSQL's notation."""
+    """Convert a value recursively into types that `json.dumps` can write.
+
+    An LSN is an int in Python, and gets PostgreSQL's notation. Raises TypeError for an unknown type.
+    """
     match value:
         case Mapping():
             return {str(key): json_value(each) for key, each in value.items()}

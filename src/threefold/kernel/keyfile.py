@@ -19,7 +19,7 @@ _IGNORED_AROUND = " \t\"'\u201c\u201d\u2018\u2019"  # blanks and quotes are neve
 
 
 def encode(keyring: Keyring) -> str:
-    """The text of the key file."""
+    """Return the text of the key file that holds this keyring's master keys."""
     lines = [b64encode(master).decode() for master in keyring.masters()]
     if keyring.prepared:
         lines[-1] = _PREPARED_PREFIX + lines[-1]
@@ -27,7 +27,7 @@ def encode(keyring: Keyring) -> str:
 
 
 def decode(text: bytes) -> Keyring:
-    """Read the text of a key file. Raises BadInput; the message never contains a line of the file."""
+    """Parse the text of a key file into a keyring. Raises BadInput, whose message never has a line of the file."""
     written = [plain_blanks(line).strip(_IGNORED_AROUND) for line in decode_text(text, "the key file").split("\n")]
     numbered = [(number, line) for number, line in enumerate(written, 1) if line and not line.startswith("#")]
     lines = [line for _, line in numbered]
@@ -38,6 +38,7 @@ def decode(text: bytes) -> Keyring:
 
 
 def _master(number: int, line: str) -> bytes:
+    """Decode the master key in one line of the key file. Raises BadInput, which names only the line's ``number``."""
     try:
         return b64decode("".join(line.removeprefix(_PREPARED_PREFIX).split()).encode(), validate=True)
     except (binascii.Error, UnicodeError):

@@ -45,14 +45,17 @@ class Sealer:
         self._aead = AESGCM(key)
 
     def seal(self, plain: bytes, *, nonce: bytes, header: bytes) -> bytes:
-        """Encrypt ``plain``. The result is 16 bytes longer, because of the tag.
+        """Encrypt ``plain`` with AES-256-GCM. The result is 16 bytes longer, because of the tag.
 
-        ``header`` is associated data: authenticated, not encrypted.
+        ``header`` is associated data, which is authenticated but not encrypted.
         """
         return self._aead.encrypt(nonce, plain, header)
 
     def open(self, sealed: bytes | memoryview, *, nonce: bytes, header: bytes) -> bytes:
-        """Decrypt. Raises Damaged if any bit of ``sealed`` or ``header`` was changed, or the key is a different one."""
+        """Verify and decrypt what `seal` has returned.
+
+        Raises Damaged if any bit of ``sealed`` or ``header`` was changed, or the key is a different one.
+        """
         try:
             return self._aead.decrypt(nonce, sealed, header)
         except (InvalidTag, ValueError):
@@ -70,6 +73,7 @@ class Hmac:
         self._outer = bytes(byte ^ 0x5C for byte in block)
 
     def digest(self, message: bytes) -> bytes:
+        """Return the HMAC-SHA256 of ``message`` under this object's key."""
         return sha256(self._outer + sha256(self._inner + message).digest()).digest()
 
 
@@ -85,12 +89,18 @@ class KeyringSealer:
         self._sealers: dict[str, Sealer] = {}
 
     def seal(self, plain: bytes, *, nonce: bytes, header: bytes) -> bytes:
-        """Encrypt ``plain``. The result is `SEAL_OVERHEAD_BYTES` bytes longer."""
+        """Encrypt ``plain`` under the master key in force, and prefix that key's id.
+
+        This adds `SEAL_OVERHEAD_BYTES`.
+        """
         frame = _MAGIC + bytes.fromhex(self._keyring.key_id)
         return frame + self._sealer(self._keyring.key_id).seal(plain, nonce=nonce, header=header + frame)
 
     def open(self, sealed: bytes | memoryview, *, nonce: bytes, header: bytes) -> bytes:
-        """Decrypt. Raises UnknownMasterKey if the key is not in the keyring, Damaged if any bit was changed."""
+        """Verify and decrypt an object with the master key that the object names.
+
+        Raises UnknownMasterKey if that key is not in the keyring, and Damaged if any bit was changed.
+        """
         frame, rest = bytes(sealed[:_FRAME_BYTES]), sealed[_FRAME_BYTES:]
         if not frame.startswith(_MAGIC) or len(frame) < _FRAME_BYTES:
             return self._sealer(self._keyring.founding).open(sealed, nonce=nonce, header=header)
@@ -102,6 +112,7 @@ class KeyringSealer:
         raise UnknownMasterKey(key_id)
 
     def _opens(self, key_id: str, rest: bytes | memoryview, nonce: bytes, header: bytes) -> bool:
+        """Try whether the known key ``key_id`` decrypts an object, to tell a damaged key id from an unknown key."""
         try:
             self._sealer(key_id).open(rest, nonce=nonce, header=header + _MAGIC + bytes.fromhex(key_id))
         except Damaged:
@@ -109,6 +120,7 @@ class KeyringSealer:
         return True
 
     def _sealer(self, key_id: str) -> Sealer:
+        """Return the cipher for this purpose's subkey of the master key ``key_id``, and cache it."""
         if key_id not in self._sealers:
             self._sealers[key_id] = Sealer(self._keyring.subkey(self._purpose, key_id))
         return self._sealers[key_id]
@@ -117,8 +129,8 @@ class KeyringSealer:
 class Keyring:
     """The master keys of one log, oldest first. ``str`` and ``repr`` never show key bytes.
 
-    ``prepared``: the last key is for decryption only. The key before it stays in force until the log switches to the
-    last one. Raises BadInput.
+    ``key_id`` names the key in force, and ``founding`` the first key. With ``prepared``, the last key is for decryption
+    only: the key before it stays in force until the log switches to the last one. Raises BadInput for invalid keys.
     """
 
     def __init__(self, *masters: bytes, prepared: bool = False) -> None:
@@ -141,21 +153,24 @@ class Keyring:
 
     @property
     def newest(self) -> str:
-        """The id of the last key, which is in force or prepared."""
+        """Return the id of the last master key, which is in force or prepared."""
         return self.ids[-1]
 
     def masters(self) -> tuple[bytes, ...]:
-        """The key bytes, for writing a key file or a wrapped key."""
+        """Return the secret bytes of all master keys, oldest first, for writing a key file or a wrapped key."""
         return tuple(self._masters.values())
 
     def followed_by(self, master: bytes) -> Keyring:
-        """A keyring with one more key, prepared. Raises BadInput if this one already has a prepared key."""
+        """Return a keyring with ``master`` as a further key, which is prepared but not in force yet.
+
+        Raises BadInput if this keyring already has a prepared key.
+        """
         if self.prepared:
             raise BadInput(f"key {self.newest} is prepared already")
         return Keyring(*self.masters(), master, prepared=True)
 
     def activated(self) -> Keyring:
-        """A keyring in which the last key is in force."""
+        """Return a keyring with the same keys, in which the last key is in force and no longer only prepared."""
         return Keyring(*self.masters())
 
     def subkey(self, purpose: str, key_id: str | None = None) -> bytes:
@@ -163,6 +178,7 @@ class Keyring:
         return _derive(self._masters[key_id or self.key_id], purpose)
 
     def sealer(self, purpose: str) -> KeyringSealer:
+        """Return the object that encrypts and decrypts with this keyring's subkeys for one purpose."""
         return KeyringSealer(self, purpose)
 
 
@@ -170,12 +186,12 @@ REPLACE_HINT = "copy the key file from an up-to-date host, or create it from the
 
 
 def key_id_of(master: bytes) -> str:
-    """16 hexadecimal digits that identify a master key without revealing anything about it."""
+    """Derive the id of a master key: 16 hexadecimal digits that reveal nothing about the key."""
     return _derive(master, "key id")[:_ID_BYTES].hex()
 
 
 def new_master(random: Callable[[int], bytes], others: Sequence[str] = ()) -> bytes:
-    """A new master key from ``random``. Its key id differs from all ``others`` in the first `TAG_DIGITS` digits."""
+    """Generate a master key whose id differs from the ids in ``others`` within the first `TAG_DIGITS` digits."""
     taken = {each[:TAG_DIGITS] for each in others} | {"0" * TAG_DIGITS}
     while True:
         master = random(KEY_BYTES)
@@ -184,7 +200,10 @@ def new_master(random: Callable[[int], bytes], others: Sequence[str] = ()) -> by
 
 
 def outdated_key_file(key_id: str, keyring: Keyring) -> BadInput:
-    """The error for an outdated key file. ``key_id`` may be the first digits of the id."""
+    """Build the error for a key file that lacks the master key with which the log continues.
+
+    ``key_id`` may be only the first digits of that key's id.
+    """
     return BadInput(
         f"the log continues with master key {key_id}, which is not in this key file (its newest is {keyring.newest})",
         hint=REPLACE_HINT,
@@ -192,9 +211,10 @@ def outdated_key_file(key_id: str, keyring: Keyring) -> BadInput:
 
 
 def _derive(master: bytes, purpose: str) -> bytes:
+    """Derive the 32-byte subkey for ``purpose`` from a master key, with HKDF-SHA256."""
     return HKDF(algorithm=SHA256(), length=KEY_BYTES, salt=b"threefold", info=purpose.encode()).derive(master)
 
 
 def digest(data: bytes) -> bytes:
-    """SHA-256, 32 bytes: identifies chunks, and links each entry to the previous one."""
+    """Return the SHA-256 of ``data``, which identifies chunks, and links each entry to the previous one."""
     return sha256(data).digest()

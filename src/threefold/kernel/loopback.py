@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 
 def is_loopback(address: str) -> bool:
-    """Whether HOST or HOST:PORT names this machine's loopback interface."""
+    """Decide whether HOST or HOST:PORT names this machine's loopback interface."""
     try:
         host = urlsplit(f"//{address}").hostname or ""
         return host == "localhost" or ipaddress.ip_address(host).is_loopback

@@ -19,7 +19,7 @@ class Lsn(int):
 
     @classmethod
     def parse(cls, text: str) -> Lsn:
-        """Read ``X/Y``. Raises BadInput."""
+        """Parse an LSN in PostgreSQL's notation, such as ``16/B374D848``. Raises BadInput."""
         match = _FORM.fullmatch(text.strip())
         if match is None:
             raise BadInput(f"not an LSN: {text!r}", hint="an LSN reads like 16/B374D848")
@@ -32,4 +32,5 @@ class Lsn(int):
         return f"Lsn({self})"
 
     def __format__(self, spec: str) -> str:
+        """Format the LSN in PostgreSQL's notation, unless ``spec`` asks for a number, as ``016x`` does."""
         return format(str(self), spec) if not spec or spec[-1] in "s<>^0123456789" else format(int(self), spec)

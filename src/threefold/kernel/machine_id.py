@@ -10,9 +10,10 @@ _PIDS = Path("/proc/self/ns/pid")
 
 
 def this_machine() -> str:
-    """The host name, the boot id and the PID namespace, which differs between containers.
+    """Return a text that is equal for two processes if their process ids can be compared.
 
-    On systems other than Linux, the host name only.
+    It has the host name, the boot id and the PID namespace, which differs between containers. On systems other than
+    Linux, it is the host name only.
     """
     try:
         return f"{socket.gethostname()} {_BOOT.read_text().strip()} {_PIDS.stat().st_ino}"
@@ -21,7 +22,10 @@ def this_machine() -> str:
 
 
 def pid_namespace() -> int:
-    """Differs between containers, also with one host name, and stays after a host's reboot. 0 if it is unknown."""
+    """Return the number of this process's PID namespace, or 0 if it is unknown.
+
+    It differs between containers, also if they have one host name, and stays the same after a host's reboot.
+    """
     try:
         return _PIDS.stat().st_ino
     except OSError:

@@ -36,12 +36,15 @@ class LoginRejected(Unavailable, kind="Unavailable"):
 
 
 def xoauth2(user: str, token: str) -> str:
-    """The client's response in the SASL mechanism XOAUTH2, before Base64."""
+    """Build the client's response in the SASL mechanism XOAUTH2, before its Base64 encoding."""
     return f"user={user}\1auth=Bearer {token}\1\1"
 
 
 def rejection(reply: str, user: str, secret: str, protocol: str, section: str, *, oauth: bool) -> LoginRejected:
-    """``protocol``: "smtp" or "imap", as in the keys of ``section``."""
+    """Build the error for a mail server's ``reply`` to a refused login, with a hint and without the ``secret``.
+
+    ``protocol`` is "smtp" or "imap", as in the keys of the settings' ``section``.
+    """
     if "SmtpClientAuthentication is disabled" in reply:
         hint = f"in Exchange Online, run Set-CASMailbox {user} -SmtpClientAuthenticationDisabled $false"
     elif re.match(r"4\d\d |\[UNAVAILABLE]", reply):
@@ -60,12 +63,16 @@ def rejection(reply: str, user: str, secret: str, protocol: str, section: str, *
 
 
 def token_hint(grant_type: str, reply: str, section: str) -> str:
+    """Choose the hint for a token server's refusal ``reply``, which says what to correct in ``section``."""
     found = (hint for pattern, hint in _TOKEN_HINTS.items() if re.search(pattern, f"{grant_type} {reply}"))
     return next(found, f"compare {{}} with {GUIDE}").format(f"[{section}]")
 
 
 def without_secrets(reply: str, secrets: Iterable[str]) -> str:
-    """A reply as one short line. A server may repeat what it was sent: whole, in part, or escaped."""
+    """Shorten a server's reply to one line, and hide every trace of the ``secrets`` in it.
+
+    A server may repeat what it was sent: whole, in part, or escaped.
+    """
     forms = {form for each in secrets if each for form in (each, quote_plus(each), repr(each.encode())[2:-1])}
     for form in sorted(forms, key=len, reverse=True):
         reply = reply.replace(form, _HIDDEN)
@@ -75,9 +82,10 @@ def without_secrets(reply: str, secrets: Iterable[str]) -> str:
 
 
 def with_hint(error: ThreefoldError) -> str:
-    """For the places that keep a failure as one text."""
+    """Join an error's message and its hint, for the places that keep a failure as one text."""
     return f"{error.message}; hint: {error.hint}" if error.hint else error.message
 
 
 def _parts(text: str) -> set[str]:
+    """Return all substrings of `_MIN_PART_CHARACTERS` characters, by which a part of a secret is recognised."""
     return {text[end - _MIN_PART_CHARACTERS : end] for end in range(_MIN_PART_CHARACTERS, len(text) + 1)}

@@ -32,24 +32,28 @@ _LARGE_TRIM_THRESHOLD_BYTES: Final = 128 * 1024 * 1024
 
 
 def return_large_blocks() -> None:
-    """Return large freed blocks to the system, for the rest of this process."""
+    """Make malloc return large freed blocks to the system, for the rest of this long-running process."""
     _mallopt(_M_MMAP_THRESHOLD, _MMAP_THRESHOLD_BYTES)
     _mallopt(_M_TRIM_THRESHOLD, _TRIM_THRESHOLD_BYTES)
 
 
 def return_all_buffers() -> None:
-    """Also return chunks and entries, in a process whose later phases cannot reuse the heaps of other threads."""
+    """Make malloc return even medium-sized freed blocks, such as chunks and entries, to the system.
+
+    This is for a process whose later phases cannot reuse the heaps of other threads.
+    """
     _mallopt(_M_MMAP_THRESHOLD, _BUFFER_BYTES)
 
 
 def keep_large_blocks() -> None:
-    """Keep large freed blocks for reuse, in a process that ends when its work is done."""
+    """Make malloc keep large freed blocks for reuse, in a process that ends when its work is done."""
     _mallopt(_M_MMAP_THRESHOLD, _MAX_MMAP_THRESHOLD_BYTES)
     _mallopt(_M_TRIM_THRESHOLD, _LARGE_TRIM_THRESHOLD_BYTES)
     _mallopt(_M_ARENA_MAX, 1)
 
 
 def _mallopt(parameter: int, value: int) -> None:
+    """Set one parameter of glibc's malloc. Does nothing where mallopt(3) does not exist."""
     if sys.platform != "linux":
         return
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)

@@ -20,22 +20,27 @@ class Histogram:
         self.total_s = 0.0
 
     def observe(self, seconds: float) -> None:
+        """Count one duration in its bucket, and add it to the total."""
         self.counts[bisect_left(BUCKETS_S, seconds)] += 1
         self.total_s += seconds
 
 
 @dataclass(frozen=True, slots=True)
 class Metric:
+    """The definition of a Prometheus metric, without a value."""
+
     name: str
     help: str
     kind: Literal["gauge", "counter", "histogram"] = "gauge"
 
     def of(self, value: float | Histogram | None, **labels: str) -> Sample:
-        """A sample of this metric. None means unknown: the sample is not published."""
+        """Return a sample of this metric with these labels. A value of None is unknown, and is not published."""
         return Sample(self, value, labels)
 
 
 class Sample(NamedTuple):
+    """One value of a metric, with its labels."""
+
     metric: Metric
     value: float | Histogram | None
     labels: Mapping[str, str]

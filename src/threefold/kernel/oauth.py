@@ -49,9 +49,10 @@ class Credentials:
 
 
 class Tokens:
-    """The access token of one user. Methods block, and several threads may call them.
+    """Gets and renews the OAuth access token of one mail user. Methods block, and several threads may call them.
 
-    ``credentials`` is called for each request, so a secret can be replaced. ``section``: its name, for hints.
+    ``credentials`` is called for each request, so a secret can be replaced. ``section`` is the name of the section of
+    the settings, for hints.
     """
 
     def __init__(self, credentials: Callable[[], Credentials], user: str, section: str, clock: Clock) -> None:
@@ -65,14 +66,18 @@ class Tokens:
         self._rotated: dict[str, str] = {}  # the configured refresh token, and its latest replacement
 
     def log_in(self, attempt: Callable[[str], _T]) -> _T:
-        """Call ``attempt`` with a token, and once more with a new one if it raises LoginRejected."""
+        """Log in by calling ``attempt`` with a token, and once more with a new token if it raises LoginRejected."""
         token = self.get()
         with suppress(LoginRejected):
             return attempt(token)
         return attempt(self.get(rejected=token))
 
     def get(self, rejected: str = "") -> str:
-        """``rejected``: a token that the mail server has refused. Raises ThreefoldError."""
+        """Return a valid access token, and request a new one if the cached token is about to expire.
+
+        ``rejected`` is a token that the mail server has refused, so that it is not taken from the cache again. If a
+        renewal fails, the cached token is used until it expires. Raises ThreefoldError if there is no token.
+        """
         if not self._lock.acquire(timeout=2 * _TIMEOUT_S):
             raise Unavailable("cannot get an OAuth token: the token server has not answered earlier requests")
         try:
@@ -91,6 +96,7 @@ class Tokens:
             self._lock.release()
 
     def _renew(self) -> None:
+        """Request a new access token and cache it, together with a replacement of the refresh token, if any."""
         given, started = self._credentials(), self._clock.monotonic()
         answer = self._request(given, {name: value for name, value in self._form(given).items() if value})
         seconds = re.match(r"[0-9]{1,9}", str(answer.get("expires_in")))
@@ -105,6 +111,7 @@ class Tokens:
             self._rotated = {given.refresh_token: str(replacement)}
 
     def _form(self, given: Credentials) -> dict[str, str]:
+        """Build the fields of a token request: for a service account, a refresh token, or client credentials."""
         if given.service_account_key:
             return {"grant_type": "urn:ietf:params:oauth:grant-type:jwt-bearer", "assertion": self._assertion(given)}
         client = {"client_id": given.client_id, "client_secret": given.client_secret}
@@ -114,7 +121,7 @@ class Tokens:
         return {"grant_type": "client_credentials", "scope": given.scope or _MICROSOFT_SCOPE, **client}
 
     def _assertion(self, given: Credentials) -> str:
-        """The service account's signed request to act as the user (RFC 7523)."""
+        """Sign the JWT with which a service account asks to act as the user (RFC 7523)."""
         from joserfc import errors, jwk, jwt  # noqa: PLC0415 - slow to import, and only this grant needs it
 
         now = int(self._clock.now().timestamp())
@@ -133,6 +140,10 @@ class Tokens:
             ) from None
 
     def _request(self, given: Credentials, form: Mapping[str, str]) -> dict[str, Any]:
+        """Post ``form`` to the token server, and return its JSON answer, which has a valid access token.
+
+        Raises Unavailable otherwise, with the server's reason and without secrets.
+        """
         host, body = urlsplit(given.token_url).netloc, urlencode(form).encode()
         what = f"cannot get an OAuth token from {host}"
         request = http_client.Request(
@@ -157,4 +168,5 @@ class Tokens:
 
 
 def _is_token(value: object) -> bool:
+    """Decide whether a value from the token server can be a token: printable ASCII without blanks."""
     return isinstance(value, str) and re.fullmatch(r"[!-~]+", value) is not None

@@ -1,4 +1,4 @@
-"""The limit on open files. The usual soft limit, 1024, is too low for the connections of a hundred systems."""
+"""Raises the limit on open files. The usual soft limit, 1024, is too low for the connections of a hundred systems."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _WANTED: Final = 65536
 
 
 def raise_open_file_limit() -> None:
-    """Raise the soft limit of this process, as far as the hard limit allows."""
+    """Raise this process's soft limit on open files to 65536, or as far as the hard limit allows."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _WANTED if hard == resource.RLIM_INFINITY else min(_WANTED, hard)
     if soft != resource.RLIM_INFINITY and soft < wanted:

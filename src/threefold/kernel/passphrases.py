@@ -28,7 +28,10 @@ _MAX_FROM_PAGE: Final = 3  # each form costs one key derivation
 
 
 def printed_form(text: str) -> str | None:
-    """The form in which `threefold init` prints the phrase; None if ``text`` is not such a phrase."""
+    """Normalise a typed passphrase to the six hyphenated groups that `threefold init` prints.
+
+    Returns None if ``text`` is not such a passphrase.
+    """
     words = _words(text)
     groups = [word for word in words if len(word) == GROUP_CHARACTERS and set(word) <= set(ALPHABET)]
     joined = "".join(words)
@@ -40,9 +43,10 @@ def printed_form(text: str) -> str | None:
 
 
 def form_to_wrap(text: str) -> str:
-    """The form that a new wrapped key uses. `spellings` finds it from ``text``.
+    """Return the spelling of a passphrase with which a new wrapped key is encrypted.
 
-    A user's own passphrase is kept, except for white space at its ends, which a passphrase file cannot give.
+    `spellings` finds that spelling from ``text`` again. A user's own passphrase is kept, except for white space at its
+    ends, which a passphrase file cannot give.
     """
     clean = stripped(text)
     printed = printed_form(clean)
@@ -52,9 +56,10 @@ def form_to_wrap(text: str) -> str:
 
 
 def spellings(text: str, page: str = "") -> tuple[str, ...]:
-    """All forms to try, in this order: as typed, as printed, and without the changes of editors and keyboards.
+    """Return all spellings of a typed passphrase that are worth trying on a wrapped key.
 
-    ``page``: the whole file, if ``text`` is its first line.
+    The order is: as typed, as printed, and without the changes of editors and keyboards. ``page`` is the whole file, if
+    ``text`` is its first line.
     """
     clean = stripped(text)
     plain = " ".join(plain_blanks(clean).translate(_SINGLE).translate(_DOUBLE).translate(_DASHES).split())
@@ -69,7 +74,7 @@ def spellings(text: str, page: str = "") -> tuple[str, ...]:
 
 
 def _on_page(page: str) -> list[str]:
-    """The phrases on a page that has other text too, such as a recovery sheet or the output of `threefold init`."""
+    """Find the passphrases on a page with other text too, such as a recovery sheet or the output of `init`."""
     lines = plain_blanks(page).splitlines()
     found = _PRINTED.findall("\n".join(lines).translate(_DASHES).lower())
     found += [stripped(line[label.end() :]) for line in lines if (label := _LABEL.search(line))]
@@ -78,11 +83,15 @@ def _on_page(page: str) -> list[str]:
 
 
 def _words(text: str) -> list[str]:
+    """Split a typed passphrase into its groups of letters and digits, in lower case."""
     return re.findall(r"[^\W_]+", unicodedata.normalize("NFKC", plain_blanks(text)).lower())
 
 
 def likely_typing_error(text: str) -> str:
-    """A likely typing error in a phrase that was rejected, without revealing any of its characters; empty if none."""
+    """Describe a likely typing error in a rejected passphrase, without revealing any of its characters.
+
+    Returns "" if the text does not look like a mistyped passphrase of `threefold init`.
+    """
     words = _words(text)
     if abs(len(words) - GROUPS) > 1 or sum(len(word) == GROUP_CHARACTERS for word in words) < GROUPS - 2:
         return ""

@@ -15,7 +15,10 @@ WAL_MAGICS: Final = (0xD110, 0xD113, 0xD116, 0xD118)  # XLOG_PAGE_MAGIC of each 
 
 
 class UnknownVersion(Refused):
-    """``what``: such as "the server has PostgreSQL 19"."""
+    """The error for a major version of PostgreSQL that this build cannot read.
+
+    ``what`` begins the message, such as "the server has PostgreSQL 19".
+    """
 
     def __init__(self, what: str, *, newer: bool) -> None:
         super().__init__(
@@ -27,13 +30,16 @@ class UnknownVersion(Refused):
 
 
 def require_known(major: int, subject: str) -> None:
-    """Raises UnknownVersion. ``subject``: what has this version, such as "the server"."""
+    """Raise UnknownVersion unless this build supports the major version ``major`` of PostgreSQL.
+
+    ``subject`` names what has this version, such as "the server".
+    """
     if major not in MAJORS:
         raise UnknownVersion(f"{subject} has PostgreSQL {major}", newer=major > MAJORS[-1])
 
 
 def require_known_wal(magic: int) -> None:
-    """Raises UnknownVersion. ``magic``: the first field of a WAL page."""
+    """Raise UnknownVersion unless ``magic``, the first field of a WAL page, is that of a supported version."""
     if magic not in WAL_MAGICS:
         what = f"the log has WAL of another PostgreSQL version (page magic {magic:04X})"
         raise UnknownVersion(what, newer=magic > WAL_MAGICS[0])

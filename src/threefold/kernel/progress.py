@@ -9,7 +9,7 @@ from typing import Protocol
 
 
 class Progress(Protocol):
-    """Reports steps.
+    """Receives the progress of a long operation, step by step, to show it to the user.
 
     A step has a stable name for programs (``fetch-wal``) and a unit (``bytes``, ``files``, ``objects``).
     """
@@ -28,10 +28,13 @@ class Progress(Protocol):
 
 
 class NoProgress:
-    """Reports nothing."""
+    """A `Progress` that shows nothing."""
 
-    def step(self, name: str, text: str, *, total: int | None = None, unit: str = "bytes") -> None: ...
+    def step(self, name: str, text: str, *, total: int | None = None, unit: str = "bytes") -> None:
+        """Ignore the start of a step."""
 
-    def advance(self, amount: int) -> None: ...
+    def advance(self, amount: int) -> None:
+        """Ignore the progress within a step."""
 
-    def note(self, text: str) -> None: ...
+    def note(self, text: str) -> None:
+        """Ignore a message for the user."""

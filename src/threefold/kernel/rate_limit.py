@@ -13,7 +13,7 @@ _UNITS: Final = {"": 1, "k": 10**3, "K": 10**3, "M": 10**6, "G": 10**9, "Ki": 2*
 
 
 def rate_of(text: str | None) -> float | None:
-    """The bytes per second of ``20MB/s`` or ``500kB/s``; None for ``unlimited``. Raises BadInput."""
+    """Parse a rate such as ``20MB/s`` into bytes per second, or ``unlimited`` into None. Raises BadInput."""
     if text is None or text.strip().lower() == "unlimited":
         return None
     match = _RATE.fullmatch(text.strip())
@@ -32,18 +32,21 @@ class RateLimit:
         self._free_at: dict[str, float] = {}
 
     async def passed(self, peer: str, size: int) -> None:
-        """Call after ``size`` bytes were sent to or received from ``peer``: waits until the rate allows more."""
+        """Wait, after ``size`` bytes were sent to or received from ``peer``, until the rate allows more."""
         if self._rate is not None:
             seconds = size / self._rate
             await self._clock.sleep(self._reserve(peer, seconds) + seconds)
 
     async def admit(self, peer: str, size: int) -> None:
-        """Call before a transfer: waits for the earlier ones only, so the time that they took counts as waiting."""
+        """Wait until the rate allows a transfer of ``size`` bytes with ``peer`` to begin.
+
+        The wait is only for the earlier transfers, so the time that they took counts as waiting.
+        """
         if self._rate is not None:
             await self._clock.sleep(self._reserve(peer, size / self._rate))
 
     def _reserve(self, peer: str, seconds: float) -> float:
-        """Returns the time until the reserved seconds begin."""
+        """Book the next free ``seconds`` of a peer's transfer time, and return how long it is until they begin."""
         now = self._clock.monotonic()
         begin = max(self._free_at.get(peer, now), now)
         self._free_at[peer] = begin + seconds

@@ -12,17 +12,23 @@ Level = Literal["debug", "info", "warning", "error"]
 
 
 class Report(Protocol):
-    """Log an event: ``report("segment written", number=7)``. Level ``error``: an administrator has to act."""
+    """A function that logs an event, as in ``report("segment written", number=7)``.
+
+    The level ``error`` means that an administrator has to act.
+    """
 
     def __call__(self, event: str, *, level: Level = "info", **facts: Any) -> None: ...
 
 
 def log_event(event: str, *, level: Level = "info", **facts: Any) -> None:
-    """The `Report` that writes to the log. The fact ``exc_info``, an exception or True, adds a traceback."""
+    """Write an event with its facts to the log of this process. This is the usual `Report`.
+
+    The fact ``exc_info``, an exception or True, adds a traceback.
+    """
     exc_info = facts.pop("exc_info", None)
     number = logging.getLevelNamesMapping()[level.upper()]
     logging.getLogger("threefold").log(number, event, exc_info=exc_info, extra={"facts": facts})  # noqa: TID251
 
 
 def discard_event(event: str, *, level: Level = "info", **facts: Any) -> None:
-    """A `Report` that discards all events."""
+    """Ignore an event. This is the `Report` for a caller that wants no log."""

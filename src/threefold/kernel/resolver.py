@@ -22,7 +22,7 @@ _lock = threading.Lock()
 
 
 def is_name(host: object) -> bool:
-    """Whether ``host`` needs a lookup."""
+    """Decide whether ``host`` is a name that needs a DNS lookup, and not an IP address or empty."""
     if not isinstance(host, str) or not host:
         return False
     try:
@@ -33,7 +33,10 @@ def is_name(host: object) -> bool:
 
 
 async def resolve(host: str, port: Any, **options: int) -> list[Any]:
-    """As `socket.getaddrinfo`. Raises socket.gaierror."""
+    """Look up a host name in a thread of its own, and return what `socket.getaddrinfo` returns.
+
+    Concurrent calls with the same arguments share one lookup. Raises socket.gaierror.
+    """
     query = (host, port, *(options.get(name, 0) for name in ("family", "type", "proto", "flags")))
     with _lock:
         if (found := _running.get(query)) is None:
@@ -43,6 +46,7 @@ async def resolve(host: str, port: Any, **options: int) -> list[Any]:
 
 
 def _look_up(query: _Query) -> list[Any]:
+    """Run one blocking lookup, and then remove it from the lookups that callers can share."""
     try:
         return socket.getaddrinfo(*query)
     except (ValueError, TypeError):  # UnicodeError is of this kind

@@ -6,7 +6,7 @@ from pathlib import Path
 
 
 def run_queue_wait_s() -> float:
-    """Return the total since the thread's start, or 0 if Linux keeps no such statistics."""
+    """Return how many seconds this thread has waited for a processor since its start, or 0 if that is unknown."""
     try:
         return int(Path("/proc/thread-self/schedstat").read_text().split()[1]) / 1e9
     except (OSError, ValueError, IndexError):

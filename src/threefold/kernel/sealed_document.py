@@ -25,7 +25,7 @@ _MARK = b"\n"
 
 
 def nonce_from(random_hex: str) -> bytes:
-    """A nonce from the random hexadecimal digits of `Clock.new_id`."""
+    """Make an encryption nonce from the random hexadecimal digits of `Clock.new_id`."""
     return bytes.fromhex(random_hex)[:NONCE_BYTES]
 
 
@@ -40,16 +40,16 @@ def open_object(body: bytes, purpose: str, key: str, keyring: Keyring) -> bytes:
 
 
 def known_fields(kind: type[Any], record: Mapping[str, Any]) -> dict[str, Any]:
-    """The arguments for a dataclass: the record without the fields of later versions."""
+    """Return the entries of ``record`` that are fields of the dataclass ``kind``, without those of later versions."""
     return {each.name: record[each.name] for each in fields(kind) if each.name in record}
 
 
 @dataclass(frozen=True, slots=True)
 class DocumentFormat:
-    """How the JSON documents of one purpose are stored. ``compressed``: with Zstandard.
+    """How the JSON documents of one purpose are encrypted and stored.
 
-    ``marked``: the JSON ends with a line break, which says that its writer registers (upgrade/registration.py). Earlier
-    builds reject a beacon with a further field, but accept white space.
+    ``compressed`` selects Zstandard. With ``marked``, the JSON ends with a line break, which says that its writer
+    registers (upgrade/registration.py). Earlier builds reject a beacon with a further field, but accept white space.
     """
 
     purpose: str
@@ -58,13 +58,16 @@ class DocumentFormat:
     marked: bool = False
 
     def seal(self, record: object, key: str, keyring: Keyring, nonce: bytes) -> bytes:
-        """The object ``key`` with this document. Members of an Enum are stored as their values."""
+        """Encrypt ``record`` as JSON into the body of the object ``key``. Members of an Enum become their values."""
         plain = json.dumps(record, sort_keys=self.sort_keys, default=attrgetter("value")).encode()
         plain += _MARK if self.marked else b""
         return seal_object(zstandard.compress(plain) if self.compressed else plain, self.purpose, key, keyring, nonce)
 
     def is_marked(self, body: bytes, key: str, keyring: Keyring) -> bool:
-        """Whether an uncompressed document has the mark. Raises Damaged."""
+        """Decide whether an uncompressed document ends with the line break that says that its writer registers.
+
+        Raises Damaged.
+        """
         return open_object(body, self.purpose, key, keyring).endswith(_MARK)
 
     def open(self, body: bytes, key: str, keyring: Keyring, read: Callable[[Any], T]) -> T:

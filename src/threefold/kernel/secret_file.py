@@ -15,7 +15,10 @@ from threefold.kernel.folders import sync_folder
 
 
 def read(path: Path, *, hint: str = "") -> bytes:
-    """Read a secret. Raises BadInput if the file cannot be read, Refused if other users may read it."""
+    """Return the content of a file with a secret.
+
+    Raises BadInput if it is unreadable, Refused if others may read it.
+    """
     try:
         with path.open("rb") as file:
             mode = os.fstat(file.fileno()).st_mode
@@ -29,7 +32,10 @@ def read(path: Path, *, hint: str = "") -> bytes:
 
 
 def write_new(path: Path, text: str) -> None:
-    """Create a file atomically. Raises Refused if it exists, BadInput if it cannot be written."""
+    """Create a file with a secret atomically, readable only for its owner.
+
+    Raises Refused if the file exists, and BadInput if it cannot be written.
+    """
     try:
         _check_absent(path)
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -46,7 +52,7 @@ def write_new(path: Path, text: str) -> None:
 
 
 def replace(path: Path, text: str) -> None:
-    """Replace a file atomically, keeping its owner. Raises BadInput."""
+    """Replace a file with a secret atomically, and keep its owner. Raises BadInput if it cannot be written."""
     try:
         replace_file(path, text, owner=owner_of(path))
     except OSError as error:
@@ -54,12 +60,16 @@ def replace(path: Path, text: str) -> None:
 
 
 def _check_absent(path: Path) -> None:
+    """Raise Refused if ``path`` exists, also as a broken link, so that no secret is overwritten."""
     if os.path.lexists(path):
         raise Refused(f"{path} already exists", hint="choose another file; existing files are not overwritten")
 
 
 def _publish(temporary: Path, path: Path) -> None:
-    """Give a complete file its name. A link fails if the name exists; FAT, as on a USB stick, can only rename."""
+    """Give the complete ``temporary`` file the name ``path``, without overwriting an existing file.
+
+    A hard link does that, because it fails if the name exists. FAT, as on a USB stick, can only rename.
+    """
     try:
         os.link(temporary, path)
     except OSError as error:
@@ -70,6 +80,7 @@ def _publish(temporary: Path, path: Path) -> None:
 
 
 def _write(descriptor: int, text: str) -> None:
+    """Write the text to an open file, flush it to disk, and close the file."""
     with os.fdopen(descriptor, "w") as file:
         file.write(text)
         file.flush()
@@ -77,4 +88,5 @@ def _write(descriptor: int, text: str) -> None:
 
 
 def _write_error(path: Path, error: OSError) -> BadInput:
+    """Build the user's error for a file that cannot be written."""
     return BadInput(f"cannot write {path}: {(error.strerror or 'unknown reason').lower()}")

@@ -41,16 +41,16 @@ _MAX_NAMED: Final = 5
 
 @dataclass(frozen=True, slots=True)
 class RestoredSecret:
-    """The secret restored from two shares. ``split``: the number of the splitting, which is not secret."""
+    """The secret restored from two shares. ``split`` is the number of the splitting, which is not secret."""
 
     split: int
     secret: bytes = field(repr=False)
 
 
 def split(secret: bytes) -> tuple[int, list[str]]:
-    """Split a secret. Returns the number of the splitting, and three shares. ``secret``: 32 random bytes.
+    """Split a secret of 32 random bytes into three shares, any two of which restore it.
 
-    The library uses additional random numbers of its own.
+    Returns the number of the splitting, and the shares. The library uses additional random numbers of its own.
     """
     (shares,) = generate_mnemonics(1, [(NEEDED, OUT_OF)], secret, iteration_exponent=0)
     return Share.from_mnemonic(shares[0]).identifier, shares
@@ -84,17 +84,20 @@ def combine(texts: Sequence[str]) -> RestoredSecret:
 
 
 def check(text: str) -> None:
-    """Check a single share. Raises BadInput if it is incomplete or wrong."""
+    """Check the words and the checksum of a single share. Raises BadInput if it is incomplete or wrong."""
     _read(1, _shares_in(text)[0], 1)
 
 
 def has_words(text: str) -> bool:
-    """Whether the text has words other than titles and comments."""
+    """Decide whether a text may hold a share, because it has words other than titles and comments."""
     return bool(_words(text))
 
 
 def _shares_in(text: str) -> list[str]:
-    """The valid shares in a text, which may have headings and notes. If there is none: all words, for the error."""
+    """Extract the valid shares from a text that may also have headings and notes.
+
+    If there is none, all words are returned as one share, so that the caller can say what is wrong with it.
+    """
     without_notes = "\n".join(line for line in text.splitlines() if set(_words(line)) <= _INDEX_OF_WORD.keys())
     for words in (_words(text), _words(without_notes)):
         runs = (words[start : start + _WORDS] for start in range(len(words) - _WORDS + 1))
@@ -104,6 +107,7 @@ def _shares_in(text: str) -> list[str]:
 
 
 def _is_share(words: list[str]) -> bool:
+    """Decide whether these words are a valid SLIP-39 share, including its checksum."""
     try:
         Share.from_mnemonic(" ".join(words))
     except MnemonicError:
@@ -112,9 +116,9 @@ def _is_share(words: list[str]) -> bool:
 
 
 def _words(text: str) -> list[str]:
-    """The words of a share.
+    """Extract the words of a share from what a user typed, in their full spelling and their order.
 
-    Users may type them numbered, in capitals, in columns, abbreviated, joined, with a title.
+    Users may type them numbered, in capitals, in columns, abbreviated, joined, or with a title.
     """
     lines = [line for line in plain_blanks(text).splitlines() if not _TITLE.fullmatch(line)]
     typed = unicodedata.normalize("NFKC", "\n".join(lines)).lower()
@@ -127,7 +131,10 @@ def _words(text: str) -> list[str]:
 
 
 def _known(typed: str) -> list[str]:
-    """Complete an abbreviated word, or separate joined words; returns ``typed`` if it is neither."""
+    """Expand a typed token into words of the SLIP-39 list: complete an abbreviation, or separate joined words.
+
+    Returns the token itself if it is neither.
+    """
     if typed in _INDEX_OF_WORD:
         return [typed]
     whole = _BY_PREFIX.get(typed[:_PREFIX_LETTERS], "")
@@ -144,6 +151,10 @@ def _known(typed: str) -> list[str]:
 
 
 def _read(number: int, text: str, of: int) -> Share:
+    """Parse share ``number`` of the ``of`` shares that were given.
+
+    Raises BadInput, which says at which position a word is unknown or wrong.
+    """
     words = text.split()
     which = f"share {number}" if of > 1 else "the share"
     unknown = {place: word for place, word in enumerate(words, start=1) if word not in _INDEX_OF_WORD}
@@ -161,7 +172,7 @@ def _read(number: int, text: str, of: int) -> Share:
 
 
 def _nearest(unknown: Mapping[int, str]) -> str:
-    """A hint with similar words, if there are only a few unknown ones."""
+    """Build the hint for unknown words in a share, which suggests similar words if there are only a few."""
     near = {place: difflib.get_close_matches(word, WORDLIST, n=1) for place, word in unknown.items()}
     if len(near) > _MAX_NAMED or not all(near.values()):
         return "compare it word by word; the first four letters of a word are sufficient"
@@ -169,9 +180,10 @@ def _nearest(unknown: Mapping[int, str]) -> str:
 
 
 def _wrong_word_position(indices: list[int]) -> int | None:
-    """The position of a single wrong word, counted from 1: the one whose replacement makes the checksum valid.
+    """Locate a single wrong word in a share, and return its position, counted from 1, or None.
 
-    The checksum is linear: changing bits of a word changes it by the XOR of what each bit changes.
+    It is the word whose replacement makes the checksum valid. The checksum is linear: changing bits of a word changes
+    it by the XOR of what each bit changes.
     """
     blank = [0] * (_WORDS - CHECKSUM_LENGTH_WORDS)
     valid = _remainder([*blank, *create_checksum(blank, _CUSTOM)])
@@ -189,7 +201,7 @@ def _wrong_word_position(indices: list[int]) -> int | None:
 
 
 def _remainder(indices: list[int]) -> int:
-    """A number that is the same for all valid shares."""
+    """Calculate the checksum over all words of a share, which is the same number for every valid share."""
     first, second, third = create_checksum(indices, _CUSTOM)
     remainder: int = first << 2 * _WORD_BITS | second << _WORD_BITS | third
     return remainder

@@ -16,6 +16,7 @@ DATE_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 
 
 def signing_key(secret: str, day: str, region: str, service: str) -> bytes:
+    """Derive the Signature Version 4 key for one day, region and service from a secret access key."""
     key = f"AWS4{secret}".encode()
     for part in (day, region, service, "aws4_request"):
         key = hmac.digest(key, part.encode(), "sha256")
@@ -23,19 +24,24 @@ def signing_key(secret: str, day: str, region: str, service: str) -> bytes:
 
 
 def signature(key: bytes, text: str) -> str:
+    """Sign the result of `string_to_sign` with a signing key, and return the signature in hexadecimal."""
     return hmac.digest(key, text.encode("latin-1"), "sha256").hex()
 
 
 def string_to_sign(
     method: str, path: str, query: str, headers: Mapping[str, str], names: Sequence[str], *, payload: str, scope: str
 ) -> str:
-    """``path`` and ``query`` are canonical. ``names``: the signed headers, in lower case; their values are Latin-1."""
+    """Build the text that Signature Version 4 signs for a request.
+
+    ``path`` and ``query`` are canonical. ``names`` are the signed headers, in lower case; their values are Latin-1.
+    """
     lines = "".join([f"{name}:{_trim(headers.get(name, ''))}\n" for name in names])
     request = f"{method}\n{path}\n{query}\n{lines}\n{';'.join(names)}\n{payload}".encode("latin-1")
     return f"{ALGORITHM}\n{headers['x-amz-date']}\n{scope}\n{sha256(request).hexdigest()}"
 
 
 def _trim(value: str) -> str:
+    """Normalise a header's value for the signature: no blanks at its ends, and no runs of blanks."""
     return " ".join(value.split()) if "  " in value else value.strip()
 
 
@@ -51,7 +57,10 @@ class Signer:
     def sign(
         self, method: str, path: str, query: str, headers: Mapping[str, str], payload: str, now: datetime
     ) -> dict[str, str]:
-        """``headers`` with those that the signature needs. ``payload``: the SHA-256 of the body."""
+        """Sign an S3 request, and return its ``headers`` together with those that the signature needs.
+
+        ``payload`` is the SHA-256 of the body.
+        """
         if now.timestamp() // 1 != self._second:
             self._set_date(now)
         signed = {"host": self._host, **headers, "x-amz-content-sha256": payload, "x-amz-date": self._date}
@@ -64,6 +73,7 @@ class Signer:
         return signed
 
     def _set_date(self, now: datetime) -> None:
+        """Format the date for the requests of this second, and derive a new signing key when the day changes."""
         self._second, self._date = int(now.timestamp()), now.strftime(DATE_FORMAT)
         if not self._scope.startswith(day := self._date[:8]):
             self._scope = f"{day}/{self._region}/s3/aws4_request"

@@ -19,6 +19,8 @@ MAX_TURN_S: Final = 2.0
 
 @dataclass(slots=True)
 class _Order:
+    """The state that the systems of one process share: whether they are being started, and the free turns."""
+
     starting: asyncio.Lock = field(default_factory=asyncio.Lock)
     turns: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(TURNS))
 
@@ -28,7 +30,11 @@ _order: ContextVar[_Order | None] = ContextVar("start order", default=None)
 
 @asynccontextmanager
 async def starting_systems() -> AsyncIterator[None]:
-    """The tasks that are created in this context share one order. In other tasks, this module makes nothing wait."""
+    """Mark the block in which a process starts its systems, so that their tasks share one start order.
+
+    The tasks that are created in the block take turns in `start_turn`, and wait in `after_starts`. In other tasks, this
+    module makes nothing wait.
+    """
     order = _Order()
     token = _order.set(order)
     try:
@@ -55,7 +61,10 @@ async def start_turn(clock: Clock) -> AsyncIterator[None]:
 
 
 async def after_starts(clock: Clock) -> None:
-    """Wait while other systems start. The callers then continue one by one, so that they do not delay commits."""
+    """Hold back work that is not urgent while other systems of this process start.
+
+    The callers then continue one by one, so that they do not delay commits.
+    """
     order = _order.get()
     if order is not None and (order.starting.locked() or order.turns.locked()):
         async with order.starting, order.turns:
@@ -63,7 +72,10 @@ async def after_starts(clock: Clock) -> None:
 
 
 async def until_loop_has_time(clock: Clock, max_s: float) -> None:
-    """Wait until a timer is on time. A hundred starts at once would miss the time limits of their requests."""
+    """Wait until the event loop is not overloaded, which a punctual timer shows, for ``max_s`` at most.
+
+    A hundred starts at once would miss the time limits of their requests.
+    """
     limit = clock.monotonic() + max_s
     while (began := clock.monotonic()) < limit:
         await clock.sleep(_TIMER_S)

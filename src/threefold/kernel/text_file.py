@@ -44,7 +44,7 @@ def read_text(path: Path, *, hint: str = "") -> str:
 
 
 def read_limited(file: BinaryIO, path: Path) -> bytes:
-    """Read the whole file. Raises BadInput if it is larger than `MAX_BYTES`, OSError."""
+    """Read a whole open file. Raises BadInput if it is larger than `MAX_BYTES`, and OSError if reading fails."""
     data = file.read(MAX_BYTES + 1)
     if len(data) > MAX_BYTES:
         raise BadInput(
@@ -54,7 +54,7 @@ def read_limited(file: BinaryIO, path: Path) -> bytes:
 
 
 def cannot_read(path: Path, error: OSError, hint: str = "") -> BadInput:
-    """The error for a file that cannot be opened or read."""
+    """Build the user's error for a file that cannot be opened or read, with a hint for the cause."""
     message = f"cannot read {path}: {(error.strerror or 'unknown reason').lower()}"
     if isinstance(error, FileNotFoundError):
         return FileMissing(message, hint=invisible_hint(str(path)) or hint)
@@ -84,7 +84,7 @@ def decode(data: bytes, name: str) -> str:
 
 
 def pem_text(data: bytes, name: str) -> str:
-    """The text of a PEM file as ASCII, without other characters, such as those of comments. Raises BadInput."""
+    """Decode a PEM file to ASCII, and drop other characters, such as those in comments. Raises BadInput."""
     text = decode(data, name) if b"\0" in data else data.decode(errors="ignore")
     return plain_blanks(text).encode("ascii", errors="ignore").decode()
 
@@ -95,7 +95,7 @@ def plain_blanks(text: str) -> str:
 
 
 def invisible_hint(name: str) -> str:
-    """A hint for a name that was not found, if it contains an invisible character; otherwise empty."""
+    """Return a hint if a name that was not found contains an invisible character, and otherwise ""."""
     found = next((each for each in name if plain_blanks(each) != each or each == "\r"), None)
     return f"the name contains an invisible character (U+{ord(found):04X}): type it by hand" if found else ""
 
@@ -109,7 +109,7 @@ def stripped(text: str) -> str:
 
 
 def _guess_encoding(data: bytes) -> str | None:
-    """Guess the encoding without a byte order mark; None if it is unknown.
+    """Guess whether bytes without a byte order mark are UTF-8 or UTF-16. Returns None if they are no text.
 
     In UTF-16, every second byte of Latin text is zero.
     """
@@ -123,4 +123,5 @@ def _guess_encoding(data: bytes) -> str | None:
 
 
 def _normalize_newlines(text: str) -> str:
+    """Replace the line endings CR LF and CR by LF."""
     return text.replace("\r\n", "\n").replace("\r", "\n")

@@ -67,7 +67,7 @@ _SHORT_YEAR = re.compile(r"\d{1,2}([-/.])\d{1,2}\1\d\d(?:t|,? |$)", _FLAGS)
 class ParsedTime:
     """A parsed date and time of day, without its zone applied.
 
-    ``zone``: the text after them; empty if there is none.
+    ``zone`` is the text that followed them, and is empty if there was none.
     """
 
     text: str
@@ -75,7 +75,10 @@ class ParsedTime:
     zone: str
 
     def moment(self, default_zone: tzinfo | None = None) -> datetime:
-        """Apply the zone. Raises BadInput if it is missing, unknown or ambiguous at that time."""
+        """Return the point in time, in the written zone or else in ``default_zone``.
+
+        Raises BadInput if the zone is missing, unknown, or ambiguous at that time.
+        """
         zone = resolve_zone(self.zone, self.wall) if self.zone else default_zone
         if zone is None:
             iso = self.wall.isoformat()
@@ -103,7 +106,10 @@ def read_moment(text: str, *, default_zone: tzinfo | None = None) -> datetime:
 
 
 def parse_written_time(text: str) -> ParsedTime | None:
-    """Parse a date and time; None if the form is unknown. Raises BadInput for 03/04 (ambiguous) and 25:00 (invalid)."""
+    """Parse a date and a time of day without applying the zone, or return None if the form is unknown.
+
+    Raises BadInput for an ambiguous date such as 03/04/2026, and for an invalid value such as 25:00.
+    """
     plain = _FILE_NAME_TIME.sub(r"\1:\2:\3", clean(text))
     weekday = _WEEKDAY.match(plain)
     plain = plain[weekday.end() :] if weekday else plain
@@ -123,7 +129,10 @@ def parse_written_time(text: str) -> ParsedTime | None:
 
 
 def _clock_after(day: re.Match[str], text: str) -> re.Match[str] | None:
-    """The time of day that follows a date. Raises BadInput for T10-15, where 15 may be the minute or the offset."""
+    """Match the time of day that follows the matched date ``day``, or return None if none follows.
+
+    Raises BadInput for T10-15, where 15 may be the minute or the offset.
+    """
     joined = _JOINED.match(day.string, day.end())
     clock = _TIME.match(day.string, joined.end() if joined else day.end())
     if clock is None or not (joined or (day.re is _DATES[1] and clock["hour"])):
@@ -138,7 +147,7 @@ def _clock_after(day: re.Match[str], text: str) -> re.Match[str] | None:
 
 
 def _check_weekday(written: str, day: datetime, text: str) -> None:
-    """Raises BadInput if the weekday is not that of the date, because one of the two is mistyped."""
+    """Raise BadInput if the written weekday is not that of the date, because one of the two is mistyped."""
     actual = _WEEKDAYS[day.weekday()]
     if not actual.startswith(written.title()):
         raise BadInput(
@@ -148,9 +157,9 @@ def _check_weekday(written: str, day: datetime, text: str) -> None:
 
 
 def read_time_of_day(text: str, now: datetime) -> datetime | None:
-    """The next occurrence of a time of day (22:00, 10:30 pm) after ``now``; None if ``text`` is not just a time of day.
+    """Parse a time of day, such as 22:00 or 10:30 pm, into its next occurrence after ``now``.
 
-    Without a zone, the zone of ``now`` applies. Raises BadInput.
+    Returns None if ``text`` is not just a time of day. Without a zone, the zone of ``now`` applies. Raises BadInput.
     """
     plain = clean(text)
     clock = _TIME.match(plain)
@@ -165,7 +174,7 @@ def read_time_of_day(text: str, now: datetime) -> datetime | None:
 
 
 def _check_time_alone(clock: re.Match[str], zone: str, text: str) -> None:
-    """Raises BadInput if a time of day without a date may be a date (18.12) or a duration (1h30)."""
+    """Raise BadInput if what looks like a time of day may be a date (18.12) or a duration (1h30)."""
     if any(form.search(zone) for form in _DATES):
         raise BadInput(f"the date in {text!r} follows the time", hint=f"write the date first, like {EXAMPLE}")
     hour, minute = int(clock["hour_"] or 0), int(clock["minute_"] or 0)
@@ -199,7 +208,7 @@ def iso(at: datetime) -> str:
 
 
 def _time_of(text: str, clock: re.Match[str]) -> timedelta:
-    """The time since midnight. Raises BadInput."""
+    """Convert a matched time of day, also with AM or PM, into the time since midnight. Raises BadInput."""
     hour, minute, second = (int(clock[name] or clock[f"{name}_"] or 0) for name in ("hour", "minute", "second"))
     if clock["half"]:
         if not 1 <= hour <= 12:
@@ -215,7 +224,10 @@ def _time_of(text: str, clock: re.Match[str]) -> timedelta:
 
 
 def _on(written: re.Match[str], since_midnight: timedelta, text: str) -> datetime:
-    """Combine the date with the time. Raises BadInput for a date that does not exist or is ambiguous."""
+    """Combine a matched date with a time of day into a datetime without a zone.
+
+    Raises BadInput for a date that does not exist or is ambiguous.
+    """
     parts, year = written.groupdict(), int(written["year"])
     if "week" in parts:
         try:

@@ -22,7 +22,10 @@ _REPEAT_WARNING_S: Final = 86400.0
 
 
 def client_context(ca_file: Path | None, setting: str) -> ssl.SSLContext:
-    """Trusts the system's certificates, and those of ``ca_file``. Raises BadInput, whose hint names ``setting``."""
+    """Create a client's TLS context that trusts the system's certificates, and those in ``ca_file``.
+
+    Raises BadInput if the file is unusable, with a hint that names ``setting``.
+    """
     context = ssl.create_default_context()
     if ca_file is not None:
         try:
@@ -37,13 +40,17 @@ def client_context(ca_file: Path | None, setting: str) -> ssl.SSLContext:
 
 @dataclass(frozen=True, slots=True)
 class _Loaded:
-    """A certificate with its key. ``validity``: its first and its last moment; None if only OpenSSL can parse it."""
+    """A certificate with its key, loaded into a TLS context.
+
+    ``validity`` has its first and its last moment, and is None if only OpenSSL can parse the certificate.
+    """
 
     context: ssl.SSLContext
     contents: tuple[bytes, bytes]  # of the two files
     validity: tuple[datetime, datetime] | None
 
     def is_valid(self, now: datetime) -> bool:
+        """Decide whether the certificate is valid at ``now``. One with unknown dates counts as valid."""
         return self.validity is None or self.validity[0] <= now <= self.validity[1]
 
 
@@ -55,7 +62,10 @@ class ServerCertificate:
     """
 
     def __init__(self, files: tuple[Path, Path], hint: str, clock: Clock, report: Report = log_event) -> None:
-        """``files``: the certificate chain and its key, as PEM. Raises BadInput with ``hint`` if they are unusable."""
+        """Load ``files``, the certificate chain and its key as PEM.
+
+        Raises BadInput with ``hint`` if they are unusable.
+        """
         self._files = files
         self._clock = clock
         self._report = report
@@ -82,6 +92,7 @@ class ServerCertificate:
             await self._clock.sleep(_CHECK_INTERVAL_S)
 
     def _log_expiry(self, end: datetime) -> None:
+        """Log once a day that the certificate, which is valid until ``end``, has expired or expires soon."""
         left, hint = end - self._clock.now(), "replace its files; the server needs no restart"
         if left < timedelta(0):
             self._log_daily("the TLS certificate has expired", is_error=True, valid_until=iso(end), hint=hint)
@@ -89,13 +100,14 @@ class ServerCertificate:
             self._log_daily("the TLS certificate expires soon", valid_until=iso(end), hint=hint)
 
     def _log_daily(self, event: str, *, is_error: bool = False, **facts: Any) -> None:
+        """Log a warning or an error about the certificate, unless the same event was logged within the last day."""
         now = self._clock.monotonic()
         if event not in self._warned_at or now - self._warned_at[event] >= _REPEAT_WARNING_S:
             self._warned_at[event] = now
             self._report(event, level="error" if is_error else "warning", file=str(self._files[0]), **facts)
 
     def _current(self) -> ssl.SSLContext:
-        """The context for a new connection, after a look at the files."""
+        """Return the TLS context for a new connection, after loading the certificate's files again if they changed."""
         try:
             contents = self._read()
             self._problem = "" if contents == self._loaded.contents else self._replace(self._load(contents))
@@ -104,7 +116,10 @@ class ServerCertificate:
         return self._loaded.context
 
     def _replace(self, new: _Loaded) -> str:
-        """Use the new certificate, or return why not. One from an issuer whose clock is ahead is used later."""
+        """Switch to a newly loaded certificate, and return "", or else the reason why the old one stays.
+
+        A valid certificate is not replaced by an invalid one. So one from an issuer whose clock is ahead is used later.
+        """
         now = self._clock.now()
         if self._loaded.is_valid(now) and not new.is_valid(now):
             return "the new certificate has expired, or is not valid yet"
@@ -114,10 +129,14 @@ class ServerCertificate:
         return ""
 
     def _read(self) -> tuple[bytes, bytes]:
+        """Return the present contents of the certificate's file and of the key's file."""
         return self._files[0].read_bytes(), self._files[1].read_bytes()
 
     def _load(self, contents: tuple[bytes, bytes]) -> _Loaded:
-        """OpenSSL reads the files again. If they have changed since ``contents``, the next comparison shows it."""
+        """Build a server's TLS context from the certificate's files, whose ``contents`` were just read.
+
+        OpenSSL reads the files again. If they have changed since ``contents``, the next comparison shows it.
+        """
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.set_alpn_protocols(["http/1.1"])
@@ -136,10 +155,12 @@ class _DelegatingContext(ssl.SSLContext):
     current: Callable[[], ssl.SSLContext]
 
     def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
+        """Set up TLS for a new connection with the context of the current certificate."""
         return self.current().wrap_bio(*arguments, **options)
 
 
 def _validity(pem: bytes) -> tuple[datetime, datetime] | None:
+    """Return the first and the last valid moment of a PEM file's first certificate, or None if it cannot be parsed."""
     from cryptography import x509  # noqa: PLC0415 - slow, and only a server with TLS needs it
 
     with suppress(ValueError, x509.InvalidVersion):
@@ -149,4 +170,5 @@ def _validity(pem: bytes) -> tuple[datetime, datetime] | None:
 
 
 def _reason(error: OSError) -> str:
+    """Put into words why a certificate's files could not be read or loaded."""
     return "no certificate with its unencrypted key" if isinstance(error, ssl.SSLError) else str(error.strerror)

@@ -20,7 +20,7 @@ _FORMATTED_NUMBER: Final = re.compile(r"[\w\s.-]+=\s*\d+(?:[,.' ]\d+)*[,' ]\d+(?
 def parse_toml(text: str, name: str, *, hint: str = "") -> dict[str, Any]:
     """Parse the TOML text of the file ``name``.
 
-    Raises BadInput. ``hint``: used if the cause of the error is unknown.
+    Raises BadInput with the line and the likely cause of an error. ``hint`` is used if the cause is unknown.
     """
     try:
         return tomllib.loads(text)
@@ -39,7 +39,10 @@ def parse_toml(text: str, name: str, *, hint: str = "") -> dict[str, Any]:
 
 
 def _cause(line: str) -> tuple[str, str] | None:
-    """A typical problem in a line, from a word processor or a Windows path: (problem, hint); None if there is none."""
+    """Find a typical mistake in a line of TOML, such as a word processor's quotes or a Windows path.
+
+    Returns the problem and its hint, or None if the line has no such mistake.
+    """
     code = line.partition("#")[0]
     if quotes := _QUOTES.findall(code):
         return f"typographic quotes ({' '.join(dict.fromkeys(quotes))})", 'write straight quotes: "'

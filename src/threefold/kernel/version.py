@@ -30,7 +30,11 @@ _FORM: Final = re.compile(r"(?P<release>\d+(?:\.\d+)*)(?:\.post(?P<time>\d+))?(?
 
 @cache
 def version() -> str:
-    """A long-running process calls this when it starts: an upgrade may replace the files while it runs."""
+    """Return the version of this build, from the installed package, the source archive or git.
+
+    The result is cached. A long-running process calls this when it starts, because an upgrade may replace the files
+    while it runs.
+    """
     if BUILT.exists():
         return BUILT.read_text(encoding="ascii").strip()
     if not _ARCHIVED.startswith("$") and not (_ROOT / ".git").exists():
@@ -43,13 +47,19 @@ def version() -> str:
 
 
 def is_same(one: str, other: str) -> bool:
-    """Whether both are builds of the same source. An archive does not know a commit's place within its second."""
+    """Decide whether two versions are builds of the same source.
+
+    A commit's place within its second is ignored, because an archive does not know it.
+    """
     first, second = (re.sub(r"\+\d+\.g", "+g", each) for each in (one, other))
     return first == second
 
 
 def is_newer(one: str, other: str) -> bool:
-    """Whether ``one`` is known to be newer. Within a release, a version without a time has no order."""
+    """Decide whether the version ``one`` is known to be newer than ``other``.
+
+    Within a release, a version without a time has no order.
+    """
     first, second = _FORM.fullmatch(one), _FORM.fullmatch(other)
     if first is None or second is None or is_same(one, other):
         return False
@@ -58,16 +68,19 @@ def is_newer(one: str, other: str) -> bool:
 
 
 def _order(found: re.Match[str], *, timed: bool) -> tuple[list[int], list[int]]:
+    """Return the sort key of a parsed version: its release, and with ``timed`` also its commit's time and place."""
     release = [int(part) for part in found["release"].split(".")]
     return release, [int(found["time"]), int(found["place"] or 0)] if timed else []
 
 
 def _of_commit(seconds: str, commit: str, place: int = 0) -> str:
+    """Format the version of a commit from its Unix time, its hash, and its place among the commits of that second."""
     time = datetime.fromtimestamp(int(seconds), UTC)
     return f"{RELEASE}.post{time:%Y%m%d%H%M%S}+{f'{place}.' if place else ''}g{commit[:8]}"
 
 
 def _of_clone() -> str:
+    """Ask git for the version of the checked-out commit, with ``.dirty`` if the source has changes."""
     head, *earlier = _git("rev-list", "--timestamp", f"--max-count={_MAX_COMMITS_PER_S}", "HEAD", "--").splitlines()
     seconds, commit = head.split()
     place = sum(line.startswith(f"{seconds} ") for line in earlier)
@@ -76,13 +89,16 @@ def _of_clone() -> str:
 
 
 def _git(*arguments: str) -> str:
-    """The repository is named, so that git takes no surrounding one, and also reads one of another user."""
+    """Run git on this project's own repository, and return its output.
+
+    The repository is named, so that git takes no surrounding one, and also reads one of another user.
+    """
     command = ["git", "--no-optional-locks", "--git-dir=.git", "--work-tree=.", *arguments]
     return subprocess.run(command, cwd=_ROOT, capture_output=True, check=True).stdout.decode(errors="replace")
 
 
 def _source_digest() -> str:
-    """Return a short digest of the source files of this package and, if it is there, of the CRM's."""
+    """Hash the source files, also those of the CRM, into eight digits, which identify a build without a commit."""
     digest = sha256()
     for path in sorted(_PACKAGE.parent.glob(f"{_PACKAGE.name}*/**/*")):
         if path.is_file() and path.suffix not in {".pyc", ".so"}:

@@ -18,18 +18,18 @@ _TOLERANCE_S: Final = 300
 
 
 def sign(secret: str, at: int, body: bytes) -> str:
-    """The value of ``Webhook-Signature``."""
+    """Sign a webhook's body, sent at the Unix time ``at``, and return the value of ``Webhook-Signature``."""
     return f"t={at},v1={hmac.digest(secret.encode(), b'%d.%b' % (at, body), 'sha256').hex()}"
 
 
 def webhook_headers(message_id: str, body: bytes, secret: str | None, now: datetime) -> dict[str, str]:
-    """The headers of a message in JSON. Without a secret, it is not signed."""
+    """Build the HTTP headers for a webhook's JSON message. Without a secret, the message is not signed."""
     signed = {} if secret is None else {"Webhook-Signature": sign(secret, int(now.timestamp()), body)}
     return {"Content-Type": "application/json", "Webhook-Id": message_id, **signed}
 
 
 def verify_signature(secret: str, header: str, body: bytes, now: int) -> bool:
-    """Verify a signature as a receiver does."""
+    """Decide as a receiver whether a ``Webhook-Signature`` header fits the body, and is recent enough."""
     at = header.partition(",")[0].removeprefix("t=")
     if not (at.isascii() and at.isdecimal() and len(at) < 20) or abs(now - int(at)) > _TOLERANCE_S:
         return False

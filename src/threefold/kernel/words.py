@@ -9,7 +9,7 @@ _UNITS: Final = (("d", 86_400), ("h", 3600), ("min", 60), ("s", 1))
 
 
 def duration(seconds: float) -> str:
-    """A measured time, in at most two units: ``0.42 s``, ``4.6 s``, ``12 s``, ``1 h 30 min``, ``3 d 4 h``."""
+    """Format a measured time in at most two units: ``0.42 s``, ``4.6 s``, ``12 s``, ``1 h 30 min``, ``3 d 4 h``."""
     if 0 < seconds < 0.01:
         return "0.01 s"  # "0 s" would claim that no time has passed, or that nothing was lost
     if seconds < 10:
@@ -20,7 +20,11 @@ def duration(seconds: float) -> str:
 
 
 def exact_duration(seconds: float, *, days: bool = True) -> str:
-    """A limit, a value that is compared with one, or a value for a form, with all its units: ``1 d 4 h 30 s``."""
+    """Format a duration with all its units, such as ``1 d 4 h 30 s``.
+
+    This is for a limit, a value that is compared with one, or a value for a form. Without ``days``, the largest unit is
+    the hour.
+    """
     if seconds < 60:
         return f"{round(seconds, 3 if seconds < 1 else 1):g} s"
     rest, parts = round(seconds), []
@@ -32,12 +36,15 @@ def exact_duration(seconds: float, *, days: bool = True) -> str:
 
 
 def moment(at: datetime) -> str:
-    """In UTC, rounded up to the second, so that ``recover --to`` with a snapshot's time includes the snapshot."""
+    """Format a point in time for people, in UTC and rounded up to the second.
+
+    The rounding ensures that ``recover --to`` with a snapshot's time includes the snapshot.
+    """
     return (at.astimezone(UTC) + timedelta(microseconds=999_999)).strftime("%Y-%m-%d %H:%M:%S UTC")
 
 
 def size(count: float) -> str:
-    """``1.4 MB``: powers of 1000, as disks and providers count."""
+    """Format a number of bytes, such as ``1.4 MB``, in powers of 1000, as disks and providers count."""
     for unit in ("B", "kB", "MB", "GB", "TB"):
         if count < 999.5 or unit == "TB":
             return f"{count:.0f} {unit}" if unit == "B" or count >= 99.95 else f"{count:.1f} {unit}"
@@ -46,7 +53,7 @@ def size(count: float) -> str:
 
 
 def plural(number: int, one: str, many: str = "") -> str:
-    """``1 issue``, ``12,345 issues``."""
+    """Format a number with its noun in the singular or the plural: ``1 issue``, ``12,345 issues``."""
     return f"{number:,} {one if number == 1 else many or one + 's'}"
 
 
@@ -56,5 +63,8 @@ def sentence(text: str) -> str:
 
 
 def first_line(error: BaseException) -> str:
-    """The first line of an error's message, or else its class. The following lines of PostgreSQL may quote rows."""
+    """Return the first line of an error's message, or else the name of its class.
+
+    The following lines of PostgreSQL's errors may quote rows.
+    """
     return " ".join(str(error).strip().partition("\n")[0].split()) or type(error).__name__

@@ -44,7 +44,7 @@ _KEY_ID: Final = re.compile("[0-9a-f]{16}")
 
 @dataclass(frozen=True, slots=True)
 class Passphrase:
-    """A passphrase for a wrapped key. ``text``: as the user typed it (kernel/passphrases.py)."""
+    """A passphrase for a wrapped key. ``text`` is what the user typed (kernel/passphrases.py)."""
 
     text: str = field(repr=False)
     page: str = field(default="", repr=False)  # the whole file, because a passphrase may be on several lines
@@ -55,7 +55,7 @@ Opener = Passphrase | Shares
 
 @dataclass(frozen=True, slots=True)
 class WrappedKeyInfo:
-    """The unencrypted fields of a wrapped key. ``split``: the number of the splitting, if shares unlock it."""
+    """The unencrypted fields of a wrapped key. ``split`` is the number of the splitting, if shares unlock it."""
 
     key_id: str
     keys: tuple[str, ...]
@@ -66,6 +66,7 @@ class WrappedKeyInfo:
 
     @property
     def words(self) -> str:
+        """Name what unlocks this wrapped key, for messages: a passphrase, or the shares of a certain splitting."""
         return f"shares of splitting {self.split}" if self.split is not None else "a passphrase"
 
 
@@ -78,9 +79,9 @@ class UnsuitedOpener(WrongOpener):
 
 
 def wrap(keyring: Keyring, opener: Opener, *, salt: bytes, replaces: Sequence[str] = ()) -> bytes:
-    """Wrap the keyring.
+    """Encrypt the keyring with a passphrase or with shares, and return the wrapped key for the stores.
 
-    ``salt``: `SALT_BYTES` new random bytes. ``replaces``: the wrapped keys that this one replaces.
+    ``salt`` must be `SALT_BYTES` new random bytes. ``replaces`` names the wrapped keys that this one replaces.
     """
     record: dict[str, Any] = {"version": 2, "key_id": keyring.newest, "keys": keyring.ids, "salt": _text(salt)}
     record["replaces"] = sorted(replaces)
@@ -97,7 +98,10 @@ def wrap(keyring: Keyring, opener: Opener, *, salt: bytes, replaces: Sequence[st
 
 
 def is_authentic(wrapped: bytes, keyring: Keyring) -> bool:
-    """Whether a holder of a master key in this keyring created it. A store operator could write any other object."""
+    """Decide whether a wrapped key was created by a holder of a master key in this keyring.
+
+    A store's operator could write any other object.
+    """
     try:
         record = _record(wrapped)
         description = str(record.get("vouched", "")).encode(errors="replace")
@@ -107,10 +111,10 @@ def is_authentic(wrapped: bytes, keyring: Keyring) -> bool:
 
 
 def contains_master_key(wrapped: bytes, keyring: Keyring, key_id: str) -> bool:
-    """Whether it certainly contains the master key ``key_id``: it must be authenticated with that key or a newer one.
+    """Decide, without unlocking it, whether a wrapped key certainly contains the master key ``key_id``.
 
-    An older key is not sufficient: a thief of the older key could create an object that only claims to contain the
-    newest.
+    It must be authenticated with that key or a newer one. An older key is not sufficient: a thief of the older key
+    could create an object that only claims to contain the newest.
     """
     if not is_authentic(wrapped, keyring):
         return False
@@ -119,12 +123,12 @@ def contains_master_key(wrapped: bytes, keyring: Keyring, key_id: str) -> bool:
 
 
 def accepts_opener(description: WrappedKeyInfo, opener: Opener) -> bool:
-    """Whether the opener has the right type: a passphrase or shares."""
+    """Decide whether ``opener`` is of the kind that a wrapped key needs: a passphrase, or shares."""
     return isinstance(opener, Shares) == (description.opened_by == "shares")
 
 
 def describe(wrapped: bytes) -> WrappedKeyInfo:
-    """Read the unencrypted fields. Raises Damaged."""
+    """Read the unencrypted fields of a wrapped key, such as its key ids. Raises Damaged."""
     record = _record(wrapped)
     if record["version"] == 1:
         return WrappedKeyInfo(record["key_id"], (record["key_id"],), "passphrase", first=True)
@@ -138,14 +142,17 @@ def describe(wrapped: bytes) -> WrappedKeyInfo:
 
 
 def unwrap(wrapped: bytes, opener: Opener) -> Keyring:
-    """Decrypt the keyring. Raises WrongOpener for a wrong passphrase or wrong shares, Damaged."""
+    """Decrypt the keyring in a wrapped key with a passphrase or with shares.
+
+    Raises WrongOpener if these are wrong, and Damaged if the wrapped key is.
+    """
     return unwrap_exactly(wrapped, opener)[0]
 
 
 def unwrap_exactly(wrapped: bytes, opener: Opener) -> tuple[Keyring, Opener]:
-    """Decrypt the keyring. Also returns the opener in the spelling that was correct, for use with other objects.
+    """Decrypt the keyring in a wrapped key, and return it with the spelling of the opener that was correct.
 
-    Raises as `unwrap`.
+    That spelling can be used for other wrapped keys. Raises what `unwrap` raises.
     """
     record, description = _record(wrapped), describe(wrapped)
     if not accepts_opener(description, opener):
@@ -175,6 +182,7 @@ def unwrap_exactly(wrapped: bytes, opener: Opener) -> tuple[Keyring, Opener]:
 
 
 def _spelling_variants(opener: Opener) -> Sequence[Opener]:
+    """Return the openers to try: each plausible spelling of a passphrase, or the shares as they are."""
     return (
         [Passphrase(text) for text in passphrases.spellings(opener.text, opener.page)]
         if isinstance(opener, Passphrase)
@@ -183,6 +191,10 @@ def _spelling_variants(opener: Opener) -> Sequence[Opener]:
 
 
 def _does_not_open(opener: Opener, *, first: bool) -> WrongOpener:
+    """Build the error for a wrong passphrase or wrong shares, with a likely typing error as its hint.
+
+    ``first`` means format version 1, in which damage looks like a wrong passphrase.
+    """
     what = "the passphrase does not open" if isinstance(opener, Passphrase) else "the shares do not open"
     typed = passphrases.likely_typing_error(opener.page or opener.text) if isinstance(opener, Passphrase) else ""
     damaged = "; if it is correct, this copy of the key is damaged: use the copy in another store" if first else ""
@@ -190,13 +202,16 @@ def _does_not_open(opener: Opener, *, first: bool) -> WrongOpener:
 
 
 def _record_hmac(record: Mapping[str, Any], keyring: Keyring) -> str:
-    """The HMAC for the field ``vouched``. Raises KeyError if the master key is not in the keyring."""
+    """Calculate a wrapped key's field ``vouched``, the HMAC of its other fields under its newest master key.
+
+    Raises KeyError if that master key is not in the keyring.
+    """
     key = keyring.subkey("wrapped key", record["key_id"])
     return hmac.digest(key, _authenticated(record, without=("digest", "vouched")), "sha256").hex()
 
 
 def _lock(record: Mapping[str, Any], opener: Opener, salt: bytes) -> bytes:
-    """Derive the encryption key from the opener and the salt."""
+    """Derive the key that encrypts a wrapped key: with scrypt from a passphrase, or with HKDF from shares."""
     if isinstance(opener, Passphrase):
         costs = _FIRST_SCRYPT if record["version"] == 1 else {name: record[name] for name in _SCRYPT}
         return Scrypt(salt=salt, length=KEY_BYTES, **costs).derive(opener.text.encode())
@@ -205,11 +220,12 @@ def _lock(record: Mapping[str, Any], opener: Opener, salt: bytes) -> bytes:
 
 
 def _authenticated(record: Mapping[str, Any], without: tuple[str, ...] = ("digest",)) -> bytes:
+    """Serialise a wrapped key's fields, except those in ``without``, as the bytes that are hashed or signed."""
     return json.dumps({name: each for name, each in record.items() if name not in without}, sort_keys=True).encode()
 
 
 def _record(wrapped: bytes) -> dict[str, Any]:
-    """Parse and validate the JSON record. Raises Damaged, and no other error.
+    """Parse and validate the JSON record of a wrapped key. Raises Damaged, and no other error.
 
     All fields are checked even if the digest is correct: a store operator could have written any record with its
     digest.
@@ -238,7 +254,10 @@ def _record(wrapped: bytes) -> dict[str, Any]:
 
 
 def _has_valid_fields(record: Mapping[str, Any]) -> bool:
-    """Check the types of all fields of version 2, and the scrypt parameters: other values could use up all memory."""
+    """Decide whether the fields of a wrapped key of version 2 have valid types, and our own scrypt parameters.
+
+    Other parameters could use up all memory.
+    """
     keys, replaces = record.get("keys"), record.get("replaces")
     if not (isinstance(keys, list) and keys and all(map(_is_key_id, keys)) and keys[-1] == record["key_id"]):
         return False
@@ -251,8 +270,10 @@ def _has_valid_fields(record: Mapping[str, Any]) -> bool:
 
 
 def _is_key_id(text: object) -> bool:
+    """Decide whether a value has the form of a master key's id: 16 hexadecimal digits."""
     return isinstance(text, str) and _KEY_ID.fullmatch(text) is not None
 
 
 def _text(data: bytes) -> str:
+    """Encode bytes as Base64 for a field of the JSON record."""
     return b64encode(data).decode()

@@ -23,7 +23,10 @@ _MAX_HOURS: Final = 15
 
 
 def resolve_zone(text: str, wall: datetime) -> tzinfo:
-    """The offset of the zone at the local time ``wall``. Raises BadInput if it is unknown or ambiguous."""
+    """Resolve a zone as a user wrote it into the fixed offset that it has at the local time ``wall``.
+
+    Raises BadInput if the zone is unknown, or ambiguous at that time.
+    """
     name = _REPEATED.sub("", text.strip()).strip("()")
     name = repeated[1] if (repeated := _WITH_ABBREVIATION.fullmatch(name)) else _GERMAN.get(name.casefold(), name)
     if name.casefold() in {"z", "utc", "gmt", "zulu"}:
@@ -43,7 +46,7 @@ def resolve_zone(text: str, wall: datetime) -> tzinfo:
 
 
 def check_not_repeated(local: datetime) -> None:
-    """Raises BadInput if this local time occurs twice, because the clocks are set back."""
+    """Raise BadInput if a change of the clocks makes this local time ambiguous, as when they are set back."""
     offsets = sorted({local.replace(fold=fold).utcoffset() or timedelta() for fold in (0, 1)})
     if len(offsets) > 1:
         wall = local.replace(tzinfo=None)
@@ -51,10 +54,12 @@ def check_not_repeated(local: datetime) -> None:
 
 
 def _offset_hint(wall: datetime, offsets: list[timedelta]) -> str:
+    """Build the hint for an ambiguous local time, which shows the time with each possible offset."""
     return "write the offset: " + " or ".join(wall.replace(tzinfo=timezone(each)).isoformat() for each in offsets)
 
 
 def _offsets(name: str, wall: datetime) -> set[timedelta]:
+    """Return all UTC offsets that a zone's name or abbreviation can mean at the local time ``wall``."""
     names = {each.casefold(): each for each in available_timezones()}
     if "/" in name:
         known = names.get(name.replace(" ", "_").casefold())
@@ -66,12 +71,18 @@ def _offsets(name: str, wall: datetime) -> set[timedelta]:
 
 
 def _local(zone: ZoneInfo, wall: datetime) -> set[timedelta]:
-    """The offsets of a zone at a local time: two if the time is repeated or skipped by a clock change."""
+    """Return the UTC offsets of a zone at a local time: two if a clock change repeats or skips that time."""
     return {wall.replace(tzinfo=zone, fold=fold).utcoffset() or timedelta() for fold in (0, 1)}
 
 
 def _of_abbreviation(zone: ZoneInfo, name: str, wall: datetime) -> set[timedelta]:
+    """Return the UTC offsets that the abbreviation ``name`` can mean in one zone at the local time ``wall``.
+
+    If the zone uses it only in another season, as with EST in July, the zone's present offset is possible too.
+    """
+
     def offset(at: datetime) -> set[timedelta]:
+        """Return the zone's offset at ``at`` as a set, which is empty unless the abbreviation applies then."""
         local = at.replace(tzinfo=zone, fold=at.fold)
         return {local.utcoffset() or timedelta()} if (local.tzname() or "").upper() == name else set()
 
