@@ -1,6 +1,8 @@
 """Restores a working PostgreSQL from the snapshots and the log in the stores (docs/reference/format-vault.md).
 
-`run.py` and `placement.py` carry out a request (`request.py`). They call these steps, and each step is a package:
+Begin with `request.py`, which says what a caller asks for and gets back. `run.py` carries out a request from start to
+end. It leaves everything before the start of the server to `placement.py`. These two call the following steps, and each
+step is a package whose docstring describes its files:
 
 1. `point` finds the snapshot and the part of the log for the target, and describes them with the types of `plan`.
 2. `machine` checks that this machine can run the server.
@@ -9,5 +11,19 @@
 5. `replay` starts PostgreSQL, and opens it when the log is replayed. A long log is fetched during its replay.
 6. `files` restores the application's files for the same moment.
 
-`verification` checks stored data and recovered databases.
+`verification` checks stored data and recovered databases. `recording_progress.py` collects the notes and the durations
+for the result.
+
+To follow a plain recovery, read on after `placement.py` with `point/point_search.py` and `plan/replay_plan.py`, which
+choose what to restore. `snapshot/restore.py` writes the snapshot, which it reads with `storage/vault/chunk_store.py`.
+`wal/wal_files.py` writes the log, which it reads with `storage/quorum/recovery_reader.py`. `replay/completion.py` ends
+the WAL at the target, and `replay/opening.py` runs the server.
+
+The special cases add a few files each:
+
+- For a long log, `wal/horizon.py` and `wal/feed.py` say how far PostgreSQL may replay during the fetch,
+  `replay/overlap.py` makes it wait there, and `replay/fast_replay.py` chooses its settings.
+- For `--reuse`, `reuse/old_folder.py` checks the existing database, and `reuse/replacement.py` replaces it.
+- On another machine, `machine/check.py` compares the machine with the old server, `machine/sort_changes.py` decides
+  which collations differ, and `replay/indexes.py` rebuilds their indexes.
 """

@@ -59,7 +59,11 @@ from threefold.storage.vault.server_record import ServerRecord
 
 @dataclass
 class Placement:
-    """Plans the recovery and places the files before the server starts."""
+    """Does the work of one recovery before its server starts: `plan` chooses and checks, and `place` writes.
+
+    ``old`` is the existing database that ``--reuse`` replaces. ``may_overlap`` allows the replay of a long log to begin
+    while the rest of that log is still being fetched. The fields from ``log`` on are set by `plan` and `place`.
+    """
 
     vault: Vault
     search: PointSearch
@@ -78,6 +82,12 @@ class Placement:
     rest: RestOfLog | None = None  # after `place`: None if all of the log is in place
 
     async def plan(self, request: RecoveryRequest) -> tuple[Plan, Destination, Binaries | None]:
+        """Choose the snapshot and the log for the request, check this machine, and claim the target folder.
+
+        Returns the plan, the folders to write, and PostgreSQL's programs. The programs are None if no server is to be
+        started, and they are not installed or not wanted. A database that ``--reuse`` replaces is only checked here,
+        and stays unchanged.
+        """
         only, start, wal_dir = request.only, request.start, request.wal_dir
         with self.progress_log.phase("plan"):
             plan, log = await self.search.find(request.snapshot)
@@ -106,16 +116,20 @@ class Placement:
             if start:
                 check_access(destination, account(start.run_as))
             await self._admit(request, binaries)
-            if self.old and self.old.control:  # `Replacement` claims it
+            if self.old and self.old.control:  # `Replacement` claims the folder later
                 destination.check_roots(claimed=set(self.old.folders.roots()))
                 await check_last_commit(destination.into, self.search, log, accept_loss=request.accept_loss)
             else:
-                request.lock_folder()  # another recovery may have created it
+                request.lock_folder()  # another recovery may have created the folder meanwhile
                 self._claim(request, plan, self.manifest, destination)
                 request.lock_folder()
         return plan, destination, binaries
 
     def _claim(self, request: RecoveryRequest, plan: Plan, manifest: Manifest, destination: Destination) -> None:
+        """Take the target folders for this recovery, or continue the unfinished recovery that they contain.
+
+        For a new recovery, the free disk space is checked first.
+        """
         if not destination.check():
             destination.check_room(destination.space_needed(manifest, self._wal_room(plan, request)))
         self.resumed = destination.claim(marker_record(plan) | (self.old.record() if self.old else {}))
@@ -123,7 +137,11 @@ class Placement:
             self.progress_log.note(f"{self.into} contains an unfinished recovery: continuing it")
 
     def _wal_room(self, plan: Plan, request: RecoveryRequest) -> int:
-        """The disk space to check for. A replay keeps its segments in a drill, and for prepared transactions."""
+        """Return the disk space, in bytes, that has to be free for the WAL of this recovery.
+
+        A replay that overlaps with the fetch deletes the replayed segments, and so needs room for only a part of the
+        log. In a drill, and if the server may have prepared transactions, the replay keeps its segments.
+        """
         record = self._planned()[1].server
         prepares = record is None or any(each.name == MAX_PREPARED and each.value != "0" for each in record.settings)
         return room_needed(plan) if self.may_overlap and not (request.drill or prepares) else plan.min_wal_room
@@ -131,6 +149,11 @@ class Placement:
     async def _destination(
         self, plan: Plan, log: OpenLog, mapping: Mapping[int, Path], wal_dir: Path | None
     ) -> Destination:
+        """Choose the folders for the database, its tablespaces and its WAL.
+
+        ``mapping`` has the folders that the user has named for tablespaces, by OID. If the snapshot lacks one of these
+        tablespaces, the log is searched for its creation. Raises BadInput if the log lacks it too.
+        """
         spaces = plan.snapshot.tablespaces
         if later := mapping.keys() - {each.oid for each in spaces}:
             found = await scan_log(
@@ -145,7 +168,11 @@ class Placement:
         return Destination.of(self.into, spaces, mapping, wal_dir)
 
     async def place(self, request: RecoveryRequest, plan: Plan, destination: Destination) -> tuple[int, Replay]:
-        """Write the snapshot and the WAL, or the beginning of a long one. Returns the fetched bytes and the replay."""
+        """Write the snapshot and the WAL into the folders, and choose the settings that the target had.
+
+        Of a long log, only the beginning may be written; ``rest`` then fetches the remainder during the replay. Returns
+        the number of the snapshot's bytes that were fetched, and the description of the replay.
+        """
         log, manifest, progress = *self._planned(), self.progress_log
         if (old := self.old) and old.control:
             replacement = Replacement(old, destination, self.vault, manifest, progress, self.connections.last_check)
@@ -167,12 +194,20 @@ class Placement:
         return fetched, replay
 
     def _planned(self) -> tuple[OpenLog, Manifest]:
+        """Return the log and the manifest that `plan` has chosen. Raises ValueError before that call."""
         if self.log is None or self.manifest is None:
             raise ValueError("the recovery has to be planned before the files are placed")
         return self.log, self.manifest
 
     def _feed(self, request: RecoveryRequest, plan: Plan, destination: Destination) -> WalFeed | None:
+        """Create the `WalFeed` that lets the replay begin during the fetch; return None if it must not."""
+
         def on_obstacle(statement: str, at: Lsn) -> None:
+            """Tell the user that the log from ``at`` on is fetched before its replay, and check the disk space for it.
+
+            ``statement`` names the record at which the replay has to wait, such as DROP DATABASE. Nothing is done if
+            little log is left, or for a target time, whose position is still unknown.
+            """
             if isinstance(plan.target, Time) or plan.end - at <= window_bytes(plan.snapshot.segment_size):
                 return
             self.progress_log.note(
@@ -185,6 +220,10 @@ class Placement:
         return WalFeed(destination.into / "pg_wal", plan, account(request.start.run_as), on_obstacle)
 
     async def _restore(self, request: RecoveryRequest, destination: Destination, wal: BackgroundWal) -> int:
+        """Write the snapshot's files, and start the fetch of the log as soon as the folders are ready for it.
+
+        Returns the number of bytes fetched. No server can start on the folder yet.
+        """
         with self.progress_log.phase("restore"):
             return await restore(
                 self.vault,
@@ -198,6 +237,7 @@ class Placement:
             )
 
     async def _create_placeholders(self, destination: Destination) -> None:
+        """Create sparse files in place of the relations of the databases that ``--only`` leaves out."""
         if self.selected:
             await asyncio.to_thread(self.selected.part.create_placeholders, destination)
 
@@ -215,7 +255,12 @@ class Placement:
     async def _fetch_rest(
         self, request: RecoveryRequest, early: Replay, wal: BackgroundWal, feed: WalFeed
     ) -> tuple[Replay, IndexRebuild | None]:
-        """End the WAL at the target, during the replay. Raises StartOver if the replay began with a wrong guess."""
+        """Wait for the rest of the log while PostgreSQL replays its beginning, and end the WAL at the target.
+
+        ``early`` describes the replay as it was begun. Returns its final description, and the result of
+        `index_rebuild`. Raises StartOver if the replay began on a wrong assumption about the timeline, the settings or
+        the loss of the original server.
+        """
         log, progress = self._planned()[0], self.progress_log
         try:
             with disk_errors(self.into):
@@ -240,7 +285,11 @@ class Placement:
         return replay, await self.index_rebuild(request, plan, replay)
 
     def before_opening(self, request: RecoveryRequest, plan: Plan, replay: Replay) -> None:
-        """Prepare for a server that opens, also after this process is killed. Call it when the WAL is complete."""
+        """Record what has to be known before the server can open, because it may outlive this process.
+
+        The marker gets the moment for the application's files, and the caller is told the timeline of a successor. Call
+        this when the WAL in the folder is complete.
+        """
         if request.files:
             pending = self.pending_files(request, plan, replay.stop)
             with disk_errors(self.into):
@@ -249,15 +298,20 @@ class Placement:
             request.before_successor(replay.stop.timeline)
 
     def pending_files(self, request: RecoveryRequest, plan: Plan, stop: StopPoint) -> dict[str, Any]:
-        """What the marker keeps for the restore of the files (files/file_sets.py)."""
+        """Return the marker's entry that says for which moment the application's files are still to be restored.
+
+        files/file_sets.py reads this entry.
+        """
         return {"target": str(request.target), "moment": moment_json(self.moment(plan, stop)), "reuse": request.reuse}
 
     async def _decide_settings(self, plan: Plan, stop: StopPoint) -> None:
+        """Set ``record`` to the primary's settings at the target, and check this machine again if they are newer."""
         self.record = await self._settings_at(stop, plan, self.progress_log)
         if self.machine and self.record and self.record.replaces_files:
             await self.machine.admit(self.record)
 
     async def _settings_at(self, stop: StopPoint, plan: Plan, progress: Progress) -> ServerRecord | None:
+        """Read the settings and access rules that the primary had at the point where the replay stops."""
         log, manifest = self._planned()
         history = parse_history(plan.timeline, log.extent.history_files.get(plan.timeline))
         at = self.search.point_at or stop.last_commit
@@ -265,7 +319,7 @@ class Placement:
         return await record_at(self.vault, manifest, progress, history=history, target=target, end=stop.end, at=at)
 
     def moment(self, plan: Plan, stop: StopPoint) -> Moment:
-        """The moment that selects the files which belong to the recovered database."""
+        """Return the moment that selects the application's files which belong to the recovered database."""
         return moment_of(plan, stop, self._planned()[0].extent, self.search.point_at)
 
     def end(self) -> None:
@@ -275,6 +329,7 @@ class Placement:
             self.machine.end()
 
     def server_files(self, plan: Plan, replay: Replay, start: ServerOptions | None) -> ServerFiles:
+        """Create the object that writes the configuration files of the recovered server."""
         known = self.log.extent.history_files.keys() if self.log else ()
         return ServerFiles(
             replay.destination.into,
@@ -289,7 +344,7 @@ class Placement:
         )
 
     async def _admit(self, request: RecoveryRequest, binaries: Binaries | None) -> None:
-        """Check this machine against the snapshot's record, before anything is fetched."""
+        """Check that this machine can run the snapshot's server with the user's settings, before data is fetched."""
         start, check = request.start, None
         if start and binaries:
             await asyncio.to_thread(check_chosen, binaries, start.settings)
@@ -301,7 +356,10 @@ class Placement:
         await self.machine.admit(self.record)
 
     async def index_rebuild(self, request: RecoveryRequest, plan: Plan, replay: Replay) -> IndexRebuild | None:
-        """What makes the replayed databases right for this machine; None if they are known to be right."""
+        """Return the step that checks the replayed databases on this machine, and rebuilds indexes where needed.
+
+        Returns None if the databases are known to be right here, or if this recovery starts no server.
+        """
         if self.machine is None or (check := self.machine.check) is None:
             return None
         # On a later timeline, another machine may have rebuilt the indexes before its settings were recorded.
@@ -313,12 +371,19 @@ class Placement:
 
 
 def _keeps_its_timeline(plan: Plan) -> bool:
-    """Whether the timeline of the target is known before the log is fetched. PostgreSQL chooses it at its start."""
+    """Decide whether the timeline of the target is known before the log is fetched.
+
+    Only then can the replay begin early, because PostgreSQL chooses the timeline at its start. A target time after a
+    change of timeline may turn out to be on either side of that change.
+    """
     return not isinstance(plan.target, Time) or plan.timeline == plan.snapshot.timeline
 
 
 def _installed(request: RecoveryRequest, plan: Plan) -> Binaries | None:
-    """Without a start, the programs are optional: the folder may be meant for another machine."""
+    """Find PostgreSQL's programs for a recovery that starts no server.
+
+    Returns None if they are missing, or if the folder is meant for another machine: without a start, they are optional.
+    """
     find_binaries = None if request.for_other_machine else request.find_binaries
     try:
         return find_binaries(plan.snapshot.major) if find_binaries else None
@@ -327,7 +392,7 @@ def _installed(request: RecoveryRequest, plan: Plan) -> Binaries | None:
 
 
 def marker_record(plan: Plan) -> dict[str, Any]:
-    """What the marker in the folder says about this recovery (folder/destination.py)."""
+    """Return the fields that describe this recovery in the marker file of its folder (folder/destination.py)."""
     return {
         "what": "created by threefold recover; run the same command again to continue an unfinished recovery",
         "snapshot": plan.snapshot.id,

@@ -21,11 +21,13 @@ class RecordingProgress:
         self.advance = progress.advance
 
     def note(self, text: str) -> None:
+        """Show a note to the user, and keep it for the result of the recovery."""
         self.notes.append(text)
         self._progress.note(text)
 
     @contextmanager
     def phase(self, name: str) -> Iterator[None]:
+        """Measure the duration of the ``with`` block, and add it to the ``seconds`` of the phase ``name``."""
         began = self._clock.monotonic()
         try:
             yield

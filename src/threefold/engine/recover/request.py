@@ -35,14 +35,14 @@ class ServerOptions:
 
     @property
     def listening(self) -> Mapping[str, str]:
-        """The port, addresses and socket folders on which PostgreSQL will listen."""
+        """Return the settings for the port, addresses and socket folders on which PostgreSQL will listen."""
         sockets = str(self.socket_dir) if self.socket_dir else ""
         own = {"port": str(self.port), "listen_addresses": self.host, "unix_socket_directories": sockets}
         return own if self.for_patroni else {**own, **self.settings}
 
     @property
     def chosen(self) -> Mapping[str, str]:
-        """The settings that the caller has chosen."""
+        """Return the settings that the caller has chosen explicitly, which take precedence over the old server's."""
         sockets = {"unix_socket_directories": str(self.socket_dir)} if self.socket_dir and not self.for_patroni else {}
         return {**sockets, **self.settings}
 
@@ -54,13 +54,13 @@ class RecoveryRequest:
     target: Target
     into: Path  # a new folder, or that of an interrupted recovery, which is continued
     only: str | None = None  # read only this store; a note says what that cannot prove
-    databases: Sequence[str] = ()  # recover only these; requires ``start`` and ``isolated``
+    databases: Sequence[str] = ()  # recover only these databases; requires ``start`` and ``isolated``
     snapshot: str | None = None
-    lock_folder: Callable[[], None] = lambda: None  # of `sole_recovery`
+    lock_folder: Callable[[], None] = lambda: None  # the function that `sole_recovery` yields
     tablespaces: Mapping[int, Path] = field(default_factory=dict)
     wal_dir: Path | None = None
     reuse: bool = False  # ``into`` may be the folder of a stopped server, whose database is replaced
-    accept_loss: bool = False  # even if that folder has commits that the stores lack
+    accept_loss: bool = False  # reuse the folder even if it has commits that the stores lack
     start: ServerOptions | None = None  # also start the server and promote it
     # Without ``start``: the programs to which the settings are adapted.
     find_binaries: Callable[[int], Binaries] | None = None
@@ -70,9 +70,11 @@ class RecoveryRequest:
     production: bool = False
     isolated: bool = False
     drill: bool = False
-    open_anyway: bool = False  # also without an extension, or with indexes that cannot be rebuilt (replay/indexes.py)
+    # Open the database even without an extension, or with indexes that cannot be rebuilt (replay/indexes.py).
+    open_anyway: bool = False
     for_other_machine: bool = False  # without ``start``: this machine's programs are neither checked nor used
-    # Raises to leave the folder unfinished. Called after the restore, and again before a client can reach the server.
+    # A check that is called after the restore, and again before a client can reach the server. If it raises an error,
+    # the folder stays unfinished.
     last_check: Callable[[], Awaitable[None]] | None = None
     files: bool = False  # the caller restores the files next: the marker keeps their moment (files/file_sets.py)
     before_successor: Callable[[int], None] = lambda _: None  # gets the replayed timeline before a successor can start
@@ -80,7 +82,7 @@ class RecoveryRequest:
 
 @dataclass(frozen=True, slots=True)
 class RecoveryResult:
-    """The result of a recovery."""
+    """What a recovery has restored, the server that it has started, and what the user should know about both."""
 
     snapshot: str
     target: str
@@ -92,18 +94,18 @@ class RecoveryResult:
     wal_end: Lsn  # the end of the WAL that PostgreSQL was given
     promoted: Promoted | None  # None: not started
     bytes_needed: int  # of the snapshot's files
-    bytes_fetched: int  # of these, uncompressed; fewer with shared chunks or after an interrupted recovery
+    bytes_fetched: int  # uncompressed; less than needed with shared chunks, or after an interrupted recovery
     bytes_from: Mapping[str, int]  # store → bytes of packs and manifests read
     seconds: Mapping[str, float]  # phase → duration
     notes: Sequence[str]
     connections: Connections
-    last_commit: str = ""  # in PostgreSQL's time format; "": none was replayed
+    last_commit: str = ""  # the time of the last replayed commit, in PostgreSQL's format; "" if there was none
     slots: Sequence[LogicalSlot] = ()  # of the old server, which PostgreSQL does not recover
     server: Server | None = None
     plan: Plan | None = None
-    owner: str = ""  # of the files
+    owner: str = ""  # the user that owns the restored files
     tablespaces: Mapping[int, Path] = field(default_factory=dict)
     moment: Moment | None = None  # selects the files that belong to this database
-    manager: Tool | None = None  # of the old server, or Patroni for its bootstrap
+    manager: Tool | None = None  # the cluster manager of the old server, or Patroni for its bootstrap
     databases_left_out: Sequence[str] = ()
     indexes: IndexRebuild | None = None  # None: this machine is like the old one

@@ -51,7 +51,12 @@ async def recover(
     progress: Progress,
     open_log: LogOpener = open_quorum_log,
 ) -> RecoveryResult:
-    """Carry out the request. Raises BadInput, Refused, NotFound, Damaged, Unavailable."""
+    """Restore the database from the stores into a folder, up to the request's target, and start it if asked to.
+
+    The replay of a long log begins while the log is being fetched. If the end of the log shows that it began on a wrong
+    assumption, a second attempt fetches the whole log first. Raises BadInput, Refused, NotFound, Damaged or
+    Unavailable.
+    """
     progress_log = RecordingProgress(progress, clock)
     vault = Vault(only_store(stores, request.only), keyring, clock, note=progress_log.note)
     search = PointSearch(vault, stores, progress_log, open_log, request.target, request.protected)
@@ -73,6 +78,11 @@ async def _recover(
     *,
     may_overlap: bool,
 ) -> RecoveryResult:
+    """Make one attempt at the recovery: plan it, write the folder, and run the server or leave that to the user.
+
+    ``may_overlap`` allows the replay to begin before the log is fetched; the attempt can then raise StartOver.
+    ``tasks`` ends the background work when the attempt is over.
+    """
     target, into, start, protected, clock = request.target, request.into, request.start, request.protected, vault.clock
     old = find_old_folder(into, request.tablespaces, reuse=request.reuse)
     check_first(
@@ -95,7 +105,7 @@ async def _recover(
     server = _server(start, binaries, destination, clock) if start and binaries else None
     files = work.server_files(plan, replay, start)
     try:
-        if work.rest is None:  # otherwise the end of the log may still fail
+        if work.rest is None:  # otherwise the fetch may still fail, and `Placement` makes this call after it
             work.before_opening(request, plan, replay)
         if server:
             opening = Opening(
@@ -161,7 +171,10 @@ async def _recover(
 
 
 def _later_user() -> Account | None:
-    """The user that will start the server. None: for root, where the choice would be ``nobody``, which others share."""
+    """Return the account that should own the files of a recovery whose server is started later.
+
+    Returns None for root on a machine where the choice would be ``nobody``, because other programs share that account.
+    """
     user = account()
     return None if os.geteuid() == 0 and user.name == "nobody" else user
 
@@ -169,6 +182,10 @@ def _later_user() -> Account | None:
 async def _leave_to_user(
     work: Placement, destination: Destination, files: ServerFiles, binaries: Binaries | None, owner: Account | None
 ) -> None:
+    """Complete the folder of a recovery that starts no server, so that the user can start PostgreSQL on it.
+
+    This writes the settings, gives the files to ``owner``, and notes the commands that the user still has to run.
+    """
     with disk_errors(destination.into):
         if binaries:
             await files.write_for_user(Server(binaries, destination.into, 0), work.record)
@@ -186,6 +203,7 @@ async def _leave_to_user(
 
 
 def _server(start: ServerOptions, binaries: Binaries, destination: Destination, clock: Clock) -> Server:
+    """Create the `Server` object for the recovered folder, without starting PostgreSQL."""
     return Server(
         binaries,
         destination.into,
@@ -196,13 +214,17 @@ def _server(start: ServerOptions, binaries: Binaries, destination: Destination, 
         from_files=not start.for_patroni,
         socket_dir=start.socket_dir if start.for_patroni else None,
         settings=NO_OUTBOUND if start.for_patroni else None,
-        log_file=destination.into / _REPLAY_LOG if start.for_patroni else None,  # the parent may be read-only
+        # For Patroni, the log is inside the data folder, because its parent may be read-only.
+        log_file=destination.into / _REPLAY_LOG if start.for_patroni else None,
         before_exec=start.before_exec,
     )
 
 
 def only_store(stores: Mapping[str, ObjectStore], only: str | None) -> Mapping[str, ObjectStore]:
-    """The stores to read for ``--from``. Raises BadInput."""
+    """Narrow the stores to the one that ``--from`` names, or return all of them if ``only`` is None.
+
+    Raises BadInput for an unknown name.
+    """
     if only is None:
         return stores
     if only not in stores:

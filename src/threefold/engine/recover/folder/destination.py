@@ -45,18 +45,26 @@ _MARGIN_BYTES: Final = 64 * 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Destination:
-    """The folders into which a snapshot is restored. ``tablespaces``: OID → folder. ``wal``: where pg_wal leads."""
+    """The folders into which a snapshot is restored, and the marker file that says whose they are.
+
+    ``into`` is the data folder, and ``tablespaces`` has the folder of each tablespace, by OID. If ``wal`` is set,
+    pg_wal is a link to that folder.
+    """
 
     into: Path
     tablespaces: Mapping[int, Path]
     wal: Path | None = None
-    reusable: bool = False  # the command has --reuse, which a refusal then names
+    reusable: bool = False  # the command offers --reuse, which the hint of a refusal then names
 
     @classmethod
     def of(
         cls, into: Path, tablespaces: tuple[Tablespace, ...], mapping: Mapping[int, Path], wal: Path | None = None
     ) -> Destination:
-        """Raises BadInput for a mapping of a tablespace that is not among ``tablespaces``."""
+        """Choose the folders for a database with these tablespaces, without creating anything.
+
+        A tablespace gets the folder that ``mapping`` names for its OID, or else ``INTO-tablespaces/<oid>``. Raises
+        BadInput if ``mapping`` has an OID that is not among ``tablespaces``.
+        """
         into = into.absolute()
         unknown = sorted(mapping.keys() - {space.oid for space in tablespaces})
         if unknown:
@@ -65,7 +73,7 @@ class Destination:
         return cls(
             into,
             {
-                # A relative location is one in place (allow_in_place_tablespaces): a folder, not a link.
+                # A tablespace with a relative location (allow_in_place_tablespaces) is a plain folder, not a link.
                 space.oid: mapping.get(space.oid, _sibling(into) / str(space.oid)).absolute()
                 for space in tablespaces
                 if Path(space.location).is_absolute()
@@ -74,26 +82,36 @@ class Destination:
         )
 
     def extended(self, created: tuple[Tablespace, ...], mapping: Mapping[int, Path] | None = None) -> Destination:
-        """Claim and link folders for the tablespaces that the log creates. Raises Refused for one with other files."""
+        """Claim and link folders for the tablespaces that the log creates, and return the destination with them.
+
+        Raises Refused if such a folder has other files.
+        """
         new = Destination.of(self.into, created, mapping or {}).tablespaces
         more = replace(self, tablespaces={**new, **self.tablespaces})
         more._claim_more(claimed=set(self.roots()))  # noqa: SLF001 - of the same class
         return more
 
     def only(self, oids: Collection[int]) -> Destination:
-        """Remove the links of other tablespaces: the user has named a folder for one that is from after the target."""
+        """Return the destination with only these tablespaces, and remove the links of the others.
+
+        For example, the user may have named a folder for a tablespace that was created only after the target.
+        """
         for oid in self.tablespaces.keys() - oids:
             (self.into / "pg_tblspc" / str(oid)).unlink(missing_ok=True)
         return replace(self, tablespaces={oid: folder for oid, folder in self.tablespaces.items() if oid in oids})
 
     def _claim_more(self, *, claimed: set[Path]) -> None:
+        """Check, record in the marker, create and link the folders that are not among the ``claimed`` ones yet."""
         self.check_roots(claimed=claimed)
         with disk_errors(self.into):
             self._create(self._record())
             self.link()
 
     def path(self, name: str) -> Path | None:
-        """The target path of a file in the manifest; None: it is not restored."""
+        """Return the path to which the snapshot's file ``name`` is restored, or None if it is not restored.
+
+        The control file gets its temporary name, `withheld_control`.
+        """
         if name in _NOT_RESTORED:
             return None
         if name == _CONTROL:
@@ -108,12 +126,15 @@ class Destination:
         return self.into / name
 
     def links(self) -> dict[Path, Path]:
-        """Link in the data folder → its target."""
+        """Return the symbolic links that the data folder needs for its tablespaces and WAL, each with its target."""
         spaces = {self.into / "pg_tblspc" / str(oid): folder for oid, folder in self.tablespaces.items()}
         return spaces | ({self.into / "pg_wal": self.wal} if self.wal else {})
 
     def link(self) -> None:
-        """Create the `links`, durably. One that is right stays untouched, because a replay may be using it."""
+        """Create the symbolic links to the folders of the tablespaces and the WAL, durably.
+
+        A link that is right stays untouched, because a replay may be using it.
+        """
         for link, folder in self.links().items():
             if link.is_symlink() and link.readlink() == folder:
                 sync_folder(link.parent)
@@ -126,41 +147,52 @@ class Destination:
             sync_folder(link.parent)
 
     def roots(self) -> list[Path]:
+        """Return all top folders of the database: the data folder, then those of its tablespaces and its WAL."""
         return [self.into, *self.links().values()]
 
     @property
     def withheld_control(self) -> Path:
+        """Return the path that the control file has for as long as no server may start on the folder."""
         return self.into / f"{_CONTROL}.unfinished"
 
     def release(self) -> None:
-        """Give the control file its name, so that a server can start."""
+        """Rename the control file to ``global/pg_control``, so that a server can start on the folder."""
         self.withheld_control.replace(self.into / _CONTROL)
         sync_folder(self.withheld_control.parent)
 
     def withhold(self) -> None:
-        """Take the control file's name away. No server may run on the folder."""
+        """Keep every server from starting on the folder, by renaming its control file.
+
+        No server may be running on it. `release` reverses this.
+        """
         if (self.into / _CONTROL).exists():
             (self.into / _CONTROL).replace(self.withheld_control)
             sync_folder(self.withheld_control.parent)
 
     def hand_over(self, owner: Account, *, done: Collection[Path] = ()) -> None:
-        """As root, give the restored files to the user that runs PostgreSQL. ``done``: roots that it has already."""
+        """Give the restored files to the user that runs PostgreSQL, if this process is root.
+
+        ``done`` has the roots that this user owns already.
+        """
         for root in [each for each in self.roots() if each not in done] if os.geteuid() == 0 else ():
             os.chown(root, owner.uid, owner.gid)
             for tree in root.glob("PG_*") if root in self.tablespaces.values() else [root]:
                 chown_tree(tree, owner)
 
     def claim(self, record: Mapping[str, Any], *, rebuild: bool = False) -> bool:
-        """Create the folders and the marker. True: the folders have an unfinished recovery, which is continued.
+        """Take the folders for a recovery: check them, write ``record`` into the marker, and create missing ones.
 
-        ``rebuild``: replace the existing database, as if it were an unfinished recovery. The caller has checked that
+        Returns True if the folders have files to continue from: those of an unfinished recovery, or of a rebuilt
+        database. Afterwards no server can start on them until `release`.
+
+        ``rebuild`` replaces the existing database, as if it were an unfinished recovery. The caller has checked that
         this is allowed and that no server runs on it. Raises Refused for any other content.
         """
         ours = self.check(rebuild=rebuild)
         with disk_errors(self.into):
             _make_folder(self.into)
             self.into.chmod(0o700)
-            if not rebuild:  # the caller's database needs its marker first
+            if not rebuild:  # in a rebuild, the existing database is changed only after the marker is written
                 self.withhold()
             self._drop_unused(_claimed(self._record()) - set(self.roots()))
             self._create(record)
@@ -168,7 +200,11 @@ class Destination:
         return ours
 
     def _drop_unused(self, folders: set[Path]) -> None:
-        """Give up folders of an earlier attempt. One that the user has named keeps its files: it may have a new use."""
+        """Give up the folders that an earlier attempt has claimed, and that this one does not use.
+
+        A folder in ``INTO-tablespaces`` is deleted. A folder that the user has named keeps its files, because it may
+        have a new use.
+        """
         pg_wal = self.into / "pg_wal"
         if pg_wal.is_symlink() and pg_wal.readlink() in folders:
             pg_wal.unlink()
@@ -177,21 +213,32 @@ class Destination:
                 shutil.rmtree(folder)
 
     def _create(self, record: Mapping[str, Any]) -> None:
-        """The marker comes first, because it names the other folders."""
+        """Write the marker of an unfinished recovery, and create the folders for the tablespaces and the WAL.
+
+        The marker comes first, because it names the other folders.
+        """
         spaces = [str(path) for path in self.tablespaces.values()]
         self.mark({**record, "finished": False, "tablespaces": spaces, "wal": str(self.wal or "")})
         for root in self.links().values():
             _make_folder(root)
 
     def check(self, *, rebuild: bool = False) -> bool:
-        """Like `claim`, but writes nothing. Raises BadInput for folders that are not usable."""
+        """Check that a recovery may take these folders, without writing anything.
+
+        Returns True if they have files to continue from, as `claim` does. Raises BadInput or Refused for folders that
+        are not usable.
+        """
         ours = rebuild or self._unfinished()
         claimed = self.roots() if rebuild else [self.into, *_claimed(self._record())]
         self.check_roots(claimed=set(claimed) if ours else set())
         return ours
 
     def check_roots(self, *, claimed: set[Path]) -> None:
-        """Raises BadInput, Refused. Only the ``claimed`` folders may have files."""
+        """Check that the folders for the data, the tablespaces and the WAL are empty, separate and writable.
+
+        Only the ``claimed`` folders may have files. Raises Refused for other content, and BadInput for an unsuitable
+        place.
+        """
         for root in self.roots():
             if root.exists() and not root.is_dir():
                 raise Refused(f"{root} is not a folder", hint="name a new or an empty folder")
@@ -223,7 +270,10 @@ class Destination:
                 raise BadInput(f"{existing} cannot be written", hint="check its permissions, or name another folder")
 
     def _refuse_running_result(self) -> None:
-        """Tell a person who repeats a finished command that it has succeeded. Raises Refused."""
+        """Raise Refused with a helpful message if the folder's recovery has finished, and its database is running.
+
+        This tells a person who repeats a finished command that it has succeeded.
+        """
         record = self._record()
         if not record.get("finished_at") or record.get("files") or not postmaster_of(self.into):
             return
@@ -235,19 +285,23 @@ class Destination:
         )
 
     def require_lasting(self, folder: Path, hint: str) -> None:
-        """Raises BadInput if the data folder is a container's volume, and ``folder`` would end with the container."""
+        """Refuse a ``folder`` whose files would be lost with this container, although the data folder is in a volume.
+
+        Raises BadInput with ``hint``.
+        """
         if ends_with_container(folder) and not ends_with_container(self.into):
             raise BadInput(f"{folder} is in no volume, so its files would be lost with this container", hint=hint)
 
     def mark(self, record: Mapping[str, Any]) -> None:
-        """Replace the marker, durably."""
+        """Replace the content of the folder's marker file by ``record``, durably."""
         write_durably(self.into / MARKER, f"{json.dumps(record, indent=1)}\n")
 
     def amend_marker(self, **fields: Any) -> None:
+        """Set these fields in the folder's marker file, and keep its other fields."""
         self.mark({**self._record(), **fields})
 
     def space_needed(self, manifest: Manifest, wal_bytes: int) -> Mapping[Path, int]:
-        """Folder → the bytes that a new recovery writes there."""
+        """Return how many bytes a new recovery of this snapshot and its WAL writes into each of the `roots`."""
         wanted = dict.fromkeys(self.roots(), 0)
         wanted[self.wal or self.into] += wal_bytes
         for file in manifest.files:
@@ -257,7 +311,10 @@ class Destination:
         return wanted
 
     def check_room(self, bytes_wanted: Mapping[Path, int]) -> None:
-        """Check the free disk space. ``bytes_wanted``: folder → bytes still to be written. Raises BadInput."""
+        """Raise BadInput unless each disk has room for the bytes that are still to be written to it, and a margin.
+
+        ``bytes_wanted`` has these bytes for each folder. Folders on the same disk are added up.
+        """
         disks: dict[int, tuple[Path, int]] = {}
         for root, wanted in bytes_wanted.items():
             folder = existing_parent(root)
@@ -274,17 +331,25 @@ class Destination:
                 )
 
     def _unfinished(self) -> bool:
+        """Decide whether the data folder has an unfinished recovery, which may be continued.
+
+        Raises Refused if it has one, and a server is running on it.
+        """
         if self._record().get("finished") is not False:
             return False
         refuse_running(self.into)
         return True
 
     def _record(self) -> dict[str, Any]:
+        """Return the content of the folder's marker file, which is empty if there is none."""
         return read_marker(self.into) or {}
 
 
 def read_marker(into: Path) -> dict[str, Any] | None:
-    """None: the folder has no marker."""
+    """Read the marker file, in which a recovery or a standby keeps the state of its data folder.
+
+    Returns None if the folder has no marker, and an empty dictionary if the marker is invalid.
+    """
     try:
         record = json.loads((into / MARKER).read_text())
     except (FileNotFoundError, NotADirectoryError):
@@ -295,14 +360,20 @@ def read_marker(into: Path) -> dict[str, Any] | None:
 
 
 def _claimed(record: Mapping[str, Any]) -> set[Path]:
-    """The folders outside the data folder that an unfinished recovery has taken: empty ones, or the old server's."""
+    """Return the folders outside the data folder that the marker of an unfinished recovery names as its own.
+
+    They were empty when the recovery took them, or belonged to the server that it replaces.
+    """
     reused = record.get("reused", {}).get("tablespaces", {}).values()
     folders = [*record.get("tablespaces", ()), *reused, record.get("wal")] if record.get("finished") is False else []
     return {Path(folder) for folder in folders if folder}
 
 
 def _make_folder(folder: Path) -> None:
-    """New parent folders are open to all users whatever the umask is, because PostgreSQL may run as another one."""
+    """Create a private folder, and any missing parent folders.
+
+    New parent folders are open to all users whatever the umask is, because PostgreSQL may run as another user.
+    """
     for parent in reversed(folder.parents):
         if not parent.exists():
             parent.mkdir(exist_ok=True)
@@ -311,21 +382,22 @@ def _make_folder(folder: Path) -> None:
 
 
 def _sibling(into: Path) -> Path:
+    """Return the folder next to the data folder in which tablespaces are placed by default."""
     return into.with_name(f"{into.name}-tablespaces")
 
 
 def shown_path(path: str) -> str:
-    """The path as printable text: it may contain bytes that are not UTF-8."""
+    """Return a path as printable text, with escapes for bytes that are not UTF-8."""
     return path.encode(errors="surrogateescape").decode(errors="backslashreplace")
 
 
 def existing_parent(path: Path) -> Path:
-    """The folder itself, or its nearest parent that exists."""
+    """Return the path itself if it exists, or else its nearest parent that does."""
     return next(each for each in (path, *path.absolute().parents) if each.exists())
 
 
 def _listed(folder: Path) -> Iterator[Path]:
-    """The entries of a folder. Raises BadInput where it is not readable."""
+    """Yield the entries of a folder, and none if it is absent. Raises BadInput if it is not readable."""
     try:
         yield from folder.iterdir() if folder.exists() else ()
     except OSError as error:
@@ -333,7 +405,7 @@ def _listed(folder: Path) -> Iterator[Path]:
 
 
 def refuse_running(data_dir: Path) -> None:
-    """Raises Refused where a PostgreSQL runs on the folder."""
+    """Raise Refused if a PostgreSQL server is running on the data folder."""
     if running := postmaster_of(data_dir):
         raise Refused(
             f"PostgreSQL is running in {data_dir}, process {running.pid}",
@@ -353,7 +425,10 @@ def write_durably(path: Path, text: str) -> None:
 
 @contextmanager
 def disk_errors(folder: Path) -> Iterator[None]:
-    """Convert OSError to errors with hints."""
+    """Turn an OSError in the block into an error for the user, with a hint.
+
+    A full disk gives Unavailable, and anything else BadInput. ``folder`` is named in the message.
+    """
     try:
         yield
     except OSError as error:

@@ -12,12 +12,18 @@ _TEMPORARY: Final = ("/tmp", "/var/tmp", "/dev/shm", "/run")  # noqa: S108 - onl
 
 
 def temporary_parent(folder: Path) -> Path | None:
-    """The folder above ``folder`` that a reboot or a cleaner empties."""
+    """Return the temporary folder, such as /tmp, that contains ``folder``, or None if there is none.
+
+    A reboot or a cleaner empties such a folder.
+    """
     return parent_among(folder, map(Path, (*_TEMPORARY, tempfile.gettempdir())))
 
 
 def parent_among(folder: Path, parents: Iterable[Path]) -> Path | None:
-    """The first of ``parents`` that contains ``folder``, or a link on the way to it. The root folder never counts."""
+    """Return the first of ``parents`` that contains ``folder`` or a link on the way to it, or None.
+
+    The root folder never counts as a parent.
+    """
     places = [Path(os.path.realpath(folder))]
     if ".." not in folder.parts:
         places += [Path(os.path.realpath(each.parent), each.name) for each in (folder, *folder.absolute().parents)]

@@ -20,7 +20,10 @@ _WATCHER: Final = "-watcher"
 
 @contextmanager
 def present(work: Work, system: str) -> Iterator[bool]:
-    """Show the sign while the block runs. Yields False if another process shows it already."""
+    """Show other processes that a recovery or a drill of this system runs, for the duration of the block.
+
+    Yields False if another process shows the same sign already.
+    """
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sign:
         first = True
         try:
@@ -35,12 +38,16 @@ def present(work: Work, system: str) -> Iterator[bool]:
 
 @contextmanager
 def watching(work: Work, system: str) -> Iterator[Callable[[], bool]]:
-    """Yields a function that tells whether such work has begun during the block. One process can watch at a time."""
+    """Watch for the start of a recovery or a drill of this system, for the duration of the block.
+
+    Yields a function that tells whether such work has begun. Only one process can watch at a time.
+    """
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as watcher:
         with suppress(OSError):
             watcher.bind(_address(work, system) + _WATCHER)
 
         def has_begun() -> bool:
+            """Tell whether a process has announced the watched work since the block began."""
             with suppress(OSError):
                 return bool(watcher.recv(1, socket.MSG_DONTWAIT | socket.MSG_PEEK))
             return False
@@ -49,9 +56,11 @@ def watching(work: Work, system: str) -> Iterator[Callable[[], bool]]:
 
 
 def is_present(work: Work, system: str) -> bool:
+    """Decide whether a process on this machine is running a recovery or a drill of this system right now."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
         return sys.platform == "linux" and probe.connect_ex(_address(work, system)) == 0
 
 
 def _address(work: Work, system: str) -> str:
+    """Return the name of the abstract socket that is the sign for this work on this system."""
     return f"\0threefold-{work}-{system}"

@@ -25,9 +25,10 @@ _REMOVE_ATTEMPTS: Final = 5  # a cancelled restore may still write a file
 
 
 class TemporaryCopy:
-    """``shutdown_s``: the time for the server's immediate shutdown, which frees the shared memory; SIGKILL would not.
+    """The folder of a temporary PostgreSQL server, which can be locked, and removed together with its processes.
 
-    ``mark``: the environment variable that has the folder's path in each command that is started for this copy.
+    ``shutdown_s`` is the time for the server's immediate shutdown, which frees the shared memory; SIGKILL would not.
+    ``mark`` names the environment variable that has the folder's path in each command that is started for this copy.
     """
 
     def __init__(
@@ -40,7 +41,11 @@ class TemporaryCopy:
         self._lock: int | None = None
 
     def lock(self, hint: str) -> bool:
-        """False: another process has the folder, or has removed it. Raises OSError, and BadInput with ``hint``."""
+        """Try to lock the existing folder for this process.
+
+        Returns False if another process has the folder, or has removed it. Raises BadInput, with ``hint``, if it
+        belongs to another user, and OSError.
+        """
         lock = None
         try:
             lock = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
@@ -60,7 +65,7 @@ class TemporaryCopy:
                 os.close(lock)
 
     def release(self) -> None:
-        """Give up the lock. An empty folder is removed."""
+        """Give up the lock on the folder, and remove the folder if it is empty."""
         if self._lock is not None:
             with suppress(OSError):
                 self.path.rmdir()
@@ -68,7 +73,10 @@ class TemporaryCopy:
             self._lock = None
 
     def remove(self, keep: Collection[Path] = ()) -> bool:
-        """End the processes and delete the files; False if some remain. With files to ``keep``, the lock stays too."""
+        """End the copy's processes and delete its folder; return False if some files remain.
+
+        If there are files to ``keep``, the folder and the lock stay too.
+        """
         self.end_processes()
         left: list[Path] = []
         for _ in range(_REMOVE_ATTEMPTS):
@@ -84,7 +92,11 @@ class TemporaryCopy:
         return not left and not self.path.exists()
 
     def end_processes(self) -> None:
-        """End the server and the commands."""
+        """End the copy's PostgreSQL server, and the commands that were started for it.
+
+        The server first gets the signal for an immediate shutdown, and is killed if it is still there after
+        ``shutdown_s``.
+        """
         for number, limit_s in ((signal.SIGQUIT, self._shutdown_s), (signal.SIGKILL, _KILL_S)):
             found, polls = self.processes(), round(limit_s / _POLL_S)
             if not found:
@@ -99,7 +111,11 @@ class TemporaryCopy:
                         process.wait(_POLL_S)
 
     def processes(self) -> dict[psutil.Process, bool]:
-        """The copy's processes, and whether each is a command. Those of PostgreSQL work in the data folder."""
+        """Find the running processes of this copy, each with True for a command and False for PostgreSQL.
+
+        A process without a terminal whose working directory is in the data folder counts as PostgreSQL's. A command is
+        recognised by the variable ``mark`` in its environment.
+        """
         found = {}
         for process in psutil.process_iter():
             with suppress(psutil.Error, OSError):
@@ -113,6 +129,7 @@ class TemporaryCopy:
 
 
 def _is_running(process: psutil.Process) -> bool:
+    """Decide whether a process still runs; a zombie counts as ended."""
     try:
         return bool(process.status() != psutil.STATUS_ZOMBIE)
     except psutil.Error:

@@ -20,48 +20,56 @@ from threefold.storage.stores.reads import Reader
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.manifest import Summary
 
-_MAX_SEARCH_BYTES: Final = 64 * 2**20  # the search for one record ends after a longer read
+_MAX_SEARCH_BYTES: Final = 64 * 2**20  # `has_record_after` gives up after a read of more than this
 
 
 class LogExtent(Protocol):
     """The range of the log, [start, end), along the history of ``timeline``."""
 
     @property
-    def system_identifier(self) -> int: ...
+    def system_identifier(self) -> int:
+        """Return PostgreSQL's system identifier of the database that wrote this part of the log."""
+
     @property
     def systems(self) -> Sequence[int]:
-        """The system identifiers of the log up to this part: pg_upgrade makes a new one."""
+        """Return all system identifiers of the log up to this part; pg_upgrade makes a new one."""
         ...
 
     @property
     def segment_size(self) -> int:
-        """PostgreSQL's wal_segment_size, bytes."""
+        """Return PostgreSQL's wal_segment_size, in bytes."""
         ...
 
     @property
     def part(self) -> int:
-        """The number of this part of the log (quorum/parts.py)."""
+        """Return the number of this part of the log, a stretch without a gap in the WAL (quorum/parts.py)."""
         ...
 
     @property
     def earlier(self) -> Sequence[EarlierPart]:
-        """The earlier parts, oldest first."""
+        """Return the parts of the log before this one, oldest first."""
         ...
 
     @property
-    def timeline(self) -> int: ...
+    def timeline(self) -> int:
+        """Return the newest timeline of this part of the log."""
+
     @property
-    def start(self) -> Lsn: ...
+    def start(self) -> Lsn:
+        """Return the LSN of the first byte that this part of the log has."""
+
     @property
-    def end(self) -> Lsn: ...
+    def end(self) -> Lsn:
+        """Return the LSN after the last byte that this part of the log has."""
+
     @property
     def history_files(self) -> Mapping[int, bytes]:
-        """The history files of all known timelines, also of abandoned ones."""
+        """Return the content of the history file of each known timeline, also of abandoned ones."""
         ...
 
     @property
     def notes(self) -> Sequence[str]:
-        """Uncertainties that the reader found, as sentences for the operator."""
+        """Return the uncertainties that the reader of the log found, as sentences for the operator."""
         ...
 
 
@@ -69,12 +77,14 @@ class OpenLog(Protocol):
     """The log in the state that it had when it was opened."""
 
     @property
-    def extent(self) -> LogExtent: ...
+    def extent(self) -> LogExtent:
+        """Return the range of WAL that can be read, with its timelines."""
 
     def read(self, start: Lsn, end: Lsn, *, may_stop: bool = False) -> AsyncGenerator[tuple[int, Lsn, bytes]]:
-        """(timeline, start, bytes) in order and without a gap, verified. Raises Damaged, Unavailable, NotFound.
+        """Yield the verified WAL from ``start`` to ``end``, in order and without a gap, as (timeline, LSN, bytes).
 
-        ``may_stop``: fetch little ahead.
+        ``may_stop`` says that the caller may stop early, so that little is fetched ahead. Raises Damaged, Unavailable
+        or NotFound.
         """
         ...
 
@@ -91,20 +101,27 @@ class LogOpener(Protocol):
         *,
         part: int | None = None,
     ) -> OpenLog:
-        """Raises Unavailable, NotFound, BadInput, Refused."""
+        """Read the extent of the log from these stores, and return the log for reading.
+
+        ``part`` is the number of an earlier part; None opens the newest. ``note`` receives warnings for the operator.
+        Raises Unavailable, NotFound, BadInput or Refused.
+        """
         ...
 
 
 class _QuorumLog:
+    """An `OpenLog` that consists of an extent and the function that reads its WAL from the stores."""
+
     def __init__(self, extent: LogExtent, read: Callable[..., AsyncGenerator[tuple[int, Lsn, bytes]]]) -> None:
         self.extent = extent
         self.read = read
 
 
 async def has_record_after(log: OpenLog, position: Lsn) -> bool:
-    """Whether a complete record is found that begins at or after ``position``. The log can end within a record.
+    """Decide whether the log has a complete WAL record that begins at or after ``position``.
 
-    False also if the log is damaged there, or if that record ends far away. Raises Unavailable.
+    Bytes after ``position`` do not prove that, because the log can end within a record. The result is also False if the
+    log is damaged there, or if that record ends far away. Raises Unavailable.
     """
     end, size = log.extent.end, log.extent.segment_size
     start = Lsn(position - position % PAGE_BYTES)
@@ -125,6 +142,7 @@ async def has_record_after(log: OpenLog, position: Lsn) -> bool:
 
 
 async def _read(log: OpenLog, start: Lsn, end: int) -> bytes:
+    """Return the WAL from ``start`` to ``end`` in one piece."""
     return b"".join([piece async for _, _, piece in log.read(start, Lsn(end))])
 
 
@@ -136,7 +154,10 @@ async def open_quorum_log(
     *,
     part: int | None = None,
 ) -> OpenLog:
-    """Open the quorum log (quorum/recovery_reader.py)."""
+    """Open the log for reading, by asking the stores for its extent (quorum/recovery_reader.py).
+
+    This is the usual `LogOpener`. ``part`` is the number of an earlier part; None opens the newest.
+    """
     return opened_log(stores, keyring, clock, note, await read_extent(stores, keyring, clock, note, part=part))
 
 
@@ -157,7 +178,10 @@ async def open_log_quickly(
 async def open_fenced_log(
     stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, note: Callable[[str], None], fenced: Extent
 ) -> OpenLog:
-    """Open the log that this process has just fenced. Reads only the history files, which ``fenced`` lacks."""
+    """Open the log that this process has just fenced, without searching for its end again.
+
+    ``fenced`` is the extent that the take-over found. Only the timelines' history files are read, which it lacks.
+    """
     reader = Reader({name: stores[name] for name in fenced.stores}, clock, note)
     extent = replace(fenced, history_files=await read_histories(reader, keyring, fenced.found))
     return opened_log(stores, keyring, clock, note, extent)
@@ -166,9 +190,10 @@ async def open_fenced_log(
 def opened_log(
     stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, note: Callable[[str], None], extent: Extent
 ) -> OpenLog:
-    """The log whose extent was already read."""
+    """Make a readable log from an extent that the caller has already read from the stores."""
 
     def read(start: Lsn, end: Lsn, *, may_stop: bool = False) -> AsyncGenerator[tuple[int, Lsn, bytes]]:
+        """Yield the WAL from ``start`` to ``end`` from the stores, as `OpenLog.read` describes."""
         return read_wal(stores, keyring, clock, extent, start=start, end=end, note=note, may_stop=may_stop)
 
     return _QuorumLog(extent, read)
@@ -181,6 +206,9 @@ async def open_partial_log(
     snapshots: Sequence[Summary],
     note: Callable[[str], None],
 ) -> OpenLog | None:
-    """Open the intact part of a damaged log (partial_log.py)."""
+    """Open the intact part of a damaged log (partial_log.py).
+
+    Returns None if nothing is left of the log, or if a store does not answer.
+    """
     extent = await read_partial_log(stores, keyring, clock, snapshots, note)
     return None if extent is None else opened_log(stores, keyring, clock, note, extent)

@@ -20,9 +20,11 @@ from threefold.storage.vault.revisions import original
 
 
 def part_for(snapshots: Sequence[Summary], newest: LogExtent, target: Target, *, snapshot: str | None = None) -> int:
-    """The number of the part that contains ``target``. ``newest``: the extent of the newest part.
+    """Return the number of the part of the log from which ``target`` is recovered.
 
-    Raises NotFound where the newest state is requested and only earlier parts have a snapshot.
+    ``newest`` is the extent of the newest part, and ``snapshot`` the id of a snapshot that the user has named. Raises
+    NotFound if the newest state is requested and only earlier parts have a snapshot. Raises BadInput for a time at
+    which a later part had begun, but had no snapshot yet.
     """
     if snapshot is not None:
         named = (each.part for each in snapshots if original(each.id) == original(snapshot))
@@ -42,7 +44,10 @@ def part_for(snapshots: Sequence[Summary], newest: LogExtent, target: Target, *,
 
 
 def _refuse_later_time(target: Target, newest: LogExtent, number: int) -> None:
-    """The last state of an earlier part is not the state at a time when a later part had begun."""
+    """Raise BadInput if the target is a time after the end of the part ``number``.
+
+    The last state of an earlier part is not the state at a time when a later part had begun.
+    """
     ended = next((part.ended for part in newest.earlier if part.number == number), None)
     if ended and isinstance(target, Time) and target.at > datetime.fromisoformat(ended):
         raise BadInput(
@@ -53,7 +58,7 @@ def _refuse_later_time(target: Target, newest: LogExtent, number: int) -> None:
 
 
 def _serves(snapshot: Summary, target: Target, start: Lsn, end: Lsn) -> bool:
-    """Whether the target's time or LSN can be reached from this snapshot."""
+    """Decide whether the target can be reached from this snapshot, in a part of the log from ``start`` to ``end``."""
     match target:
         case Time(at):
             return snapshot.stopped <= at
@@ -64,7 +69,7 @@ def _serves(snapshot: Summary, target: Target, start: Lsn, end: Lsn) -> bool:
 
 
 def _without_snapshot(snapshots: Sequence[Summary], newest: LogExtent) -> NotFound:
-    """The error for a newest part without a snapshot, with the newest state that is recoverable."""
+    """Build the error for a newest part that has no snapshot yet; its hint names the last recoverable state."""
     last = newest.earlier[-1]
     older = [each for each in snapshots if each.part == last.number]
     hint = "threefold list shows the recovery points"

@@ -51,7 +51,10 @@ async def read_partial_log(
     snapshots: Sequence[Summary],
     note: Callable[[str], None],
 ) -> Extent | None:
-    """The extent of the intact part. None: nothing is left, or a store does not answer, so the loss is not known."""
+    """Find the range of WAL that a damaged log can still deliver.
+
+    Returns None if nothing is left, or if a store does not answer, so that the loss is not known.
+    """
     bodies = {name: await store.read(object_keys.FORMAT) for name, store in stores.items()}
     if any(isinstance(body, Unknown) and not isinstance(body, Unreadable) for body in bodies.values()):
         return None
@@ -67,14 +70,20 @@ async def read_partial_log(
 
 
 def _lineage(history: History, part: int) -> list[tuple[int, Lsn]]:
-    """The timeline and its ancestors, newest first, each with the LSN of its fork, as numbered in a part of the log."""
+    """List a timeline and its ancestors, newest first, each with the LSN at which it begins.
+
+    The timelines are returned as lines: the numbers that combine ``part`` and a timeline in the keys of the stores.
+    """
     forks = [Lsn(0), *(switch.at for switch in history.switches)]
     names = [line_of(part, each) for each in (*(switch.timeline for switch in history.switches), history.timeline)]
     return list(zip(reversed(names), reversed(forks), strict=True))
 
 
 def _format(bodies: Iterable[object], keyring: Keyring) -> Format | None:
-    """The format that most stores have."""
+    """Decode the stores' copies of the log's ``format`` object, and return the format that most of them have.
+
+    Damaged copies, and those of another key, are ignored. Returns None if no copy is left.
+    """
     found: Counter[tuple[int, int, int]] = Counter()
     for body in bodies:
         if isinstance(body, bytes):
@@ -91,6 +100,8 @@ def _format(bodies: Iterable[object], keyring: Keyring) -> Format | None:
 
 
 class _PartialLogReader:
+    """Finds the extent of a damaged log from the objects that are left of it."""
+
     def __init__(
         self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, note: Callable[[str], None]
     ) -> None:
@@ -101,7 +112,11 @@ class _PartialLogReader:
         self._reader = Reader(stores, clock, note, timeout_s=_READ_TIMEOUT_S)
 
     async def format_of(self, snapshots: Sequence[Summary]) -> Format | None:
-        """The format, from the manifests and from the first segment that shows the segment size."""
+        """Reconstruct the log's format when no store has a readable ``format`` object.
+
+        The log's id and the size of its segments come from the first segment whose header shows them. PostgreSQL's
+        segment size comes from the newest snapshot. Returns None if there is no such segment, or no snapshot.
+        """
         if not snapshots:
             return None
         newest = max(snapshots, key=lambda each: each.id)
@@ -117,6 +132,7 @@ class _PartialLogReader:
         return None
 
     async def up_to_damage(self, form: Format) -> Extent | None:
+        """Read the log in the regular way, but end it at its first damage; return None if that fails."""
         codec = Codec(self._keyring, form.log)
         names, decisive = tuple(self._stores), min(QUORUM, len(self._stores))
         scope = Scope(names, codec, self._clock.new_id(), decisive, form.segment_bytes, thorough=True)
@@ -134,7 +150,10 @@ class _PartialLogReader:
         return None
 
     async def of_segments(self, form: Format) -> Extent | None:
-        """The extent from the segments of the newest timeline that has any, and of its ancestors."""
+        """Return the extent that the log's segments cover without any entries, or None if none is usable.
+
+        The extent follows the newest timeline that has usable segments, and its ancestors.
+        """
         listed = await self._listed()
         codec = Codec(self._keyring, form.log)
         for timeline in sorted(listed, reverse=True):
@@ -146,6 +165,11 @@ class _PartialLogReader:
     async def _extent_along(
         self, codec: Codec, form: Format, newest: int, listed: Mapping[int, list[int]]
     ) -> LogState | None:
+        """Find the unbroken range of WAL that the segments of the timeline ``newest`` and of its ancestors cover.
+
+        The search goes backwards from the last segment, and ends at the first gap. ``listed`` is the result of
+        `_listed`. Returns None if the timeline has no readable segment or history.
+        """
         try:
             content = await self._history(newest) if timeline_of(newest) > 1 else None
             history = parse_history(timeline_of(newest), content)
@@ -154,7 +178,8 @@ class _PartialLogReader:
         size = form.segment_bytes
         spans: list[Span] = []
         last: SegmentAt | None = None
-        stop, held_from = None, None  # where the timeline was left; from where on the next one has bytes
+        # `stop` is where the next newer timeline forked off, and `held_from` where that timeline's segments begin.
+        stop, held_from = None, None
         for timeline, begin in _lineage(history, part_of(newest)):
             run = await self._last_run(codec, timeline, listed.get(timeline, []), stop, size)
             if run is None:
@@ -181,9 +206,11 @@ class _PartialLogReader:
     async def _last_run(
         self, codec: Codec, timeline: int, numbers: Sequence[int], stop: Lsn | None, size: int
     ) -> tuple[Header, Header] | None:
-        """The first and last segment of the last consecutive run before ``stop``.
+        """Return the headers of the first and the last segment of a timeline's last run of consecutive segments.
 
-        The recovery verifies those between.
+        For the segments 3, 4, 7, 8 and 9, these are 7 and 9. Only segments that begin before ``stop`` count, and
+        unreadable ones at either end are left out. The recovery verifies the segments between the two. Returns None if
+        no segment is readable.
         """
         wanted = [number for number in numbers if stop is None or number * size < stop]
         final = None
@@ -203,12 +230,13 @@ class _PartialLogReader:
         return first, final
 
     async def _extent(self, form: Format, found: LogState) -> Extent:
+        """Make an `Extent` from the WAL that was found, by adding the history files of its timelines."""
         lines = {span.timeline for span in found.spans} | {found.timeline}
         histories = {timeline_of(line): await self._history(line) for line in sorted(lines) if timeline_of(line) > 1}
         return Extent(form, tuple(self._stores), found, histories, ())
 
     async def _listed(self) -> dict[int, list[int]]:
-        """Timeline → the numbers of the segments that any store lists, in ascending order."""
+        """List the segments that any store has: for each timeline, their numbers in ascending order."""
         found: dict[int, set[int]] = {}
         for store in self._stores.values():
             async for page in list_pages(store, object_keys.WAL):
@@ -227,9 +255,10 @@ class _PartialLogReader:
         return {timeline: sorted(numbers) for timeline, numbers in found.items()}
 
     async def _log_of(self, timeline: int, number: int) -> int:
-        """The log that a segment belongs to; 0 if no store has an authentic copy."""
+        """Return the id of the log that a segment belongs to, or 0 if no store has an authentic copy of it."""
 
         async def accept(body: bytes) -> int:
+            """Authenticate a segment's header, and return the id of the log that it names."""
             codec = Codec(self._keyring, claimed_log(body))
             codec.open_header(body)
             return codec.log
@@ -240,7 +269,10 @@ class _PartialLogReader:
             return 0
 
     async def _header(self, codec: Codec, timeline: int, number: int) -> Header | None:
+        """Read the authenticated header of a segment; return None if no store delivers one."""
+
         async def accept(body: bytes) -> Header:
+            """Authenticate a header; raise Damaged unless it is that of a segment of the expected timeline."""
             header = codec.open_header(body)
             if header.kind is not ObjectKind.SEGMENT or header.timeline != timeline:
                 raise Damaged("the key of a segment has another object")
@@ -252,7 +284,10 @@ class _PartialLogReader:
             return None
 
     async def _history(self, timeline: int) -> bytes:
+        """Read a timeline's history file from the stores. Raises Damaged if no store has it."""
+
         async def accept(body: bytes) -> bytes:
+            """Decrypt and authenticate one store's copy of the history file."""
             return open_history(self._keyring, timeline, body)
 
         try:

@@ -2,8 +2,9 @@
 
 A snapshot is usable if the log has all WAL from its start to its stop LSN, and its timeline is the log's newest one or
 an ancestor that was left no earlier than the snapshot's stop. Of the usable snapshots, the newest one at or before the
-target is chosen; one with damaged pages only if there is no other, because an earlier one and the log give intact
-pages. For a target without a position, the oldest one is chosen; `recover` first finds a restore point's position.
+target is chosen. A snapshot with damaged pages is chosen only if there is no other, because an earlier one and the log
+give intact pages. The target ``immediate`` always gets the newest snapshot. A restore point has no position yet, and
+gets the oldest one; `recover` therefore finds its position first.
 
 The WAL begins at the start of the segment that contains the snapshot's start, because PostgreSQL first reads that
 segment's first page. Positions are compared as LSNs of one history; times are compared only for a target time.
@@ -33,9 +34,10 @@ from threefold.storage.vault.revisions import original
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Restore ``snapshot``, then replay [start, end) of ``timeline``.
+    """What a recovery does: it restores ``snapshot``, and then replays the WAL [start, end) along ``timeline``.
 
-    ``idle``: the log is known to be complete up to the target time, even if it has no later commit.
+    For a target time, ``end`` is only an upper bound. ``idle`` says that the log is known to be complete up to that
+    time, even if it has no later commit.
     """
 
     snapshot: Summary
@@ -47,17 +49,25 @@ class Plan:
 
     @property
     def wal_bytes(self) -> int:
+        """Return the length of the WAL that the plan covers."""
         return self.end - self.start
 
     @property
     def min_wal_room(self) -> int:
-        """The disk space that the WAL is known to need. A time has no position until its log is fetched."""
+        """Return the disk space, in bytes, that the plan's WAL is certain to need.
+
+        A target time has no position until its log is fetched, so only the WAL up to the snapshot's end counts for it.
+        """
         end = self.snapshot.stop if isinstance(self.target, Time) else self.end
         return end - self.start + self.snapshot.segment_size
 
 
 def choose(snapshots: Sequence[Summary], extent: LogExtent, target: Target, *, snapshot: str | None = None) -> Plan:
-    """The plan. Raises BadInput for a target that the stores do not reach, NotFound where nothing can be restored."""
+    """Choose the snapshot to restore and the range of WAL to replay for a target.
+
+    ``snapshot`` is the id of a snapshot that the user has named. Raises BadInput for a target that the stores do not
+    reach, and NotFound if nothing can be restored.
+    """
     history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
     if snapshot is not None:
         # The name may have another revision, or none: use the revision that exists.
@@ -91,10 +101,14 @@ def choose(snapshots: Sequence[Summary], extent: LogExtent, target: Target, *, s
 
 
 def checked_end(plan: Plan, newest: datetime | None, complete_until: datetime) -> Plan:
-    """The plan for a target time, after the log's end was read. Raises BadInput where the log does not reach the time.
+    """Decide whether the log reaches the plan's target time, and return the plan to use.
 
-    ``newest``: the latest commit in the log. ``complete_until``: the log has all commits up to this time. Between the
-    two, the database was idle.
+    ``newest`` is the time of the latest commit in the log, and the log has all commits up to ``complete_until``.
+    Between the two, the database was idle, and a plan for such a time is marked as ``idle``. Raises BadInput for a
+    later time.
+
+    With the last commit at 12:00 and a log that is complete until 12:30, the target 11:00 leaves the plan as it is,
+    12:15 marks it as idle, and 13:00 is refused.
     """
     if not isinstance(plan.target, Time) or (newest is not None and newest > plan.target.at):
         return plan
@@ -107,17 +121,17 @@ def checked_end(plan: Plan, newest: datetime | None, complete_until: datetime) -
 
 
 def segment_begin(snapshot: Summary) -> Lsn:
-    """The start of the WAL that a snapshot needs."""
+    """Return the LSN from which a snapshot needs WAL: the start of the segment in which the snapshot began."""
     return segment_start(segment_no(snapshot.start, snapshot.segment_size), snapshot.segment_size)
 
 
 def usable_snapshots(snapshots: Sequence[Summary], extent: LogExtent) -> list[Summary]:
-    """The snapshots from which this log can be replayed, oldest first."""
+    """Return the snapshots from which this log can be replayed, oldest first."""
     return sorted((each for each in snapshots if not why_unusable(each, extent)), key=lambda each: (each.stop, each.id))
 
 
 def why_unusable(snapshot: Summary, extent: LogExtent) -> str:
-    """The reason why a snapshot is not usable; "" if it is."""
+    """Return the reason why this log cannot be replayed from the snapshot, or "" if it can."""
     history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
     if snapshot.system_identifier != extent.system_identifier:
         return "it belongs to another database cluster than the log"
@@ -133,6 +147,11 @@ def why_unusable(snapshot: Summary, extent: LogExtent) -> str:
 
 
 def _newest_before(usable: Sequence[Summary], extent: LogExtent, target: Target) -> Summary:
+    """Choose the snapshot to start from: the newest one at or before the target, if possible without damaged pages.
+
+    ``usable`` is sorted, oldest first. ``immediate`` always gets the newest snapshot, and a restore point the oldest.
+    Raises BadInput for a target before the first snapshot, and for a position after the log's end.
+    """
     oldest, newest = usable[0], usable[-1]
     match target:
         case Immediate():
@@ -154,4 +173,5 @@ def _newest_before(usable: Sequence[Summary], extent: LogExtent, target: Target)
 
 
 def _out_of_range_error(message: str) -> ThreefoldError:
+    """Build the error for a target outside the range that can be recovered."""
     return BadInput(message, hint="`threefold list` shows the recovery points")

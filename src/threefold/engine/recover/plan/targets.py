@@ -23,7 +23,7 @@ _TIME_OF_DAY = re.compile(r"\d{1,2}:\d\d(?!.*\d{4}).*")
 
 @dataclass(frozen=True, slots=True)
 class Latest:
-    """The end of the log."""
+    """The target that recovers everything up to the end of the log."""
 
     def __str__(self) -> str:
         return "latest"
@@ -31,7 +31,7 @@ class Latest:
 
 @dataclass(frozen=True, slots=True)
 class Immediate:
-    """The moment at which a snapshot is consistent, which needs the least replay."""
+    """The target that stops as soon as a snapshot is consistent, which needs the least replay."""
 
     def __str__(self) -> str:
         return "immediate"
@@ -39,7 +39,7 @@ class Immediate:
 
 @dataclass(frozen=True, slots=True)
 class Position:
-    """Every record that ends at or before ``lsn``."""
+    """The target that replays every WAL record that ends at or before ``lsn``."""
 
     lsn: Lsn
 
@@ -49,7 +49,7 @@ class Position:
 
 @dataclass(frozen=True, slots=True)
 class Time:
-    """Every transaction committed up to ``at``, by the primary's clock."""
+    """The target that recovers every transaction committed up to ``at``, by the primary's clock."""
 
     at: datetime
 
@@ -59,7 +59,7 @@ class Time:
 
 @dataclass(frozen=True, slots=True)
 class RestorePoint:
-    """The position that ``pg_create_restore_point('name')`` has marked."""
+    """The target that stops at the position that ``pg_create_restore_point('name')`` has marked."""
 
     name: str
 
@@ -71,7 +71,10 @@ Target = Latest | Immediate | Position | Time | RestorePoint
 
 
 def parse_target(text: str) -> Target:
-    """Parse the value of ``--to``. Raises BadInput."""
+    """Parse the value of ``--to``: latest, immediate, an LSN, a time, or ``name:NAME`` for a restore point.
+
+    Raises BadInput for anything else.
+    """
     kind, colon, name = text.strip().partition(":")
     if stripped(kind).lower() == "name" and colon:
         if not 0 < len(name.encode()) < 64:
@@ -91,7 +94,10 @@ def parse_target(text: str) -> Target:
 
 
 def _missing_part(text: str) -> str:
-    """What an incomplete time lacks, as the end of a message; empty for other text."""
+    """Return the end of an error message that says whether an incomplete time lacks its date or its time of day.
+
+    Returns "" for any other text.
+    """
     if time_text.parse_written_time(f"{text} 00:00"):
         return " is a date without a time of day"
     return " is a time of day without a date" if _TIME_OF_DAY.fullmatch(text) else ""

@@ -20,16 +20,18 @@ _NOTICE_TIMEOUT_S: Final = 2.0
 
 
 def last_state_command(snapshot: Summary, end: Lsn) -> str:
-    """The command that recovers the snapshot's part of the log, which ends at ``end``."""
+    """Build the command, for a hint, that recovers from this snapshot up to ``end`` in its part of the log."""
     return f"threefold recover --to {end} --snapshot {original(snapshot.id)}"
 
 
 async def check_not_superseded(
     stores: Mapping[str, ObjectStore], keyring: Keyring, plan: Plan, note: Callable[[str], None]
 ) -> None:
-    """Raises Refused if another database system was accepted after the plan's part of the log.
+    """Refuse to recover "the newest state" from a part of the log that a later database system has replaced.
 
-    The log itself shows that, except before the new part has begun, and on a single store that has missed it.
+    Such a system is accepted after pg_upgrade, for example. The log itself shows that, except before the new part has
+    begun, and on a single store that has missed it. So the notice of the upgrade is read. Raises Refused; an upgrade
+    that is still in progress only gives a note.
     """
     notice, _ = await find_notice(stores, keyring, _NOTICE_TIMEOUT_S)
     if notice.successor is not None and notice.ends(plan.snapshot.part):
@@ -45,7 +47,10 @@ async def check_not_superseded(
 
 
 def stopped_note(report: LeaderReport) -> str:
-    """The leader's last beacon is the only trace of a pg_upgrade that was neither announced nor accepted."""
+    """Return the note that the DRaaS server had stopped, so that the stores lack any later changes.
+
+    The leader's last beacon, ``report``, is the only trace of a pg_upgrade that was neither announced nor accepted.
+    """
     why = f" ({report.reason})" if report.reason else ""
     return (
         f"the DRaaS server stopped at {report.at.isoformat(' ', 'seconds')}{why}: if the database has changed since, "
@@ -54,7 +59,11 @@ def stopped_note(report: LeaderReport) -> str:
 
 
 def programs_for(snapshot: Summary, newest_major: int, find: Callable[[int], Binaries]) -> Binaries:
-    """The programs that can start the snapshot. Raises NotFound, BadInput."""
+    """Find the PostgreSQL programs of the snapshot's major version.
+
+    Raises NotFound or BadInput if they are missing. If the snapshot is from before an upgrade to ``newest_major``, the
+    error explains why the older version is needed.
+    """
     try:
         return find(snapshot.major)
     except (NotFound, BadInput) as error:

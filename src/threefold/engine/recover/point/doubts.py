@@ -23,7 +23,11 @@ _READ_PERIODS: Final = 3
 
 
 async def note_guard(search: PointSearch, extent: LogExtent, stop: StopPoint) -> None:
-    """Note what the guard may have confirmed that this recovery lacks. Reading the log has noted open periods."""
+    """Tell the user if the guard may have confirmed commits that this recovery lacks, or whose files it lacks.
+
+    The guard confirms commits without the stores after they have waited for ``max_wait``. A period of the guard that is
+    still open needs no note here, because reading the log has noted it.
+    """
     if not isinstance(extent, Extent) or extent.declared is None:
         return
     if not isinstance(search.target, Latest):
@@ -39,9 +43,11 @@ async def note_guard(search: PointSearch, extent: LogExtent, stop: StopPoint) ->
 
 
 async def limit_doubt(extent: Extent, last: datetime | None, leader: LeaderReport | None, now: datetime) -> str:
-    """Why commits after the log's end may be missing, although no period is declared; "" if they cannot be.
+    """Return a warning if ``max_wait`` may have let commits be confirmed after the log's end, or else "".
 
-    A site that is cut off looks like a lost one, and cannot declare that it goes on. ``last``: the log's last commit.
+    This applies although the stores show no period of the guard: a site that is cut off looks like a lost one, and
+    cannot declare that it goes on. There is no doubt if the ``leader`` has just reported that it streams. ``last`` is
+    the time of the log's last commit.
     """
     streams = leader is not None and leader.streaming and abs((now - leader.at).total_seconds()) <= _MIN_WAIT_S
     if extent.declared is None or streams:
@@ -59,7 +65,11 @@ async def limit_doubt(extent: Extent, last: datetime | None, leader: LeaderRepor
 
 
 async def _within_period(declared: Declared, system: int, stop: StopPoint) -> str:
-    """A commit of a period can be ahead of its file, and so can a recovery that stops there."""
+    """Return a warning if the recovery stops within a period in which the guard stood in, or else "".
+
+    In such a period, a commit can be confirmed before its file is stored. So a database that is recovered to that
+    moment can refer to missing files. Only the last few ended periods that began before ``stop`` are read.
+    """
     places = {key: place for key in declared.holders if key.endswith(DRAINED) and (place := place_of(key))}
     earlier = [key for key, at in places.items() if at[:2] == (system, stop.timeline) and at.start < stop.end]
     for key in sorted(earlier, reverse=True)[:_READ_PERIODS]:
@@ -73,7 +83,7 @@ async def _within_period(declared: Declared, system: int, stop: StopPoint) -> st
 
 
 def single_store_note(only: str, end: Lsn) -> str:
-    """The note about a recovery from a single store.
+    """Return the note that says what a recovery from the single store ``only`` cannot prove.
 
     A store that was behind looks complete by itself. An entry that only this store has may come from a fenced writer.
     """

@@ -29,10 +29,12 @@ _MAX_READ_BYTES: Final = 1024 * 1024 * 1024
 async def check_end(
     plan: Plan, log: OpenLog, snapshots: Sequence[Summary], report: LeaderReport | None, now: datetime
 ) -> Plan:
-    """Adapt the plan to the log's end. Raises BadInput where the log does not reach the target time.
+    """Check that the log reaches the plan's target time, and return the plan, marked as idle if that is needed.
 
-    ``report`` is None where ``log`` is an earlier part: the leader writes the newest one. It has to be read before
-    the log, and ``now`` with it.
+    A plan for another kind of target is returned unchanged. Raises BadInput if the log ends before the time.
+
+    ``report`` is the leader's last beacon. It is None if ``log`` is an earlier part, because the leader writes only the
+    newest one. The caller has to read ``report`` and ``now`` before it opens the log.
     """
     if not isinstance(plan.target, Time):
         return plan
@@ -49,7 +51,10 @@ async def check_end(
 async def last_moment(
     plan: Plan, log: OpenLog, snapshots: Sequence[Summary], report: LeaderReport | None, now: datetime
 ) -> datetime | None:
-    """The last time that `check_end` accepts, also if the leader fails now; None: unknown."""
+    """Return the latest target time that a recovery from this log accepts, also if the leader fails right now.
+
+    This is the limit of `check_end`. Returns None if the log's last commit cannot be read.
+    """
     try:
         newest = await _newest_commit(plan, log)
     except (Damaged, NotFound, Unavailable):
@@ -62,7 +67,12 @@ async def last_moment(
 def complete_until(
     newest: datetime | None, end: Lsn, snapshots: Sequence[Summary], report: LeaderReport | None, now: datetime
 ) -> datetime:
-    """The time up to which the log has all commits, rounded up, because commands print times in whole seconds."""
+    """Return the time up to which the log, which ends at ``end``, is known to have every commit of the primary.
+
+    It is the latest of these: the log's ``newest`` commit, the stop of a snapshot that the log covers, and a time at
+    which the leader's ``report`` shows that the log was complete. The result is rounded up, because commands print
+    times in whole seconds.
+    """
     known = [each.stopped for each in snapshots if each.stop <= end]
     if newest is not None:
         known.append(newest)
@@ -74,7 +84,9 @@ def complete_until(
 
 
 async def _newest_commit(plan: Plan, log: OpenLog) -> datetime | None:
-    """The latest commit, found by reading backwards in growing windows. Raises Unavailable if that would take too long.
+    """Find the time of the last commit in the plan's WAL, by reading backwards in growing windows.
+
+    Returns None if that WAL has no commit. Raises Unavailable if the search would take too long.
 
     No window spans two WAL segments: after a switch record, the rest of a segment is zeros, and the search for records
     cannot continue there.

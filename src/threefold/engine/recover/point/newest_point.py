@@ -30,7 +30,10 @@ _READ_BYTES: Final = 4 * 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Reachable:
-    """``snapshot``, replayed to ``lsn``. ``commit``: the time of the last known transaction, by the primary's clock."""
+    """A recovery point that the stores can still deliver: ``snapshot``, replayed up to ``lsn``.
+
+    ``commit`` is the time of its last known transaction, by the primary's clock.
+    """
 
     snapshot: str
     lsn: Lsn
@@ -38,17 +41,22 @@ class Reachable:
 
     @property
     def command(self) -> str:
+        """Return the command that recovers this point."""
         return f"threefold recover --to {self.lsn} --snapshot {self.snapshot}"
 
     @property
     def sentence(self) -> str:
+        """Return the words that name this point in an error message."""
         return f"the newest point that can be restored is {self.lsn}, of {iso(self.commit)}"
 
 
 async def find_newest_point(
     vault: Vault, log: OpenLog, snapshots: Sequence[Summary], progress: Progress
 ) -> Reachable | None:
-    """The newest recoverable point; None where there is none. Raises Unavailable: a store has to be read again."""
+    """Find the newest point for which both a snapshot and the log after it can be read from the stores.
+
+    Returns None if there is none. Raises Unavailable if a store did not answer, and has to be read again.
+    """
     progress.step("newest-point", "searching for the newest recoverable point", unit="objects")
     for summary in sorted(snapshots, key=lambda each: (each.stop, each.id), reverse=True):
         try:
@@ -63,7 +71,10 @@ async def find_newest_point(
 
 
 async def _check_chunks(vault: Vault, summary: Summary) -> None:
-    """Read every chunk of the snapshot. Raises Damaged, NotFound where one is readable on no store."""
+    """Check that the snapshot can be restored, by reading every one of its chunks.
+
+    Raises Damaged or NotFound if a chunk is readable on no store.
+    """
     manifest = await vault.restorable(summary.id)
     places = sorted(zip(manifest.names, manifest.places, strict=True), key=lambda each: each[1])
     group: list[tuple[bytes, ChunkLocation]] = []
@@ -77,7 +88,7 @@ async def _check_chunks(vault: Vault, summary: Summary) -> None:
 
 
 async def _readable_log(log: OpenLog, start: Lsn, summary: Summary) -> tuple[Lsn, datetime | None]:
-    """How far the log is readable, and the time of its last commit."""
+    """Read the log from ``start`` up to its first damage; return that position and the last commit time seen."""
     readable_end, commit = start, None
     try:
         async for _, at, data in log.read(start, log.extent.end):
@@ -91,7 +102,11 @@ async def _readable_log(log: OpenLog, start: Lsn, summary: Summary) -> tuple[Lsn
 
 
 def with_newest_point(error: ThreefoldError, point: Reachable | None, into: str, *, only: str = "") -> ThreefoldError:
-    """The error, extended by the newest recoverable point. ``only``: the store, where only one is read."""
+    """Return the error of a failed recovery, extended by the point that can still be restored and its command.
+
+    If ``point`` is None, the hint says that nothing is recoverable. ``into`` is the target folder, and ``only`` names
+    the store if just one is read; both appear in the command.
+    """
     if point is None:
         hint = "no snapshot is recoverable from these stores: bring back a missing store or its disk"
         return type(error)(error.message, hint=hint)

@@ -28,7 +28,11 @@ from threefold.storage.vault.revisions import original
 
 @dataclass
 class PointSearch:
-    """``vault`` has the stores to read. `find` replaces a ``target`` that is a restore point by its position."""
+    """Finds the snapshot and the part of the log from which a target can be recovered.
+
+    ``vault`` has the stores to read, which may be just one of ``all_stores``. `find` sets the fields from ``log`` on,
+    and replaces a ``target`` that is a restore point by its position.
+    """
 
     vault: Vault
     all_stores: Mapping[str, ObjectStore]
@@ -42,7 +46,11 @@ class PointSearch:
     point_at: datetime | None = None  # the time of the restore point
 
     async def find(self, snapshot: str | None) -> tuple[Plan, OpenLog]:
-        """``snapshot``: the one that the user has named. Raises BadInput, Refused, NotFound, Damaged, Unavailable."""
+        """Choose the snapshot and the WAL for the target; return that plan, and the opened part of the log.
+
+        ``snapshot`` is the id of a snapshot that the user has named. Raises BadInput, Refused, NotFound, Damaged or
+        Unavailable.
+        """
         self.progress.step("plan", "finding the recovery points", unit="objects")
         now = self.vault.clock.now()
         report = await self._report() if isinstance(self.target, Time) else None
@@ -61,7 +69,10 @@ class PointSearch:
         return plan, log
 
     async def _find_restore_point(self, target: RestorePoint, newest: OpenLog, snapshot: str | None) -> str:
-        """Replace the target by its position. Returns the snapshot to start from."""
+        """Search the log for the named restore point, and make its position the target.
+
+        Returns the id of the snapshot to start from.
+        """
         open_part = partial(self.open_part, newest)
         named = [each for each in self.snapshots if snapshot is None or original(each.id) == original(snapshot)]
         if not named:
@@ -71,7 +82,7 @@ class PointSearch:
         return point.snapshot.id
 
     async def open_part(self, opened: OpenLog, part: int) -> OpenLog:
-        """A part of the log; ``opened`` if it is that one."""
+        """Open the part of the log with the number ``part``, or return ``opened`` if that is this part already."""
         if part == opened.extent.part:
             return opened
         return await self.open_log(
@@ -79,12 +90,17 @@ class PointSearch:
         )
 
     async def _report(self) -> LeaderReport | None:
+        """Read the leader's newest beacon; return None if there is none, or no way to ask for it."""
         return await self.protected.last_report() if self.protected else None
 
     async def _check_end(
         self, plan: Plan, log: OpenLog, report: LeaderReport | None, now: datetime, *, newest: bool
     ) -> Plan:
-        """``newest``: ``log`` is the part that the leader writes, and is undamaged."""
+        """Check that the log reaches a target time, and return the plan as `check_end` has adapted it.
+
+        For the latest state, a note says if the DRaaS server had stopped. ``newest`` is true if ``log`` is the part
+        that the leader writes, and is undamaged; only then does the leader's ``report`` count.
+        """
         if newest and isinstance(self.target, Latest) and (last := await self._report()) and last.stopped:
             self.progress.note(stopped_note(last))
         try:
@@ -96,6 +112,7 @@ class PointSearch:
             raise BadInput(error.message, hint=hint) from None
 
     async def _open(self) -> OpenLog | ThreefoldError:
+        """Open the newest part of the log; return the error instead if the log is damaged, missing or unreachable."""
         vault = self.vault
         try:
             return await self.open_log(vault.stores, vault.keyring, vault.clock, self.progress.note)
@@ -103,7 +120,7 @@ class PointSearch:
             return error
 
     async def _part(self, newest: OpenLog, snapshot: str | None) -> OpenLog:
-        """The part of the log that contains the target."""
+        """Open the part of the log that contains the target, which may be an earlier one than ``newest``."""
         part, vault = part_for(self.snapshots, newest.extent, self.target, snapshot=snapshot), self.vault
         if part == newest.extent.part:
             return newest
@@ -111,7 +128,11 @@ class PointSearch:
         return await self.open_log(vault.stores, vault.keyring, vault.clock, self.progress.note, part=part)
 
     async def _open_damaged(self, why: ThreefoldError) -> OpenLog:
-        """The readable part of a damaged log, where it contains the requested point. Raises ``why`` otherwise."""
+        """Open the readable part of a log that could not be opened as a whole, because of the error ``why``.
+
+        That part ends early, so it serves only a time, a position within it, or ``immediate``. For any other target,
+        and if nothing is readable, the error is raised.
+        """
         vault, target = self.vault, self.target
         log = self.log = await open_partial_log(
             vault.stores, vault.keyring, vault.clock, self.snapshots, self.progress.note
@@ -125,7 +146,10 @@ class PointSearch:
         return log
 
     async def with_newest_point(self, error: ThreefoldError, into: Path) -> ThreefoldError:
-        """The error, extended by the newest recoverable point and the command for it."""
+        """Search for the newest point that is still recoverable, and add it and its command to a recovery's error.
+
+        The error is returned unchanged if the search fails, or finds the same point whose recovery has just failed.
+        """
         if self.log is None or not self.snapshots:
             return error
         self.progress.note(f"{error.message}; searching for the newest recoverable point")

@@ -20,15 +20,20 @@ class LeaderReport:
     at: datetime
     streaming: bool
     stopped: bool = False
-    reason: str = ""  # why it did not stream
+    reason: str = ""  # why the leader did not stream
     settled: Lsn | None = None
-    wal_end: tuple[datetime, Lsn] | None = None  # at this time by the primary's clock, its WAL ended here
-    awaited: bool = False  # an idle leader wrote it while this process waited; the next one can take minutes
+    wal_end: tuple[datetime, Lsn] | None = None  # a time by the primary's clock, and where its WAL ended then
+    # An idle leader wrote this beacon while this process waited for it. The next one can take minutes.
+    awaited: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class ProtectedServer:
-    """Two queries that return within seconds. ``answering``: the address at which the server answers; "": none."""
+    """The two queries by which a recovery learns whether the original server still works. Both take only seconds.
+
+    ``last_report`` reads the leader's newest beacon. ``answering`` returns the address at which the server answers, or
+    "" if it does not.
+    """
 
     last_report: Callable[[], Awaitable[LeaderReport | None]]
     answering: Callable[[], Awaitable[str]]

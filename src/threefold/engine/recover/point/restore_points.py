@@ -44,9 +44,10 @@ async def find_restore_point(
     *,
     first: bool,
 ) -> FoundPoint:
-    """The only point of this name after one of the ``snapshots``. Raises BadInput if there are none or several.
+    """Find the restore point with the target's name in the log after the ``snapshots``.
 
-    ``first``: the user has named the snapshot, so the first point after it is meant, and the search ends there.
+    Raises BadInput if there is none, or if there are several. ``first`` is true if the user has named the snapshot: the
+    first point after it is then meant, and the search ends there.
     """
     found: list[FoundPoint] = []
     for part in sorted({each.part for each in snapshots}):
@@ -73,11 +74,16 @@ async def find_restore_point(
 async def _points(
     target: RestorePoint, snapshots: Sequence[Summary], log: OpenLog, progress: Progress, *, first: bool
 ) -> list[FoundPoint]:
+    """Search one part of the log, from its oldest usable snapshot on, for restore points with the target's name.
+
+    With ``first``, the search ends soon after the first one.
+    """
     usable = usable_snapshots(snapshots, log.extent)
     if not usable:
         return []
 
     def named(records: Sequence[WholeRecord]) -> list[FoundPoint]:
+        """Pick the reachable restore points with the wanted name from WAL records, each with its snapshot."""
         points = (timed(each) for each in records if each.type == RESTORE_POINT)
         return [
             FoundPoint(point.at, end, choose(usable, log.extent, Position(end)).snapshot)

@@ -28,16 +28,19 @@ from threefold.postgres.wal.database_records import COPY_DATABASE, CREATE_DATABA
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timeline import parse_history
 
-# PostgreSQL refuses to start with this file. Writing the settings needs the control file, so this one stays longer.
+# PostgreSQL refuses to start while this file exists. It keeps servers away while the settings are written, because the
+# control file has to have its regular name by then.
 _GUARD: Final = "recovery.conf"
 _GUARD_TEXT: Final = "# This recovery is unfinished. Run the same threefold recover command again.\n"
 
 
 @dataclass(frozen=True, slots=True)
 class Replay:
-    """``highest_limits``: those that the replay needs. ``last_limits``: the primary's at the target, or lower.
+    """Describes the replay that a folder is prepared for: its folders, where it stops, and the limits it needs.
 
-    ``last_limits`` is None for a replay that begins before its log is fetched. ``stop`` is then only a bound.
+    The limits are settings such as max_connections. ``highest_limits`` has the values that the replay needs, and
+    ``last_limits`` the primary's values at the target, or lower ones. For a replay that begins before its log is
+    fetched, ``last_limits`` is None, and ``stop`` is only an upper bound.
     """
 
     destination: Destination
@@ -51,14 +54,21 @@ class Replay:
 async def prepare_replay(
     destination: Destination, plan: Plan, log: OpenLog, found: Sequence[WholeRecord], progress: Progress
 ) -> Replay:
-    """End the WAL at the target, and create the folders that the replay needs. No server can start until `unlock`."""
+    """Make a restored folder ready for its replay: end the WAL at the target, and write the control and signal files.
+
+    The folders for new tablespaces are created too. ``found`` has the records that `WalScan` has kept. No server can
+    start until `unlock`.
+    """
     replay = await end_at_target(destination, plan, log, found, progress, _snapshot_limits(destination))
     await asyncio.to_thread(_release_locked, replay, plan)
     return replay
 
 
 async def prepare_early_replay(destination: Destination, plan: Plan) -> Replay:
-    """Prepare a replay that begins before its log is fetched. `end_at_target` has to follow before the replay ends."""
+    """Make a restored folder ready for a replay that begins before its log is fetched.
+
+    No server can start until `unlock`, and `end_at_target` has to follow before the replay ends.
+    """
     stop = StopPoint(plan.end, plan.timeline, last_commit=None, quiet_from=plan.snapshot.start)
     replay = Replay(destination, destination.tablespaces, stop, _snapshot_limits(destination), last_limits=None)
     await asyncio.to_thread(_release_locked, replay, plan)
@@ -75,7 +85,11 @@ async def end_at_target(
     *,
     horizon: Horizon | None = None,
 ) -> Replay:
-    """Truncate the WAL at the target, and link the tablespaces that it creates. ``first_limits``: the snapshot's."""
+    """Truncate the WAL at the target, link the tablespaces that it creates, and return the resulting replay.
+
+    ``found`` has the records that `WalScan` has kept. ``first_limits`` has the snapshot's values of limits such as
+    max_connections. ``horizon`` is given if PostgreSQL is replaying the WAL before it already.
+    """
     pg_wal, extent = destination.into / "pg_wal", log.extent
     history = parse_history(plan.timeline, extent.history_files.get(plan.timeline))
     find = partial(find_stop_point, pg_wal, plan, history, found, log_end=extent.end, horizon=horizon)
@@ -99,7 +113,7 @@ async def end_at_target(
             progress.note(
                 f"tablespace {space.oid} was in {shown_path(space.location)}, and is in {shown_path(str(folder))}"
             )
-    # A restart has no time in the WAL. If no transaction follows it, it may be from after a target time.
+    # A restart with other limits has no time in the WAL. If no transaction follows, it may be after a target time.
     certain = stop.quiet_from if isinstance(plan.target, Time) else stop.end
     highest, last = wal_scan.limits([int(first_limits[name]) for name in LIMITS], replayed, certain)
     creates_database = any(each.type in {CREATE_DATABASE, COPY_DATABASE} for each in replayed)
@@ -107,12 +121,19 @@ async def end_at_target(
 
 
 def _snapshot_limits(destination: Destination) -> dict[str, str]:
+    """Read limits such as max_connections from the restored control file, which has the snapshot's values."""
     destination.withheld_control.parent.mkdir(mode=0o700, exist_ok=True)
-    destination.withheld_control.touch(mode=0o600)  # PostgreSQL reports one that the snapshot lacks as invalid
+    # If the snapshot has no control file, create an empty one, which PostgreSQL reports as invalid.
+    destination.withheld_control.touch(mode=0o600)
     return dict(zip(LIMITS, map(str, limits_of(destination.withheld_control.read_bytes())), strict=True))
 
 
 def _release_locked(replay: Replay, plan: Plan) -> None:
+    """Adapt the control file to the replay and give it its name, while another file still keeps servers from starting.
+
+    That file is recovery.conf, which `unlock` removes. This also writes recovery.signal, and the end of the replay into
+    the marker.
+    """
     destination, stop, limits = replay.destination, replay.stop, replay.highest_limits
     with destination.withheld_control.open("r+b") as file:
         os.pwrite(file.fileno(), for_replay(file.read(), timeline=stop.timeline, limits=limits), 0)
@@ -125,6 +146,9 @@ def _release_locked(replay: Replay, plan: Plan) -> None:
 
 
 def unlock(destination: Destination) -> None:
-    """Let a server start. Call this when the settings are written."""
+    """Allow a server to start on the folder, by removing the recovery.conf that has prevented it.
+
+    Call this when the settings are written.
+    """
     (destination.into / _GUARD).unlink()
     sync_folder(destination.into)

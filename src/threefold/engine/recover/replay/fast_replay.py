@@ -38,9 +38,11 @@ _NO_RESTARTPOINTS: Final = {"max_wal_size": "1000000GB", "checkpoint_timeout": "
 
 
 def replay_settings(data_bytes: int | None, chosen: Mapping[str, str], *, restartpoints: bool) -> dict[str, str]:
-    """Choose the settings for a replay. ``chosen``: the user's settings, which stay.
+    """Choose the PostgreSQL settings that make a long replay fast, such as fsync = off and larger buffers.
 
-    ``data_bytes``: the size of the snapshot and the log, which bounds the buffers. None: the server's own buffers.
+    Settings in ``chosen`` are the user's and stay, except those that the replay requires. ``data_bytes`` is the size of
+    the snapshot and the log, which bounds the buffers; with None, the server keeps its own. Without ``restartpoints``,
+    these are postponed for as long as possible.
     """
     settings = _FASTER | ({} if restartpoints else _NO_RESTARTPOINTS)
     if data_bytes is not None:
@@ -63,4 +65,5 @@ def sync_data_folder(data_dir: Path) -> None:
 
 
 def _raise(error: OSError) -> None:
+    """Raise an error that `os.walk` would ignore, so that no unreadable folder is left out of the sync."""
     raise error

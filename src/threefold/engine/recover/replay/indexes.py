@@ -50,7 +50,7 @@ Row = Mapping[str, Any]
 class Fault:
     """An index that cannot be rebuilt, a partition with misplaced rows, or a database whose locale is missing.
 
-    ``examples``: values from the database.
+    ``kind`` is "index", "partition" or "database". ``examples`` quotes values from the database that show the fault.
     """
 
     database: str
@@ -66,15 +66,16 @@ class Fault:
 
 
 class NotOpened(Refused, kind="Refused"):
-    """The data contradicts the sort order of this machine."""
+    """The error for a database that stays closed, because its data contradicts the sort order of this machine."""
 
 
 @dataclass
 class IndexRebuild:
-    """``open_anyway``: faults are only named, and their indexes marked as invalid. ``way_out``: how to ask for that.
+    """Checks the databases of a replayed server on this machine, and rebuilds the indexes that sort differently here.
 
-    ``shows_values``: messages may quote the database; a drill's report must not. ``stays_open``: a database that the
-    caller connects to, and that is therefore never closed.
+    With ``open_anyway``, faults are only named, and their indexes are marked as invalid. ``way_out`` tells the user how
+    to ask for that. ``shows_values`` allows messages to quote the database; a drill's report must not. ``stays_open``
+    names a database that the caller connects to, and that is therefore never closed.
     """
 
     machine: MachineCheck
@@ -88,7 +89,12 @@ class IndexRebuild:
     _single: SingleUser = field(init=False)
 
     async def run(self, server: Server) -> None:
-        """Call this when the server is promoted and stopped. Raises BadInput, NotOpened, Unavailable."""
+        """Check every database of the server, and rebuild the indexes that depend on a changed collation.
+
+        Call this when the server is promoted and stopped. Raises NotOpened if rows contradict this machine's sort
+        order, unless ``open_anyway`` is set. Raises BadInput if the machine lacks what a database needs, and
+        Unavailable.
+        """
         settings = {**server.settings, **_SETTINGS}
         self._single = SingleUser(server.binaries, server.data_dir, server.account, settings, server.before_exec)
         await self.machine.differences()
@@ -104,14 +110,15 @@ class IndexRebuild:
                 hint="use a machine or an image that sorts like the old server"
                 + (f"; or {self.way_out}, correct these rows, and run REINDEX" if self.way_out else ""),
             )
-        # Only now: after an error, the locale may be installed, and the next attempt would not open them again.
+        # Unusable databases are closed last. After an error, the user may install the locale, and the next attempt
+        # would not open a closed database again.
         if unusable := [each.name for each in self.faults if each.kind == "database"]:
             await self._single.run(next(iter(usable)), [*PREPARE, text_indexes.close_databases(unusable)])
         for sentence in self.outcome():
             self.progress.note(sentence)
 
     def outcome(self) -> list[str]:
-        """What was rebuilt, and what is still wrong."""
+        """Return sentences for the user that say what was rebuilt, and what is still wrong."""
         return [
             *(
                 f"{plural(len(names), 'index', 'indexes')} of database {database} rebuilt for this machine (REINDEX)"
@@ -121,7 +128,10 @@ class IndexRebuild:
         ]
 
     async def _inspect(self) -> dict[str, dict[int, Collation]]:
-        """The collations of each database. Raises BadInput if this machine lacks what one of them needs."""
+        """Read from the catalogs what each database needs, and return the collations of each usable one, by OID.
+
+        Raises BadInput if this machine lacks what a database needs.
+        """
         listed = await self._databases()
         listed = await self._usable(listed)
         self.progress.step("inspect", "checking the databases on this machine", total=len(listed), unit="databases")
@@ -134,9 +144,10 @@ class IndexRebuild:
         return {each.name: collations[each.name] for each in await self._usable(needs)}
 
     async def _usable(self, databases: Sequence[DatabaseNeeds]) -> list[DatabaseNeeds]:
-        """The databases that can be used here. Raises BadInput if some cannot, unless the check tolerates lacks.
+        """Return the databases that can be used on this machine, and record a fault for each of the others.
 
-        Then `run` closes those, because their indexes are unchecked when the locale is installed later.
+        Raises BadInput for an unusable database, unless the check tolerates lacks. `run` then closes that database,
+        because its indexes would be unchecked if the locale were installed later.
         """
         usable, reasons = [], {}
         for each in databases:
@@ -151,10 +162,15 @@ class IndexRebuild:
         return usable
 
     def _record(self, databases: Sequence[DatabaseNeeds]) -> ServerRecord:
+        """Return the newest record of the old server with these databases in it, as `MachineCheck` needs it."""
         return with_databases(self.machine.records[-1] if self.machine.records else ServerRecord(), databases)
 
     async def _databases(self) -> list[DatabaseNeeds]:
-        """List them from the first database that can be opened: any may be dropped, or lack its locale."""
+        """List the server's databases with their locales, by querying the first database that can be opened.
+
+        Any database may be dropped, or lack its locale on this machine. If none opens, the error names the missing
+        locale where possible.
+        """
         recorded = (each.name for record in self.machine.records for each in record.databases)
         errors: dict[str, Unavailable] = {}
         for name in dict.fromkeys(("template1", "postgres", "template0", *recorded)):
@@ -168,6 +184,10 @@ class IndexRebuild:
         raise errors["template1"]
 
     async def _make_right(self, database: str, collations: Mapping[int, Collation]) -> None:
+        """Rebuild the indexes of one database that this machine's collations or processor affect.
+
+        If the database has no fault afterwards, its catalog gets this machine's versions of the collations.
+        """
         machine = self.machine
         changes = {
             oid: change_of(each, machine.recorded, library_differs=machine.differs_for(each.provider))
@@ -185,6 +205,11 @@ class IndexRebuild:
             await self._single.run(database, [*PREPARE, *text_indexes.record_versions(oid_array(renewed))])
 
     async def _rebuild(self, database: str, resorted: str, changed: str) -> None:
+        """Rebuild the affected indexes of a database in batches, and record the partitions that have misplaced rows.
+
+        ``changed`` is an SQL array of the OIDs of all changed collations, and ``resorted`` of those whose sort order
+        has changed.
+        """
         query = text_indexes.affected_indexes(resorted, changed, other_processor=self.machine.other_processor)
         indexes = await self._rows(database, query)
         total = sum(each["size"] for each in indexes)
@@ -198,6 +223,10 @@ class IndexRebuild:
             self._add_fault(database, "partition", row["name"], row)
 
     async def _rebuild_batch(self, database: str, names: Mapping[int, str]) -> None:
+        """Rebuild some indexes in one start of PostgreSQL, and record for each that it is rebuilt or has a fault.
+
+        ``names`` maps the OID of each index to its name. With ``open_anyway``, a failed index is marked as invalid.
+        """
         query = f"SELECT index::int8, r.* FROM unnest({oid_array([*names])}) index, pg_temp.rebuild(index) r"  # noqa: S608
         failed = []
         for row in await self._single.run(database, PREPARE, query):
@@ -210,14 +239,17 @@ class IndexRebuild:
             await self._single.run(database, [*PREPARE, text_indexes.mark_invalid(oid_array(failed))])
 
     def _add_fault(self, database: str, kind: str, name: str, row: Row) -> None:
+        """Record the fault that a result row describes, with its example values only if they may be shown."""
         examples = (row["examples"] or "") if self.shows_values else ""
         self.faults.append(Fault(database, kind, name, row["fault"], examples))
 
     async def _rows(self, database: str, query: str) -> list[dict[str, Any]]:
+        """Run a query in a database of the stopped server, in single-user mode, and return its rows."""
         return await self._single.run(database, ["SET search_path = pg_catalog", "SET jit = off"], query)
 
 
 def _batches(indexes: Sequence[Row]) -> Iterator[list[Row]]:
+    """Divide the indexes into groups, limited in number and size, each of which one start of PostgreSQL rebuilds."""
     batch: list[Row] = []
     for each in indexes:
         batch.append(each)

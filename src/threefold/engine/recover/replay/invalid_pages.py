@@ -24,14 +24,21 @@ _WARNING: Final = re.compile(rb"page \d+ of relation (\S*?(\d*)/(\d+)(?:_\w+)?) 
 
 
 class InvalidPages:
-    """Create it before the server starts: the log may have the warnings of an earlier replay."""
+    """Reads PostgreSQL's log for the warnings about pages that a replay found missing or uninitialized.
+
+    Create it before the server starts, so that it skips the warnings of an earlier replay in the same log.
+    """
 
     def __init__(self, log_file: Path) -> None:
         self._log_file = log_file
         self._position = log_file.stat().st_size if log_file.exists() else 0
 
     def check(self, is_left_out: Callable[[int, int], bool]) -> None:
-        """``is_left_out`` gets a database's OID (0: shared) and a file number. Raises Damaged."""
+        """Raise Damaged if the replay has warned about an invalid page of a relation that was restored.
+
+        Such warnings are expected for placeholders. ``is_left_out`` recognises these by the OID of the database, which
+        is 0 for a shared relation, and the file number.
+        """
         with self._log_file.open("rb") as log:
             log.seek(self._position)
             for line in log:

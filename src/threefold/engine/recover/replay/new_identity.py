@@ -12,7 +12,11 @@ from threefold.postgres.server.process import Server
 
 
 def give_new_identifier(server: Server, clock: Clock) -> None:
-    """The server must be shut down cleanly: its WAL has the old identifier, and is removed. Raises OSError too."""
+    """Give a stopped server a new system identifier, by the steps of PostgreSQL's pg_createsubscriber.
+
+    The server must be shut down cleanly, because its WAL has the old identifier, and is removed. Raises Unavailable if
+    pg_resetwal fails, and OSError.
+    """
     command = (server.binaries.program("pg_resetwal"), "-D", server.data_dir)
     identifier = int(clock.now().timestamp()) << 32 | int(clock.new_id()[:8], 16)
     with (server.data_dir / "global" / "pg_control").open("r+b") as file:

@@ -55,10 +55,10 @@ class RestOfLog:
 
 @dataclass
 class Opening:
-    """Replays the log and opens the server.
+    """Replays the log on a prepared folder, does the work that must precede the first client, and opens the server.
 
-    ``indexes``: None if this machine is known to be like the old one. ``selected``: for --only. ``rest``: None if all
-    of the log is in ``pg_wal``.
+    ``indexes`` is None if this machine is known to be like the old one. ``selected`` is set for ``--only``. ``rest`` is
+    None if all of the log is in ``pg_wal``.
     """
 
     server: Server
@@ -74,7 +74,10 @@ class Opening:
     drill: bool = False
 
     async def run(self, record: ServerRecord | None) -> Promoted:
-        """Leave a server that accepts writes; for Patroni, a stopped one. ``record``: of the old server."""
+        """Replay the log and promote the server, which then accepts writes; for Patroni, stop it afterwards.
+
+        ``record`` has the settings of the old server. Returns the new timeline and the position at which it begins.
+        """
         if not self.files.for_patroni:
             return await self._open(record)
         try:
@@ -86,6 +89,11 @@ class Opening:
         return promoted
 
     async def _open(self, record: ServerRecord | None) -> Promoted:
+        """Write the settings, replay the log, do the work that must precede the first client, and start the server.
+
+        That work is the rebuild of indexes and the caller's last check. The folder stays reserved for as long as a
+        client could get a wrong or incomplete database from it.
+        """
         server, destination, last_check = self.server, self.replay.destination, self.connections.last_check
         is_long = self.rest is not None or self.replay.stop.end - self.plan.snapshot.start >= LONG_LOG_BYTES
         reserves = bool(self.selected or self.indexes or is_long)
@@ -97,15 +105,20 @@ class Opening:
                 await self.indexes.run(server)
             if last_check:
                 await check_while_stopped(destination, last_check)
-            if reserves:  # our own commits must not count as a use of the folder (machine/first_checks.py)
+            if reserves:  # the recovery's own commits must not count as a use of the folder (machine/first_checks.py)
                 control = await read_control(server.binaries, server.data_dir)
                 destination.amend_marker(replay_end=str(control.checkpoint))
         if (reserves or last_check) and not self.connections.isolated:
             await server.start()
-        await self.connections.separate(server)  # it starts an isolated copy
+        await self.connections.separate(server)  # an isolated copy is started there
         return promoted
 
     async def _replay(self, *, private: bool, is_long: bool) -> Promoted:
+        """Run PostgreSQL until it is promoted, check that it reached the target, and put its final settings in place.
+
+        With ``private``, no client reaches the server, and it is stopped afterwards. With ``is_long``, it replays with
+        faster settings, and the folder is synced afterwards. For ``--only``, the other databases are then dropped.
+        """
         server = self.server
         if self.selected:
             self.selected.prepare(server)
@@ -128,6 +141,7 @@ class Opening:
         return replace(promoted, last_commit=shown(self.replay.stop.last_commit))
 
     async def _promote(self) -> Promoted:
+        """Start PostgreSQL, show the progress of its replay, and wait for its promotion."""
         snapshot = self.plan.snapshot
         unknown = self.rest is not None and isinstance(self.plan.target, Time)
         total = None if unknown else self.replay.stop.end - snapshot.start
@@ -136,7 +150,10 @@ class Opening:
         )
 
     async def _promote_fast(self) -> Promoted:
-        """Replay with settings for that purpose. They end with the caller's `privately`."""
+        """Replay a long log with settings that make it faster, and during the fetch if that has not ended.
+
+        The caller's `privately` block takes these settings away again.
+        """
         server, rest, snapshot = self.server, self.rest, self.plan.snapshot
         running = effective(server.data_dir)
         # PostgreSQL reads a prepared transaction from its segment until a restartpoint, which then deletes the segment.
@@ -152,7 +169,11 @@ class Opening:
         return await replay_while_fetching(server, rest.feed, self.plan, self._promote, fetch_rest)
 
     async def _fetch_rest(self, rest: RestOfLog, running: Mapping[str, str]) -> None:
-        """Wait for the end of the log, and adopt what it shows. ``running``: the settings of the replay."""
+        """Wait until the rest of the log is fetched, and update ``replay`` and ``indexes`` with what it shows.
+
+        ``running`` has the settings with which PostgreSQL is replaying. Raises StartOver if the log needs higher limits
+        for its prepared transactions.
+        """
         known = set(self.replay.destination.roots())
         self.replay, self.indexes = await rest.fetch()
         needed = self.replay.highest_limits
@@ -162,7 +183,11 @@ class Opening:
         self.replay.destination.hand_over(self.server.account, done=known)
 
     async def _make_durable(self) -> None:
-        """Write the folder to the disk after a long replay. Call this when the server has stopped."""
+        """Write the folder to the disk after a long replay, which ran without fsync.
+
+        Limits that only the end of the log has shown are added to the settings first. Call this when the server has
+        stopped.
+        """
         destination = self.replay.destination
         self.progress.step("replay-sync", "writing the replayed changes to the disk")
         with disk_errors(destination.into):
@@ -173,7 +198,10 @@ class Opening:
 
 @contextmanager
 def reserved(server: Server) -> Iterator[None]:
-    """In the block, only ``server`` can start on its folder. After an error or a crash, no server can."""
+    """Reserve the server's folder for the block, so that only this ``server`` object can start PostgreSQL on it.
+
+    The reservation ends only if the block succeeds. After an error or a crash, no server can start.
+    """
     own = server.settings
     server.settings = {**own, **reserve(server.data_dir)}
     try:

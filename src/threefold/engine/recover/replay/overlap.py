@@ -24,12 +24,15 @@ from threefold.postgres.server.process import Server
 from threefold.postgres.wal.layout import parse_segment_name
 from threefold.postgres.wal.timeline import history_name
 
-# The beginning of the restore_command.
+# The beginning of the restore_command: it sends the file's name to this process, and waits for the answer.
 ASK: Final = 'echo %f >&0 && read -r answer && test "$answer" = %f || exit 255'
 
 
 class StartOver(Exception):
-    """The end of the log has shown that the replay began with wrong settings. The message says what was found."""
+    """Asks for a second attempt at the recovery, which fetches all of the log before the replay.
+
+    The end of the log has shown that the replay began on a wrong assumption. The message says what was found.
+    """
 
 
 async def replay_while_fetching(
@@ -39,12 +42,15 @@ async def replay_while_fetching(
     replay: Callable[[], Coroutine[Any, Any, Promoted]],
     fetch_rest: Callable[[], Awaitable[None]],
 ) -> Promoted:
-    """Run two tasks: ``replay`` starts the server, and ``fetch_rest`` ends the WAL at the target.
+    """Let PostgreSQL replay the log while its rest is fetched, and return the result of the promotion.
 
-    Raises what either does. ``replay`` is cancelled then, and has to kill the server.
+    ``replay`` starts the server and waits for the promotion; ``fetch_rest`` ends the WAL at the target. An error of
+    either is raised. ``replay`` is cancelled then, and has to kill the server. Raises Damaged if PostgreSQL ends its
+    replay before the log is complete.
     """
 
     async def complete() -> None:
+        """Wait until the WAL ends at the target, and then let the replay read all of it."""
         await fetch_rest()
         await feed.complete()
 
@@ -67,7 +73,10 @@ async def replay_while_fetching(
 
 @asynccontextmanager
 async def _connected(server: Server) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
-    """In the block, the server starts with a socket as its standard input. Yields the other end."""
+    """Make a socket the standard input of a server that starts in the block, and yield the socket's other end.
+
+    The restore_command asks this process for each file through that socket.
+    """
     ours, theirs = socket.socketpair()
     with theirs:
         reader, writer = await asyncio.open_connection(sock=ours)
@@ -87,9 +96,10 @@ async def _answer(
     *,
     before_promotion: Callable[[], object],
 ) -> None:
-    """Answer each request of the restore_command with the same name, when PostgreSQL may look for that file.
+    """Answer each request of PostgreSQL's restore_command as soon as PostgreSQL may look for the named file.
 
-    After the first segment, PostgreSQL asks for the next timeline's history only when its replay has ended.
+    The answer is the same name. After the first segment, PostgreSQL asks for the next timeline's history only when its
+    replay has ended, so ``before_promotion`` is called at that request.
     """
     size, has_begun = plan.snapshot.segment_size, False
     async for line in reader:

@@ -25,7 +25,10 @@ _PRIVATE: Final = {**NO_OUTBOUND, "listen_addresses": "", "autovacuum": "off"}
 
 @asynccontextmanager
 async def privately(server: Server) -> AsyncIterator[None]:
-    """In the block, the server starts with only a private socket, and connects to nothing. Afterwards it is stopped."""
+    """Keep clients away from a server that is started in the block, and stop the server at the block's end.
+
+    The server has only a private socket, and connects to no other server.
+    """
     own, libraries = server.settings, libraries_kept(effective(server.data_dir).get(PRELOADED, ""))
     with folder_for_server("threefold-") as folder:
         if os.geteuid() == 0:
@@ -42,7 +45,10 @@ async def privately(server: Server) -> AsyncIterator[None]:
 
 
 async def check_while_stopped(destination: Destination, check: Callable[[], Awaitable[None]]) -> None:
-    """No server can start on the folder unless ``check`` returns."""
+    """Run ``check`` while no server can start on the folder.
+
+    If the check raises an error, or this process is killed, the folder stays that way.
+    """
     destination.withhold()
     await check()
     destination.release()

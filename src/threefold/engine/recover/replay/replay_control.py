@@ -22,7 +22,11 @@ _CRC_OFFSETS: Final = (288, 292)  # up to PostgreSQL 17, and in 18
 
 
 def for_replay(control: bytes, *, timeline: int, limits: Mapping[str, str]) -> bytes:
-    """The file with these limits. A file with a wrong CRC stays as it is, for PostgreSQL to report."""
+    """Return the content of a control file with the limits and the timeline that the replay needs.
+
+    The limits are settings such as max_connections. A file with a wrong CRC is returned as it is, for PostgreSQL to
+    report.
+    """
     crc_at = next((at for at in _CRC_OFFSETS if control[at : at + 4] == _crc(control[:at])), None)
     if crc_at is None:
         return control
@@ -35,16 +39,20 @@ def for_replay(control: bytes, *, timeline: int, limits: Mapping[str, str]) -> b
 
 
 def with_identifier(control: bytes, system_identifier: int) -> bytes:
-    """The file of another database system. ``control`` must be valid."""
+    """Return the content of a control file with another system identifier. ``control`` must have a valid CRC."""
     crc_at = min(at for at in _CRC_OFFSETS if control[at : at + 4] == _crc(control[:at]))
     data = struct.pack("=Q", system_identifier) + control[8:crc_at]
     return data + _crc(data) + control[crc_at + 4 :]
 
 
 def limits_of(control: bytes) -> tuple[int, ...]:
-    """The `LIMITS` of the server when the snapshot was taken; zeros for a file that is too short."""
+    """Read the values of `LIMITS`, such as max_connections, from the content of a control file.
+
+    A file that is too short gives zeros.
+    """
     return struct.unpack_from("=5i", control.ljust(_CRC_OFFSETS[0], b"\0"), _LIMITS_AT)
 
 
 def _crc(data: bytes) -> bytes:
+    """Return the CRC-32C of the data, as the four bytes that a control file stores."""
     return struct.pack("=I", google_crc32c.value(data))

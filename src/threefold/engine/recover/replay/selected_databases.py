@@ -51,7 +51,11 @@ _Database = Mapping[str, Any]  # a row of _DATABASES
 
 @dataclass(slots=True)
 class SelectedDatabases:
-    """``restored``: OID → name in the snapshot. ``dropped``: the names of the other databases, after `finish`."""
+    """The databases that ``recover --only`` keeps, and the steps that remove all others.
+
+    ``names`` are those that the user has given. ``restored`` maps the OID of each database whose files are restored to
+    its name in the snapshot. After `finish`, ``dropped`` has the names of the other databases.
+    """
 
     names: frozenset[str]
     restored: Mapping[int, str]
@@ -63,24 +67,33 @@ class SelectedDatabases:
     async def of(
         cls, names: Collection[str], vault: Vault, manifest: Manifest, progress: Progress
     ) -> SelectedDatabases:
-        """A name that the snapshot lacks is accepted, because the log may create the database."""
+        """Look the named databases up in the snapshot, and choose the files to restore for them.
+
+        postgres, template0 and template1 are always restored. A name that the snapshot lacks is accepted, because the
+        log may create the database.
+        """
         restored = await _find_databases(SnapshotCatalogs(vault, manifest), _BUILT_IN.union(names))
         for name in sorted(set(names).difference(restored.values())):
             progress.note(f"database {name} not found in the snapshot: the replay shows whether it was created later")
 
         def is_left_out(file: File) -> bool:
+            """Decide whether a file stays unrestored: a relation or the PG_VERSION of a database that is not wanted."""
             other = (oid := database_of(file)) and oid not in restored
             return bool(other and (number_of(file) or file.path.endswith(f"/{_VERSION}")))
 
         return cls(frozenset(names), restored, SnapshotPart.without(manifest, is_left_out))
 
     def prepare(self, server: Server) -> None:
-        """Let ``server`` replay the log over the placeholders, until `finish`."""
+        """Give ``server`` the settings with which it can replay the log over placeholders, until `finish`."""
         server.settings = {**server.settings, **REPLAY_SETTINGS}
         self._invalid_pages = InvalidPages(server.log_file)
 
     async def finish(self, server: Server, clock: Clock, progress: Progress) -> None:
-        """Call this when the server is promoted and stopped. Raises BadInput, Damaged, Unavailable."""
+        """Drop the databases that were left out, and give the server a system identifier of its own.
+
+        Call this when the server is promoted and stopped. Raises BadInput if a named database is missing or incomplete,
+        Damaged if a kept one lacks pages, and Unavailable.
+        """
         progress.step("drop-databases", "dropping the other databases", unit="databases")
         folder, settings = server.data_dir, {**server.settings, "shared_preload_libraries": ""}
         single = SingleUser(server.binaries, folder, server.account, settings, server.before_exec)
@@ -98,10 +111,15 @@ class SelectedDatabases:
         progress.note(f"databases that are left out: {', '.join(map(shlex.quote, self.dropped)) or 'none'}")
 
     def _is_selected(self, database: _Database) -> bool:
+        """Decide whether a database of the replayed server is wanted: by its OID in the snapshot, or by its name."""
         return database["oid"] in self.restored or database["name"] in self.names | _BUILT_IN
 
     def _check(self, databases: Sequence[_Database], others: Sequence[_Database], progress: Progress) -> None:
-        """A name from the snapshot may be gone at the target: it can be given for a template, or as a former name."""
+        """Raise BadInput if a database that the user has named is incomplete or missing after the replay.
+
+        ``others`` are the databases that will be dropped. A name from the snapshot may be gone at the target if another
+        named database exists: it can be given for a template, or as a former name.
+        """
         if incomplete := sorted(self.names.intersection(each["name"] for each in others)):
             raise BadInput(
                 f"database {incomplete[0]} was renamed or copied after the snapshot, from one that is left out",
@@ -120,7 +138,11 @@ class SelectedDatabases:
 
 
 async def _find_databases(catalogs: SnapshotCatalogs, names: Collection[str]) -> dict[int, str]:
-    """A row of pg_database begins with the OID and the padded name (catalog/pg_database.h)."""
+    """Find the OIDs of the named databases in the snapshot's pg_database, and return the name for each OID.
+
+    The pages are searched for the bytes of each name: a row begins with the OID and the padded name
+    (catalog/pg_database.h).
+    """
     file = (await catalogs.mapped("global")).get(_PG_DATABASE, _PG_DATABASE)
     return {
         int.from_bytes(pages[found.start() - 4 : found.start()], "little"): name
@@ -131,12 +153,16 @@ async def _find_databases(catalogs: SnapshotCatalogs, names: Collection[str]) ->
 
 
 def _is_complete(folder: Path, database: _Database) -> bool:
+    """Decide whether all files of a database were restored, which its PG_VERSION file shows."""
     places = [folder / "base", *folder.glob(f"pg_tblspc/{database['space']}/PG_*")]
     return any((place / str(database["oid"]) / _VERSION).exists() for place in places)
 
 
 def _discard_prepared(folder: Path, databases: Sequence[_Database]) -> None:
-    """A prepared transaction prevents the drop. After a shutdown it is a file, without which it counts as aborted."""
+    """Abort the prepared transactions of these databases on a stopped server, because they would prevent the drop.
+
+    After a shutdown, such a transaction is a file in pg_twophase, without which it counts as aborted.
+    """
     for xid in (xid for each in databases for xid in each["prepared"]):
         for file in folder.glob(f"pg_twophase/*{xid:08X}"):
             file.unlink()

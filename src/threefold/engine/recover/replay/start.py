@@ -25,8 +25,8 @@ from threefold.postgres.wal.layout import parse_segment_name
 from threefold.postgres.wal.timeline import History, begins_at, history_name, parse_history
 
 _POLL_S: Final = 0.02
-_PROGRESS_INTERVAL: Final = 10  # polls; listing the processes is slow
-_DISK_FULL_BYTES: Final = 16 * 1024 * 1024  # the next WAL segment needs more
+_PROGRESS_INTERVAL: Final = 10  # the number of polls between two reports, because listing the processes is slow
+_DISK_FULL_BYTES: Final = 16 * 1024 * 1024  # with less free space, the next WAL segment does not fit
 _SEGMENT: Final = re.compile(r"\b[0-9A-F]{24}\b")
 
 
@@ -36,7 +36,7 @@ class Promoted:
 
     timeline: int
     at: Lsn
-    last_commit: str = ""  # its time by the primary's clock; "": no transaction was replayed
+    last_commit: str = ""  # the time of the last replayed commit by the primary's clock; "" if there was none
 
 
 async def start_and_promote(
@@ -47,16 +47,18 @@ async def start_and_promote(
     segment_size: int,
     total: int | None,
 ) -> Promoted:
-    """Start the server and wait for its promotion. ``total``: the bytes to replay, if they are known.
+    """Start the server, and wait until it has replayed its WAL and accepts writes.
 
-    Raises Damaged where the replay fails, Unavailable where the server was killed, and BadInput where it does not start
-    on this machine. The server is stopped in these cases.
+    ``total`` is the number of bytes to replay, if it is known, for the display of the progress. Raises Damaged if the
+    replay fails, Unavailable if the server was killed or the disk is full, and BadInput if it does not start on this
+    machine. The server is stopped in these cases.
     """
     progress.step("replay", "replaying the log", total=total, unit="bytes")
     first, replayed, polls = None, 0, 0
     await server.start(wait=False)
     try:
-        # In this order: until the replay begins, the control file has the state of the snapshot's running primary.
+        # `ready` is asked first: until the replay begins, the control file still says "in production", which is the
+        # state of the snapshot's running primary.
         while not (server.ready() and server.in_production()):
             polls += 1
             if server.pid is None:
@@ -84,7 +86,11 @@ def ended_early(server: Server, promoted: Promoted) -> Damaged:
 
 
 def mark_chosen_end(server: Server, promoted: Promoted) -> None:
-    """Mark the new timeline's history file, where PostgreSQL could not run its recovery_end_command."""
+    """Record in the new timeline's history file that the user has chosen the end of the replay.
+
+    PostgreSQL's recovery_end_command usually adds this mark (health/chosen_end.py). This function adds it if PostgreSQL
+    could not run that command.
+    """
     path = server.data_dir / "pg_wal" / history_name(promoted.timeline)
     content = path.read_bytes()
     if parse_history(promoted.timeline, content).switches[-1].timeline not in chosen_ends(content):
@@ -103,7 +109,7 @@ async def wait_until_open(server: Server, clock: Clock, timeout_s: float, poll_s
 
 
 def recovery_error(server: Server) -> ThreefoldError:
-    """The error for a server that ended during the recovery."""
+    """Work out why a server has ended during its recovery, and return the error with the end of its log."""
     log_tail = server.log_tail() or "its log is empty"
     if server.exit_code is not None and server.exit_code < 0:
         return Unavailable(
@@ -126,7 +132,10 @@ def recovery_error(server: Server) -> ThreefoldError:
 
 
 def _replaying(server: Server, segment_size: int) -> Lsn | None:
-    """The segment that is being replayed, from the process title of PostgreSQL's startup process. None: unknown."""
+    """Return the start of the segment that PostgreSQL is replaying, or None if that is unknown.
+
+    The segment's name is read from the process title of the startup process.
+    """
     try:
         titles = [" ".join(each.cmdline()) for each in psutil.Process(server.pid).children()] if server.pid else []
     except psutil.Error:
@@ -136,7 +145,7 @@ def _replaying(server: Server, segment_size: int) -> Lsn | None:
 
 
 def _newest_history(server: Server) -> History:
-    """The history of the new timeline, which PostgreSQL has written into pg_wal."""
+    """Read the history of the server's new timeline, which PostgreSQL has written into pg_wal at the promotion."""
     names = sorted(path.name for path in (server.data_dir / "pg_wal").glob("*.history"))
     timeline = int(names[-1].removesuffix(".history"), 16)
     return parse_history(timeline, (server.data_dir / "pg_wal" / history_name(timeline)).read_bytes())

@@ -25,7 +25,10 @@ from threefold.postgres.wal.timed_records import TimedKind, timed_backwards
 
 @dataclass(frozen=True, slots=True)
 class _Mark:
-    """A record after which the folder has no commit. ``at``: its time, if it is a commit itself."""
+    """A WAL record of the stopped server after which it has no commit; if the log has it, no commit is lost.
+
+    ``wal`` is the record's bytes from the LSN ``start`` on. ``at`` is its time, if it is a commit or a PREPARE itself.
+    """
 
     start: Lsn
     wal: bytes
@@ -33,7 +36,11 @@ class _Mark:
 
 
 async def check_last_commit(into: Path, search: PointSearch, log: OpenLog, *, accept_loss: bool) -> None:
-    """Raises Refused unless the stores have it, and Unavailable if that is unknown."""
+    """Check that the stores have the last commit of the stopped server in ``into``, before its database is replaced.
+
+    Raises Refused if that cannot be shown; with ``accept_loss``, there is only a note. Raises Unavailable if the stores
+    do not answer.
+    """
     mark = await asyncio.to_thread(_last_mark, into / "pg_wal", log.extent.segment_size)
     if mark and await _is_stored(mark, search, log):
         return
@@ -50,6 +57,10 @@ async def check_last_commit(into: Path, search: PointSearch, log: OpenLog, *, ac
 
 
 async def _is_stored(mark: _Mark, search: PointSearch, planned: OpenLog) -> bool:
+    """Decide whether a part of the log that can be recovered has exactly the bytes of this WAL record.
+
+    ``planned`` is the part that is open already.
+    """
     end = mark.start + len(mark.wal)
     for part in sorted({each.part for each in search.snapshots}, reverse=True):
         with suppress(Damaged, NotFound):
@@ -64,7 +75,11 @@ async def _is_stored(mark: _Mark, search: PointSearch, planned: OpenLog) -> bool
 
 
 def _last_mark(pg_wal: Path, size: int) -> _Mark | None:
-    """The last commit or PREPARE. If its segment was recycled, the oldest record."""
+    """Find the WAL record that shows whether the log has all commits of the server with this ``pg_wal``.
+
+    This is its last commit or PREPARE. If the segment with that record was recycled, it is the oldest record that is
+    left. Returns None if there is no record.
+    """
     oldest, following = None, b""
     for start, data in _segments_backwards(pg_wal, size):
         wal = data + following if len(data) == size else data
@@ -79,7 +94,7 @@ def _last_mark(pg_wal: Path, size: int) -> _Mark | None:
 
 
 def _segments_backwards(pg_wal: Path, size: int) -> Iterator[tuple[Lsn, bytes]]:
-    """The written pages of each segment, from the end of the newest timeline back to the first gap."""
+    """Yield the start and the written pages of each segment file, from the newest one back to the first gap."""
     expected = None
     for path in sorted(pg_wal.glob("[0-9A-F]" * 24), reverse=True):
         number = parse_segment_name(path.name, size)[1]
@@ -89,10 +104,14 @@ def _segments_backwards(pg_wal: Path, size: int) -> Iterator[tuple[Lsn, bytes]]:
 
 
 def _written_pages(path: Path, start: int, size: int) -> bytes:
-    """The other pages are zeros, or have the addresses from before the file was recycled."""
+    """Read those pages of a segment file that PostgreSQL has written for the segment at ``start``.
+
+    The other pages are zeros, or have the addresses from before the file was recycled.
+    """
     with path.open("rb") as file:
 
         def is_unused(offset: int) -> bool:
+            """Decide whether the page at ``offset`` is still unwritten, which a wrong address in its header shows."""
             file.seek(offset + 8)  # xlp_pageaddr, access/xlog_internal.h
             return int.from_bytes(file.read(8), "little") != start + offset
 

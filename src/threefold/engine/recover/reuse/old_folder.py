@@ -24,7 +24,11 @@ _SHUT_DOWN: Final = 1
 
 @dataclass(frozen=True, slots=True)
 class OldFolder:
-    """``folders``: the old server's. ``control``: its control file; empty if a recovery has begun to replace it."""
+    """The database of a stopped server that ``recover --reuse`` is going to replace.
+
+    ``folders`` are the old server's. ``control`` is the content of its control file, and is empty if an earlier attempt
+    has begun to replace the database.
+    """
 
     folders: Destination
     system_identifier: int
@@ -32,15 +36,22 @@ class OldFolder:
 
     @property
     def shut_down(self) -> bool:
+        """Tell whether the old server was shut down cleanly as a primary, by the state in its control file."""
         return bool(_CONTROL.unpack_from(self.control)[1] == _SHUT_DOWN)
 
     def record(self) -> dict[str, Any]:
-        """For the marker: the links change during the recovery, and the next attempt needs the same folders."""
+        """Return the marker's entry that names the old server's folders for its tablespaces and WAL.
+
+        The links to them change during the recovery, and the next attempt needs the same folders.
+        """
         spaces = {str(oid): str(folder) for oid, folder in self.folders.tablespaces.items()}
         return {"reused": {"tablespaces": spaces, "wal": str(self.folders.wal or "")}}
 
     def destination(self, planned: Destination, snapshot: Summary) -> Destination:
-        """``planned`` with the old server's folders. Raises Refused for another system's."""
+        """Return the ``planned`` folders of the recovery, with the old server's folders for its tablespaces and WAL.
+
+        Raises Refused if the old database has another system identifier than the snapshot.
+        """
         if self.system_identifier != snapshot.system_identifier:
             raise _refused(
                 f"{planned.into} contains database system {self.system_identifier}, but the recovery point belongs to "
@@ -51,7 +62,10 @@ class OldFolder:
         return replace(planned, tablespaces=spaces, wal=planned.wal or self.folders.wal)
 
     def lock(self) -> None:
-        """Keep every server from starting. Raises Refused if one has started since the folder was inspected."""
+        """Keep every server from starting on the old database, by renaming its control file.
+
+        Raises Refused, and leaves the folder as it was, if a server has started since the folder was inspected.
+        """
         refuse_running(self.folders.into)  # a running server needs its control file
         self.folders.withhold()
         try:
@@ -62,12 +76,17 @@ class OldFolder:
             raise
 
     def _refuse_changed(self) -> None:
+        """Raise Refused if the control file has changed since the inspection, which means that a server has run."""
         if _control(self.folders) != self.control:
             raise _refused(f"a server has run on {self.folders.into} meanwhile", "run the same command again")
 
 
 def find_old_folder(into: Path, moved: Mapping[int, Path], *, reuse: bool) -> OldFolder | None:
-    """None: there is nothing to reuse. ``moved``: tablespaces that get a new folder. Raises BadInput, Refused."""
+    """Find the database in ``into`` that this recovery replaces, and check that it may be replaced.
+
+    That is the existing database if ``reuse`` is set, or the one that an interrupted recovery has begun to replace.
+    Returns None if there is neither. ``moved`` has the tablespaces that get a new folder. Raises BadInput or Refused.
+    """
     into = into.absolute()
     try:
         marker = read_marker(into) or {}
@@ -77,7 +96,7 @@ def find_old_folder(into: Path, moved: Mapping[int, Path], *, reuse: bool) -> Ol
             spaces = {int(oid): Path(folder) for oid, folder in reused["tablespaces"].items()}
             wal = Path(reused["wal"]) if reused["wal"] else None
             folders = Destination(into, _staying(spaces, moved), wal)
-            _refuse_running_servers(folders)  # another server may have been given a folder since
+            _refuse_running_servers(folders)  # another server may use one of these folders since the last attempt
             return OldFolder(folders, marker["system_identifier"])
         return _inspect(into, moved) if reuse and into.is_dir() and any(into.iterdir()) else None
     except OSError as error:
@@ -85,10 +104,16 @@ def find_old_folder(into: Path, moved: Mapping[int, Path], *, reuse: bool) -> Ol
 
 
 def _staying(spaces: Mapping[int, Path], moved: Mapping[int, Path]) -> dict[int, Path]:
+    """Return the old folders of the tablespaces for which ``moved`` names no other folder."""
     return {oid: folder for oid, folder in spaces.items() if moved.get(oid, folder).resolve() == folder.resolve()}
 
 
 def _inspect(into: Path, moved: Mapping[int, Path]) -> OldFolder:
+    """Identify the database in ``into`` and its other folders, and refuse to reuse them unless that is safe.
+
+    Raises Refused if it is no data folder, is in use, belongs to another user, or shares a folder with another
+    database.
+    """
     pg_wal = into / "pg_wal"
     wal = into / pg_wal.readlink() if pg_wal.is_symlink() else None
     folders = Destination(into, _staying(links(into), moved), wal)
@@ -110,6 +135,7 @@ def _inspect(into: Path, moved: Mapping[int, Path]) -> OldFolder:
 
 
 def _control(folders: Destination) -> bytes:
+    """Read the database's control file under its regular or its temporary name; return no bytes if it has none."""
     for path in (folders.into / "global" / "pg_control", folders.withheld_control):
         with suppress(FileNotFoundError, NotADirectoryError):
             return path.read_bytes()
@@ -117,6 +143,7 @@ def _control(folders: Destination) -> bytes:
 
 
 def _refuse_running_servers(folders: Destination) -> None:
+    """Raise Refused if a PostgreSQL that runs on this machine uses one of these folders."""
     refuse_running(folders.into)
     for data_dir in running_folders():
         if shared := _shared(folders, data_dir):
@@ -124,7 +151,11 @@ def _refuse_running_servers(folders: Destination) -> None:
 
 
 def _refuse_copies(folders: Destination) -> None:
-    """A copy of a data folder has the original's links. Look beside this one, and where its server last started."""
+    """Raise Refused if another data folder has links to the same tablespaces or WAL as this one.
+
+    A copy of a data folder has the original's links. The search covers the neighbours of this folder, and the path at
+    which its server last started.
+    """
     into = folders.into.resolve()
     others: list[Path] = []
     with suppress(OSError):
@@ -140,6 +171,7 @@ def _refuse_copies(folders: Destination) -> None:
 
 
 def _shared(folders: Destination, data_dir: Path) -> set[Path]:
+    """Return those of these folders that the database in ``data_dir`` uses too."""
     with suppress(OSError):
         if (data_dir / "global").is_dir():
             used = (data_dir, data_dir / "pg_wal", *links(data_dir).values())
@@ -148,7 +180,10 @@ def _shared(folders: Destination, data_dir: Path) -> set[Path]:
 
 
 def _refuse_in_use(folders: Destination) -> None:
-    """The lock file alone counts too: this process cannot see a server in another container or on another host."""
+    """Raise Refused if a server uses these folders, or may be using them.
+
+    A postmaster.pid alone counts too: this process cannot see a server in another container or on another host.
+    """
     _refuse_running_servers(folders)
     if (lock := folders.into / "postmaster.pid").exists():
         raise _refused(
@@ -158,7 +193,11 @@ def _refuse_in_use(folders: Destination) -> None:
 
 
 def _refuse_shared(folders: Destination, major: int) -> None:
-    """A restore deletes unknown files in the data folder, in pg_wal, and in each PG_* folder of a tablespace."""
+    """Raise Refused if the restore would delete files of another folder or of another database.
+
+    A restore deletes unknown files in the data folder, in pg_wal, and in each PG_* folder of a tablespace. So no
+    tablespace may be inside the first two, and none may have the PG_* folder of another major version.
+    """
     for outer in filter(None, (folders.into, folders.wal)):
         for inner in folders.roots():
             if inner is not outer and inner.resolve().is_relative_to(outer.resolve()):
@@ -169,4 +208,5 @@ def _refuse_shared(folders: Destination, major: int) -> None:
 
 
 def _refused(message: str, hint: str) -> Refused:
+    """Build a refusal whose hint adds that nothing was changed."""
     return Refused(message, hint=f"{hint}; nothing was changed")

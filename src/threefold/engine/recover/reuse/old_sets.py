@@ -21,7 +21,7 @@ from threefold.storage.files.version import Kind, Version
 
 
 def inside(root: Path, paths: Iterable[Path]) -> list[bytes]:
-    """Those of the paths that are at or below ``root``, relative to it."""
+    """Return those of the paths that are at or below ``root``, relative to it and with links resolved."""
     root, resolved = root.resolve(), (each.resolve() for each in paths)
     return [bytes(each.relative_to(root)) for each in resolved if each.is_relative_to(root)]
 
@@ -38,14 +38,15 @@ async def set_aside_differing(  # noqa: PLR0913 - options, given by name
     keep_others: bool = False,
     links: Collection[bytes] = (),
 ) -> int:
-    """Returns the number of files that were moved to ``aside``. Raises OSError.
+    """Move the files below ``root`` that differ from the stored set at ``moment`` into the folder ``aside``.
 
-    A file that has changed since the database was ``recovered`` stays: new rows may refer to it. With
-    ``keep_others``, so does a file whose name the set does not have.
+    Returns the number of moved files. A file that has changed since the database was ``recovered`` stays, because new
+    rows may refer to it. With ``keep_others``, so does a file whose name the set does not have. Raises OSError.
     """
     namer, surplus = FileNamer(catalogue.stores.keyring), Surplus()
 
     def judge(batch: Sequence[tuple[Entry, Version | None]]) -> None:
+        """Compare existing entries with their stored versions, and collect those that have to make way."""
         for entry, wanted in batch:
             stays = _has_content(root, entry, wanted, namer) if wanted else keep_others
             if stays:
@@ -65,6 +66,10 @@ async def set_aside_differing(  # noqa: PLR0913 - options, given by name
 
 
 def _has_content(root: Path, entry: Entry, wanted: Version, namer: FileNamer) -> bool:
+    """Decide whether an existing entry equals the stored version, by its content and not by its modification time.
+
+    A file that cannot be read for lack of permission counts as different.
+    """
     if not entry._replace(mtime_ns=wanted.mtime_ns).is_same_as(wanted):
         return False
     if entry.kind is not Kind.FILE:

@@ -36,7 +36,11 @@ _OF_POSTGRES: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class OldFile:
-    """``name``: as in a manifest. ``root``: the data folder, tablespace or WAL folder that has it."""
+    """A file or link that exists in the folders of the database that is replaced.
+
+    ``name`` is its path as a manifest would write it. ``root`` is the data folder, tablespace or WAL folder that has
+    it.
+    """
 
     name: str
     root: Path
@@ -45,21 +49,27 @@ class OldFile:
 
     @property
     def is_writable(self) -> bool:
-        """Whether a restore can write it in place."""
+        """Tell whether this is a regular file that the restore has the permission to overwrite in place."""
         mode, user = self.status.st_mode, os.geteuid()
         return stat.S_ISREG(mode) and (user == 0 or (user == self.status.st_uid and bool(mode & stat.S_IWUSR)))
 
 
 def aside_folder(data_dir: Path, now: datetime) -> Path:
+    """Return the folder for the files that a recovery sets aside: ``DATA.replaced/TIME``, next to the data folder."""
     data_dir = Path(os.path.abspath(data_dir))  # noqa: PTH100 - keeps links, and removes ".."
     return data_dir.with_name(f"{data_dir.name}.replaced") / f"{now:%Y%m%dT%H%M%S.%fZ}"
 
 
 def list_files(folders: Destination, wanted: Mapping[Path, File], skipped: Path) -> list[OldFile]:
-    """All files and links, and folders that are in the place of a ``wanted`` file."""
+    """List all files and links of the old database, also those in its tablespaces and its WAL folder.
+
+    A folder is listed itself if it is in the place of a ``wanted`` file of the snapshot. The folder ``skipped`` is left
+    out.
+    """
     links = folders.links()
 
     def below(name: str, root: Path, path: Path) -> Iterator[OldFile]:
+        """Yield the file at ``path``, or all files below it; ``name`` is that path as a manifest writes it."""
         if path in links:
             for inner in links[path].glob("*" if name == "pg_wal" else "PG_*"):
                 yield from below(f"{name}/{inner.name}", links[path], inner)
@@ -75,16 +85,24 @@ def list_files(folders: Destination, wanted: Mapping[Path, File], skipped: Path)
 
 
 def unlogged(files: Sequence[OldFile]) -> list[OldFile]:
-    """The files of unlogged relations that have grown. Neither a snapshot nor the log has their rows."""
+    """Return the files of unlogged relations that have grown beyond their initial size.
+
+    Neither a snapshot nor the log has their rows.
+    """
     initial = {each.name.removesuffix("_init"): each.status.st_size for each in files if each.name.endswith("_init")}
     relations = ((each, _RELATION.fullmatch(each.name)) for each in files)
     return [each for each, name in relations if name and name[1] in initial and each.status.st_size > initial[name[1]]]
 
 
 def only_here(files: Sequence[OldFile], wanted: Mapping[Path, File], matches: Matches) -> list[OldFile]:
-    """What neither belongs to PostgreSQL nor equals the snapshot's file, or cannot be written in place."""
+    """Select the files of the old database that have to be set aside before the restore.
+
+    These are the files that are neither PostgreSQL's own nor equal to the snapshot's, and all that cannot be
+    overwritten in place.
+    """
 
     def is_stored(old: OldFile) -> bool:
+        """Decide whether the snapshot has this file with exactly the same content."""
         file = wanted.get(old.path)
         return file is not None and (file.size, len(file.chunks)) == (old.status.st_size, len(matches[old.path]))
 

@@ -45,7 +45,10 @@ _PARALLEL_READS: Final = 8
 
 @dataclass
 class Replacement:
-    """``last_check``: raises to keep the old database."""
+    """Replaces the database of a stopped server by a snapshot and its log, and keeps the chunks that are equal.
+
+    ``last_check`` is called just before the first change to the old database, and keeps it by raising an error.
+    """
 
     old: OldFolder
     destination: Destination
@@ -61,7 +64,11 @@ class Replacement:
         self._wanted = {path: file for file in self.manifest.files if (path := self.destination.path(file.path))}
 
     async def place(self, plan: Plan, log: OpenLog, record: Mapping[str, Any]) -> tuple[int, Plan, list[WholeRecord]]:
-        """Returns what `restore` does, and the plan and the records of `BackgroundWal`. ``record``: for the marker."""
+        """Check that the stores can complete the recovery, then replace the old database by the snapshot and log.
+
+        ``record`` is written into the marker. Returns the number of the snapshot's bytes that were fetched, the plan
+        with the end of the fetched WAL, and the records that `WalScan` has kept.
+        """
         progress, destination = self.progress, self.destination
         with disk_errors(destination.into):
             try:
@@ -73,7 +80,7 @@ class Replacement:
                 if self.last_check:
                     await self.last_check()
                 with progress.phase("restore"):
-                    self._take_over(others, record)  # in no thread, which would outlive a cancellation
+                    self._take_over(others, record)  # not in a thread, which would go on after a cancellation
             finally:
                 shutil.rmtree(self._staged, ignore_errors=True)
         with progress.phase("restore"):
@@ -90,7 +97,11 @@ class Replacement:
         return fetched, plan, found
 
     async def _fetch_log(self, plan: Plan, log: OpenLog) -> tuple[Plan, list[WholeRecord]]:
-        """Raises what `prepare_replay` would."""
+        """Fetch the log into a temporary folder, and check that it has the target and its tablespaces have a place.
+
+        This raises the errors of `prepare_replay` while the old database is still intact. Returns the plan with the end
+        of the fetched WAL, and the records that `WalScan` has kept.
+        """
         destination, extent = self.destination, log.extent
         shutil.rmtree(self._staged, ignore_errors=True)
         destination.check_room({self._staged: plan.min_wal_room})
@@ -109,7 +120,7 @@ class Replacement:
         return wal.plan, found
 
     async def _compare(self) -> tuple[Matches, list[OldFile]]:
-        """The chunks that can stay, and the files to set aside."""
+        """Compare the old files with the snapshot; return the chunks that can stay, and the files to set aside."""
         files = await asyncio.to_thread(other_files.list_files, self.old.folders, self._wanted, self._staged)
         present = [(file, each.path) for each in files if each.is_writable and (file := self._wanted.get(each.path))]
         namer = ChunkNamer(self.vault.keyring)
@@ -123,6 +134,10 @@ class Replacement:
         return {path: offsets for path, offsets in matches.items() if path not in gone}, list(others.values())
 
     def _check_room(self, files: Sequence[OldFile], others: Mapping[Path, OldFile]) -> None:
+        """Raise BadInput unless there is room for the restore, and a lasting place for the files to set aside.
+
+        ``files`` are all files of the old database, and ``others`` those of them that are set aside.
+        """
         parent = existing_parent(self._aside)
         if others and not (parent.is_dir() and os.access(parent, os.W_OK | os.X_OK)):
             raise BadInput(
@@ -142,7 +157,10 @@ class Replacement:
         self.destination.check_room(needed)
 
     async def _read_missing(self, matches: Matches) -> None:
-        """Raises Damaged, NotFound, Unavailable. The chunks are not kept: the disk may have no room for them."""
+        """Check that the stores can deliver every chunk that the old files lack, by reading each one once.
+
+        The chunks are not kept, because the disk may have no room for them. Raises Damaged, NotFound or Unavailable.
+        """
         manifest, place = self.manifest, self.manifest.places.__getitem__
         numbers = {patch.chunk for file in self._wanted.values() for patch in file.patches}
         for path, file in self._wanted.items():
@@ -152,6 +170,7 @@ class Replacement:
         reads = adjacent_chunks(sorted(numbers, key=place), place)
 
         async def work() -> None:
+            """Read and discard one group of chunks after the other; several such tasks share the groups."""
             for read in reads:
                 await self.vault.compressed_chunks([(manifest.names[number], place(number)) for number in read])
                 self.progress.advance(sum(place(number).size for number in read))
@@ -164,6 +183,10 @@ class Replacement:
             raise errors.exceptions[0] from None
 
     def _take_over(self, others: Sequence[OldFile], record: Mapping[str, Any]) -> None:
+        """Give up the old database: lock it, set the ``others`` aside, write the marker, and delete the unknown files.
+
+        The fetched log is then moved into pg_wal. The old server cannot start again after this.
+        """
         self.old.lock()
         set_writable(self.destination.into, writable=True)
         if others:

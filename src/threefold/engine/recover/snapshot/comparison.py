@@ -21,7 +21,10 @@ _Run = tuple[Path, Sequence[tuple[int, int]]]
 
 
 def chunks_of(file: File) -> list[tuple[int, int]]:
-    """Each chunk's number in the manifest, and its offset. In a combined file, any chunk may be short."""
+    """List the chunks of a file, each as its number in the manifest and its offset in the file.
+
+    The offsets are multiples of the chunk size, although any chunk of a combined file (`File.combined`) may be short.
+    """
     return [(number, at * CHUNK_BYTES) for at, number in enumerate(file.chunks)]
 
 
@@ -33,17 +36,23 @@ async def compare(
     *,
     synced: bool = False,
 ) -> Matches:
-    """``synced``: the files are known to be on the disk, so the page cache may answer. Raises OSError."""
+    """Find the chunks of the snapshot that existing files already contain, so that they need not be fetched.
+
+    Returns the offsets of the matching chunks for each path. ``synced`` says that the files are known to be on the
+    disk, so that they may be read from the page cache. Raises OSError.
+    """
     total = sum(manifest.places[number].size for file, _ in files for number in file.chunks)
     progress.step("restore-compare", "comparing existing files", total=total)
     matches: Matches = {path: set() for _, path in files}
     batches = _batches(files)
 
     def read(batch: Sequence[_Run]) -> None:
+        """Compare one batch of chunks, in a thread, and record the offsets that match."""
         for path, chunks in batch:
             matches[path].update(_matching(manifest, (path, chunks), namer, synced=synced))
 
     async def work() -> None:
+        """Compare one batch after the other until none is left; several such tasks share the batches."""
         for batch in batches:
             await asyncio.to_thread(read, batch)
             progress.advance(sum(manifest.places[number].size for _, chunks in batch for number, _ in chunks))
@@ -58,7 +67,7 @@ async def compare(
 
 
 def _batches(files: Sequence[tuple[File, Path]]) -> Iterator[list[_Run]]:
-    """Divides large files and combines small ones."""
+    """Group the chunks of all files into batches of similar size, by dividing large files and combining small ones."""
     batch: list[_Run] = []
     count = 0
     for file, path in files:
@@ -73,6 +82,7 @@ def _batches(files: Sequence[tuple[File, Path]]) -> Iterator[list[_Run]]:
 
 
 def _matching(manifest: Manifest, run: _Run, namer: ChunkNamer, *, synced: bool) -> list[int]:
+    """Return the offsets at which a file has the content that the snapshot expects, for one run of its chunks."""
     path, chunks = run
     if not path.exists():
         return []
@@ -90,9 +100,10 @@ def _matching(manifest: Manifest, run: _Run, namer: ChunkNamer, *, synced: bool)
 
 
 def _drop_page_cache(fd: int, offset: int) -> None:
-    """Drop a run from the page cache, which may have data that an earlier writer failed to write to the disk.
+    """Drop a run of chunks from the page cache, so that the comparison reads what is on the disk.
 
-    The kernel reports a failed write only once, and marks the pages as clean afterwards (fsync(2)).
+    The cache may have data that an earlier writer failed to write to the disk: the kernel reports a failed write only
+    once, and marks the pages as clean afterwards (fsync(2)).
     """
     os.fsync(fd)
     if hasattr(os, "posix_fadvise"):

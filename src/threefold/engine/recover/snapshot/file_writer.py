@@ -56,7 +56,11 @@ async def write_files(
     *,
     sync: set[Path] | None,
 ) -> None:
-    """Create ``files`` and write ``chunks`` in any order. ``sync``: the folders to sync with them. None: no sync."""
+    """Create ``files`` with their final size, then fetch ``chunks`` from the stores and write them into the files.
+
+    If ``sync`` is a set, the files are then synced, with their folders and the folders in that set. With None, nothing
+    is synced.
+    """
     await asyncio.to_thread(create_files, files)
     reads = list(adjacent_chunks(sorted(chunks, key=_place), _place, plain_bytes=_READ_PLAIN_BYTES))
     await _Writer(vault, progress).write(reads)
@@ -67,17 +71,23 @@ async def write_files(
 
 
 def _place(chunk: NeededChunk) -> ChunkLocation:
+    """Return the location of a chunk in its pack, by which chunks are sorted and grouped into reads."""
     return chunk.place
 
 
 class _Writer:
+    """Fetches groups of adjacent chunks in parallel, and writes them into their files with a pool of threads."""
+
     def __init__(self, vault: Vault, progress: Progress) -> None:
         self._vault = vault
         self._progress = progress
         self._threads = ThreadPoolExecutor(_THREADS, "restore")
 
     async def write(self, reads: Iterable[Sequence[NeededChunk]]) -> None:
-        """No thread writes any more when this ends, also after an error."""
+        """Fetch and write all chunks; each item of ``reads`` is a group that one request fetches.
+
+        No thread writes any more when this ends, also after an error.
+        """
         waiting = iter(reads)
         try:
             async with asyncio.TaskGroup() as group:
@@ -89,11 +99,16 @@ class _Writer:
             await asyncio.to_thread(self._threads.shutdown, cancel_futures=True)
 
     async def _work(self, reads: Iterable[Sequence[NeededChunk]]) -> None:
+        """Restore one group of chunks after the other, from an iterator that the parallel tasks share."""
         for read in reads:
             await self._restore(read)
             self._progress.advance(sum(chunk.place.size * len(chunk.spots) for chunk in read))
 
     async def _restore(self, read: Sequence[NeededChunk]) -> None:
+        """Fetch one group of adjacent chunks, and write them into their files.
+
+        If a chunk fails its check, each chunk of the group is fetched again by itself.
+        """
         run = asyncio.get_running_loop().run_in_executor
         compressed = await self._vault.compressed_chunks([(chunk.name, chunk.place) for chunk in read])
         try:
@@ -104,6 +119,7 @@ class _Writer:
                 await run(self._threads, _copy_and_write, chunk, plain)
 
     def _expand(self, read: Sequence[NeededChunk], compressed: Sequence[bytes]) -> None:
+        """Decompress and verify each chunk of a group, and write it into its files. This runs in a thread."""
         with aligned_buffer() as buffer:
             for chunk, data in zip(read, compressed, strict=True):
                 _write(chunk, self._vault.expand(chunk.name, chunk.place, data, buffer))
@@ -124,12 +140,14 @@ def create_files(files: Sequence[tuple[File, Path]]) -> None:
 
 
 def _copy_and_write(chunk: NeededChunk, plain: bytes) -> None:
+    """Write a decompressed chunk into its files, through the aligned buffer that `BulkFile` needs."""
     with aligned_buffer() as buffer:
         buffer[: len(plain)] = plain
         _write(chunk, buffer[: len(plain)])
 
 
 def _write(chunk: NeededChunk, plain: memoryview) -> None:
+    """Write the content of a chunk at every position at which a file has it."""
     for spot in chunk.spots:
         file = BulkFile(spot.path, os.O_WRONLY | os.O_NOFOLLOW)
         try:
@@ -139,13 +157,17 @@ def _write(chunk: NeededChunk, plain: memoryview) -> None:
 
 
 def sync_paths(files: Iterable[Path], folders: Iterable[Path]) -> None:
-    """Sync files in parallel: the file system's journal combines concurrent requests into one transaction."""
+    """Write these files, and then these folders, to the disk.
+
+    The requests run in parallel, because the file system's journal combines concurrent ones into one transaction.
+    """
     with ThreadPoolExecutor(_PARALLEL_SYNCS, "sync") as threads:
         list(threads.map(_sync_file, files))
         list(threads.map(sync_folder, folders))
 
 
 def _sync_file(path: Path) -> None:
+    """Write the content of one file to the disk."""
     descriptor = os.open(path, os.O_RDONLY)
     try:
         os.fsync(descriptor)

@@ -20,7 +20,10 @@ _PARALLEL_READS: Final = 8
 async def write_patches(
     vault: Vault, manifest: Manifest, files: Sequence[tuple[File, Path]], progress: Progress, *, sync: bool
 ) -> int:
-    """Write the patches and cut the files to their size. Returns the number of bytes fetched, uncompressed."""
+    """Write the changed blocks of an incremental snapshot over the restored files, and cut these to their size.
+
+    Returns the number of bytes fetched, uncompressed.
+    """
     targets: dict[int, list[tuple[Patch, Path]]] = {}
     for file, path in files:
         for patch in file.patches:
@@ -30,6 +33,7 @@ async def write_patches(
     total = sum(place(number).size for number in targets)
 
     async def work() -> None:
+        """Fetch and apply one group of patches after the other; several such tasks share the groups."""
         for read in reads:
             plain = await vault.chunks([(manifest.names[number], place(number)) for number in read])
             for number, data in zip(read, plain, strict=True):
@@ -49,6 +53,7 @@ async def write_patches(
 
 
 def _write(targets: Sequence[tuple[Patch, Path]], data: memoryview) -> None:
+    """Copy the blocks in one patch's ``data`` to their offsets, in each file that has this patch."""
     for patch, path in targets:
         with os.fdopen(os.open(path, os.O_WRONLY | os.O_NOFOLLOW), "wb") as file:
             for offset, run in patch.runs():
@@ -57,6 +62,7 @@ def _write(targets: Sequence[tuple[Patch, Path]], data: memoryview) -> None:
 
 
 def _finish(path: Path, size: int, sync: bool) -> None:
+    """Cut a patched file to its size in the snapshot, and with ``sync`` write it to the disk."""
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_NOFOLLOW), "wb") as file:
         file.truncate(size)
         if sync:

@@ -43,13 +43,16 @@ async def restore(  # noqa: PLR0913 - options with defaults, given by name
     on_prepared: Callable[[], None] = lambda: None,
     matches: Matches | None = None,
 ) -> int:
-    """Write all files of the snapshot. Returns the number of bytes fetched, uncompressed.
+    """Write all files of the snapshot into the destination, and return the number of bytes fetched, uncompressed.
 
-    ``wal_bytes``: what the caller will write afterwards; the disk space is checked for both. Raises Damaged, with the
-    pack's name, where no store has an intact copy of a chunk. ``sync``: false for a temporary copy.
-    ``on_prepared``: called when the folders exist and nothing more is deleted, so that the caller can add files.
-    ``release``: false if the folder needs more files before a server may start; then call `Destination.release`.
-    ``matches``: the chunks that are in place, if the caller has compared the files.
+    - ``resumed`` says that the folders have files already. They are compared, and unknown ones are deleted.
+    - ``wal_bytes`` is what the caller will write afterwards. The disk space is checked for the snapshot and this WAL.
+    - ``sync`` is false for a temporary copy.
+    - ``release`` is false if the folder needs more files before a server may start; then call `Destination.release`.
+    - ``on_prepared`` is called when the folders exist and nothing more is deleted, so that the caller can add files.
+    - ``matches`` has the chunks that are in place, if the caller has compared the files.
+
+    Raises Damaged, with the pack's name, if no store has an intact copy of a chunk.
     """
     if damaged := manifest.summary.damaged_pages:
         name = original(manifest.summary.id)
@@ -92,6 +95,7 @@ async def restore(  # noqa: PLR0913 - options with defaults, given by name
 
 
 def _create_folders(manifest: Manifest, destination: Destination) -> None:
+    """Create the snapshot's folders, and the links to the folders of its tablespaces and its WAL."""
     for directory in sorted(manifest.directories, key=lambda each: each.path):
         path = destination.path(directory.path)
         if path is not None and path != destination.into:
@@ -100,7 +104,7 @@ def _create_folders(manifest: Manifest, destination: Destination) -> None:
 
 
 def delete_unknown_files(manifest: Manifest, destination: Destination, kept: Sequence[Path]) -> None:
-    """Delete all but the ``kept`` files and the snapshot's folders.
+    """Delete everything in the destination except the ``kept`` files, the marker, and the snapshot's folders.
 
     In a tablespace, only PostgreSQL's folders are cleaned: a rebuilt primary may have other files next to them.
     """
@@ -127,7 +131,7 @@ def delete_unknown_files(manifest: Manifest, destination: Destination, kept: Seq
 
 
 def _allocated_bytes(path: Path) -> int:
-    """The disk space that the file already occupies, including allocated blocks without data (`allocate`)."""
+    """Return the disk space that a file already occupies, with allocated blocks that have no data, or 0 if absent."""
     try:
         return path.stat().st_blocks * 512
     except FileNotFoundError:

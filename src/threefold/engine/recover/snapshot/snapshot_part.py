@@ -23,30 +23,37 @@ _MAP: Final = "pg_filenode.map"
 
 
 def database_of(file: File) -> int:
-    """The OID of the database in whose folder the file is; 0: none."""
+    """Return the OID of the database in whose folder the file is, or 0 for a file outside these folders."""
     return int(found[1]) if (found := _IN_DATABASE.fullmatch(file.path)) else 0
 
 
 def number_of(file: File) -> int:
-    """The file number of a database's relation; 0 for other files, and for the init fork of an unlogged one."""
+    """Return the file number of the relation that a database's file belongs to: 16385 for ``base/5/16385_vm``.
+
+    Returns 0 for other files, and for the init fork of an unlogged relation.
+    """
     found = _RELATION.fullmatch(file.path.rpartition("/")[2])
     return int(found[1]) if found and database_of(file) else 0
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotPart:
-    """``manifest``: with only the files to restore."""
+    """A snapshot of which only some files are restored: ``manifest`` has these, and ``left_out`` the others."""
 
     manifest: Manifest
     left_out: tuple[File, ...]
 
     @classmethod
     def without(cls, manifest: Manifest, is_left_out: Callable[[File], bool]) -> SnapshotPart:
+        """Divide a snapshot's files into those to restore, and those for which ``is_left_out`` is true."""
         kept = tuple(file for file in manifest.files if not is_left_out(file))
         return cls(replace(manifest, files=kept), tuple(filter(is_left_out, manifest.files)))
 
     def create_placeholders(self, destination: Destination) -> None:
-        """Call this after the restore. Raises OSError."""
+        """Create a sparse file of the original size for each relation file that is left out.
+
+        Call this after the restore. Raises OSError.
+        """
         for file in filter(number_of, self.left_out):
             if path := destination.path(file.path):
                 with path.open("xb") as placeholder:
@@ -55,7 +62,10 @@ class SnapshotPart:
 
 
 class SnapshotCatalogs:
-    """Reads catalogs without a server. Their pages may be torn and have dead rows, so a result is only an estimate."""
+    """Reads PostgreSQL's catalogs straight from a snapshot in the stores, without a server.
+
+    Their pages may be torn and have dead rows, so a result is only an estimate.
+    """
 
     def __init__(self, vault: Vault, manifest: Manifest) -> None:
         self._vault = vault
@@ -65,21 +75,29 @@ class SnapshotCatalogs:
             self._segments[re.sub(r"\.\d+$", "", file.path)].append(file)
 
     def database_folders(self) -> list[str]:
+        """Return the folder of each database in the snapshot, such as ``base/5``."""
         maps = (file for file in self._manifest.files if file.path.endswith(f"/{_MAP}") and database_of(file))
         return [file.path.rpartition("/")[0] for file in maps]
 
     async def mapped(self, folder: str) -> dict[int, int]:
-        """OID → file number of the catalogs for which pg_class has none (utils/cache/relmapper.c)."""
+        """Read a folder's pg_filenode.map, and return the file number of each catalog in it, by OID.
+
+        These are the catalogs for which pg_class has no file number (utils/cache/relmapper.c).
+        """
         data = b"".join([chunk async for chunk in self.read(folder, _MAP)])
         count = min(int.from_bytes(data[4:8], "little"), len(data) // 8 - 1)
         return dict(struct.iter_unpack("<II", data[8 : 8 + 8 * count]))
 
     async def read(self, folder: str, name: str | int) -> AsyncIterator[bytes]:
-        """The file's pages in any order, with those that its patches replace. Nothing for an absent file."""
+        """Yield the content of a file of the snapshot, with all its segments, as chunks of pages in any order.
+
+        A page that a patch replaces appears in both versions. Nothing is yielded for an absent file.
+        """
         for number in _chunks(self._segments.get(f"{folder}/{name}", ())):
             (data,) = await self._vault.chunks([(self._manifest.names[number], self._manifest.places[number])])
             yield data
 
 
 def _chunks(files: Iterable[File]) -> list[int]:
+    """Return the manifest's numbers of all chunks and patches of these files."""
     return [number for file in files for number in (*file.chunks, *(patch.chunk for patch in file.patches))]

@@ -27,20 +27,28 @@ _STEPS_IN_A_WINDOW: Final = 8
 
 
 def window_bytes(segment_size: int) -> int:
-    """How far the fetch may be ahead of the replay. A shorter log is fetched completely before the replay begins."""
+    """Return how many bytes of WAL the fetch may be ahead of the replay.
+
+    A shorter log is fetched completely before the replay begins.
+    """
     return max(min(_WINDOW_SEGMENTS * segment_size, _MAX_WINDOW_BYTES), segment_size)
 
 
 def room_needed(plan: Plan) -> int:
-    """The disk space for the WAL of a replay that deletes its segments. The snapshot's own log stays for a while."""
+    """Return the disk space, in bytes, for the WAL of a replay that deletes the segments behind it.
+
+    This includes the WAL that was written during the snapshot, which stays until the replay has passed all of it.
+    """
     size = plan.snapshot.segment_size
     return min(plan.min_wal_room, plan.snapshot.stop - plan.start + window_bytes(size) * 3 // 2 + 4 * size)
 
 
 class WalFeed:
-    """Stands between the fetch and the replay. ``owner``: the user of the server that reads the segments.
+    """Coordinates the fetch of a long log with its replay, so that each waits for the other.
 
-    ``on_obstacle`` gets the statement and the position from which on the log has to be fetched completely.
+    The fetch calls `placed` and `complete`; `wanted` and `delete_replayed` are called for PostgreSQL's requests.
+    ``owner`` is the user of the server that reads the segments. ``on_obstacle`` gets the statement and the position
+    from which on the log has to be fetched completely. Segments are deleted only after the caller has set ``deletes``.
     """
 
     def __init__(self, pg_wal: Path, plan: Plan, owner: Account, on_obstacle: Callable[[str, Lsn], None]) -> None:
@@ -50,17 +58,22 @@ class WalFeed:
         self._pg_wal, self._plan, self._on_obstacle = pg_wal, plan, on_obstacle
         self._size = plan.snapshot.segment_size
         self._search = HorizonSearch(pg_wal, plan)
-        self._horizons: deque[Lsn] = deque()  # those that the replay has not passed yet
+        self._horizons: deque[Lsn] = deque()  # the horizons that the replay has not passed yet
         self._released = self._asked = self._deleted = plan.start
         self._is_complete = False
         self._changed = asyncio.Condition()
 
     @property
     def horizon(self) -> Horizon:
+        """Return the point up to which PostgreSQL may replay while the fetch goes on."""
         return self._search.horizon
 
     async def placed(self, end: Lsn, found: Sequence[WholeRecord]) -> None:
-        """Report the WAL up to ``end`` as written. Returns when the fetch may go on."""
+        """Release more WAL to the replay after the fetch has written up to ``end``, and wait if it is too far ahead.
+
+        ``found`` has the records that `WalScan` has kept so far. After an obstacle, nothing more is released, and the
+        fetch no longer waits.
+        """
         window, whole = window_bytes(self._size), Lsn(end - end % self._size)
         if self._search.obstacle or whole - self._search.searched < window // _STEPS_IN_A_WINDOW:
             return
@@ -76,13 +89,17 @@ class WalFeed:
                 await self._changed.wait()
 
     async def complete(self) -> None:
-        """Let the replay read everything. Call this when the WAL ends at the target."""
+        """Let the replay read all of the WAL. Call this when the WAL in ``pg_wal`` ends at the target."""
         async with self._changed:
             self._is_complete = True
             self._changed.notify_all()
 
     async def wanted(self, segment: Lsn) -> None:
-        """Return when PostgreSQL may look for the segment that begins here. A missing file then ends its replay."""
+        """Wait until PostgreSQL may look for the segment that begins at ``segment``.
+
+        If the file is missing after that, PostgreSQL ends its replay. Raises Damaged for a segment that was already
+        deleted.
+        """
         if segment < self._deleted:
             raise Damaged(f"PostgreSQL asks again for the WAL at {segment}, which was deleted", hint="report this")
         async with self._changed:
@@ -91,10 +108,10 @@ class WalFeed:
             await self._changed.wait_for(lambda: self._is_complete or segment < self._released)
 
     async def delete_replayed(self) -> None:
-        """Delete the segments that PostgreSQL cannot need again.
+        """Delete the replayed segments that PostgreSQL cannot need again.
 
-        It first reads the snapshot's checkpoint, and goes back from there. After the snapshot's end, it goes back only
-        to the start of a record. A record that begins before a horizon ends in the segment after it.
+        PostgreSQL first reads the snapshot's checkpoint, and goes back from there. After the snapshot's end, it goes
+        back only to the start of a record. A record that begins before a horizon ends in the segment after it.
         """
         before = self._deleted
         if not self.deletes or self._asked <= self._plan.snapshot.stop + self._size:

@@ -33,7 +33,11 @@ def obstacle(found: WholeRecord) -> str:
 
 
 class HorizonSearch:
-    """Moves the horizon as the segments arrive. ``obstacle``: the record that it never passes."""
+    """Moves the horizon forward as the segments arrive in ``pg_wal``.
+
+    ``obstacle`` is the first record that the horizon must not pass. ``searched`` is the end of the WAL that was
+    examined.
+    """
 
     def __init__(self, pg_wal: Path, plan: Plan) -> None:
         self.horizon = Horizon(plan.start, plan.snapshot.start)
@@ -42,7 +46,11 @@ class HorizonSearch:
         self._pg_wal, self._plan = pg_wal, plan
 
     def advance(self, placed: Lsn, found: Sequence[WholeRecord]) -> None:
-        """Move the horizon. ``placed``: the end of the whole segments in ``pg_wal``. ``found``: see wal_scan.py."""
+        """Move the horizon as far as the newly written WAL proves to be before the end of the replay.
+
+        ``placed`` is the end of the whole segments in ``pg_wal``. ``found`` has the records that `WalScan` has kept so
+        far.
+        """
         size, start = self._plan.snapshot.segment_size, self._plan.snapshot.start
         self.obstacle = next((each for each in found if each.record.start >= start and obstacle(each)), None)
         end = min(placed, self.obstacle.record.start) if self.obstacle else placed
@@ -53,7 +61,10 @@ class HorizonSearch:
             self.horizon = wal.horizon_at(until)
 
     def _before_the_end(self, wal: RestoredWal, end: Lsn) -> Lsn | None:
-        """The start of a record that the replay is certain to apply, near ``end``. None: no such record was found."""
+        """Find a record shortly before ``end`` that the replay is certain to apply, and return its start.
+
+        Returns None if no such record is found.
+        """
         target, size = self._plan.target, self._plan.snapshot.segment_size
         if not isinstance(target, Time):
             return wal.first_record(Lsn((end - 1) // size * size))

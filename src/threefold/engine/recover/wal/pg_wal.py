@@ -28,7 +28,10 @@ _UNNAMED: Final = "threefold-segment.new"
 
 
 def create(pg_wal: Path, owner: Account | None = None) -> BinaryIO:
-    """An empty file for `publish`; one at a time. ``owner``: the user of a server that may be running."""
+    """Create an empty file in ``pg_wal`` under a temporary name, which `publish` later replaces.
+
+    There can be only one such file at a time. ``owner`` is the user of a server that may be running, and gets the file.
+    """
     file = (pg_wal / _UNNAMED).open("wb")
     if owner is not None:
         os.fchmod(file.fileno(), 0o600)
@@ -38,7 +41,10 @@ def create(pg_wal: Path, owner: Account | None = None) -> BinaryIO:
 
 
 def publish(file: BinaryIO, path: Path, *, sync: bool = True) -> None:
-    """Close the file of `create` and give it its name. The caller syncs the folder."""
+    """Close a file from `create` and rename it to ``path``, so that PostgreSQL can find it.
+
+    With ``sync``, its content is written to the disk first. The caller syncs the folder.
+    """
     with file:
         if sync:
             file.flush()
@@ -47,7 +53,10 @@ def publish(file: BinaryIO, path: Path, *, sync: bool = True) -> None:
 
 
 def zero_rest(file: BinaryIO, end: int, segment_size: int) -> None:
-    """Fill a segment with zeros from the position ``end`` on. At the segment's end, nothing is left to fill."""
+    """Fill a segment file with zeros from the LSN ``end`` to the end of the segment.
+
+    Nothing is written if ``end`` is a segment boundary.
+    """
     left = -end % segment_size
     file.seek(segment_size - left)
     while left:
@@ -55,7 +64,10 @@ def zero_rest(file: BinaryIO, end: int, segment_size: int) -> None:
 
 
 def split(start: int, data: bytes | memoryview, size: int) -> Iterator[tuple[Lsn, memoryview]]:
-    """The bytes with their positions, cut at each multiple of ``size``."""
+    """Cut WAL that begins at ``start`` at each multiple of ``size``, and yield each piece with its LSN.
+
+    With a size of 16, the bytes from 10 to 40 give the pieces 10 to 16, 16 to 32, and 32 to 40.
+    """
     view = memoryview(data)
     while view:
         piece = view[: size - start % size]
@@ -64,11 +76,13 @@ def split(start: int, data: bytes | memoryview, size: int) -> Iterator[tuple[Lsn
 
 
 def refuse_gap(expected: Lsn, start: Lsn) -> None:
+    """Raise Damaged unless the next piece of WAL, at ``start``, begins where the previous one ended."""
     if start != expected:
         raise Damaged(f"the log has a gap from {expected} to {start}", hint="`threefold verify` shows the gap")
 
 
 def refuse_early_end(reached: Lsn, end: Lsn) -> None:
+    """Raise Damaged unless the WAL that was read has reached exactly the requested ``end``."""
     if reached != end:
         raise Damaged(f"the log ends at {reached}, before {end}", hint="`threefold verify` shows more")
 
@@ -83,7 +97,10 @@ def write_histories(pg_wal: Path, history_files: Mapping[int, bytes], owner: Acc
 
 
 def sync_wal(pg_wal: Path) -> None:
-    """Sync the segments and their folder. Syncing each one when it is complete would stall the other writes."""
+    """Write all segment files of ``pg_wal``, and the folder itself, to the disk.
+
+    Syncing each segment when it is complete would stall the other writes of a recovery.
+    """
     for path in pg_wal.glob(_SEGMENTS):
         with path.open("rb") as file:
             os.fsync(file.fileno())
@@ -98,7 +115,11 @@ def delete_before(pg_wal: Path, end: Lsn, segment_size: int) -> None:
 
 
 class WalFiles:
-    """Writes whole segments in order. Without ``sync``, `sync_wal` must follow. ``owner``: see `create`."""
+    """Writes consecutive WAL into new segment files in ``pg_wal``, from the start of a segment on.
+
+    Without ``sync``, the caller has to call `sync_wal` afterwards. ``owner`` is the user of a server that may be
+    running, and gets the files.
+    """
 
     def __init__(
         self, pg_wal: Path, segment_size: int, start: Lsn, *, sync: bool = True, owner: Account | None = None
@@ -114,7 +135,10 @@ class WalFiles:
         self._file: BinaryIO | None = None
 
     def write(self, timeline: int, start: Lsn, data: bytes) -> None:
-        """Write the next bytes. Raises Damaged where there is a gap."""
+        """Append WAL that begins at ``start``, and give each segment its name as soon as it is full.
+
+        Raises Damaged if there is a gap before ``start``.
+        """
         refuse_gap(self._at, start)
         for at, piece in split(start, data, self._size):
             self._file = self._file or create(self._pg_wal, self._owner)
@@ -124,7 +148,10 @@ class WalFiles:
                 self._complete(self._file)
 
     def finish(self, end: Lsn) -> None:
-        """Pad the last segment. Raises Damaged where the bytes do not reach ``end``."""
+        """Fill the last segment with zeros, and give it its name.
+
+        Raises Damaged if the WAL that was written does not reach ``end``.
+        """
         refuse_early_end(self._at, end)
         if self._file is not None:
             self._complete(self._file)
@@ -137,6 +164,7 @@ class WalFiles:
             self._file.close()
 
     def _complete(self, file: BinaryIO) -> None:
+        """Fill the rest of the current segment with zeros, and name it after the timeline of its last bytes."""
         zero_rest(file, self._at, self._size)
         name = segment_name(self._timeline, segment_no(self._at - 1, self._size), self._size)
         publish(file, self._pg_wal / name, sync=self._sync)

@@ -26,9 +26,10 @@ _BLOCK_HAS_IMAGE: Final = 0x10
 
 @dataclass(frozen=True, slots=True)
 class Horizon:
-    """The WAL before ``until`` may be replayed and deleted already (horizon.py).
+    """The point before which the WAL may already be replayed and deleted, while the fetch goes on (horizon.py).
 
-    ``last_commit`` and ``quiet_from`` say of that WAL what `StopPoint` says of the whole replay.
+    That point is ``until``. The WAL before it cannot be searched again, so two facts about it are kept: ``quiet_from``
+    is the end of its last transaction, and ``last_commit`` the time of its last commit.
     """
 
     until: Lsn
@@ -37,7 +38,10 @@ class Horizon:
 
 
 class RestoredWal:
-    """The segment files in ``pg_wal`` that the replay reads. They are searched in windows of a few pages."""
+    """Searches the segment files in ``pg_wal`` that the replay reads, in windows of a few pages.
+
+    The search covers the WAL from the snapshot's start, or from a later ``horizon``, up to ``end``.
+    """
 
     def __init__(self, pg_wal: Path, plan: Plan, end: Lsn, horizon: Horizon | None = None) -> None:
         # If a segment has files of several timelines, PostgreSQL reads that of the newest one.
@@ -47,12 +51,14 @@ class RestoredWal:
         self._start, self._end = max(plan.snapshot.start, self._horizon.until), end
 
     def first_after(self, moment: datetime) -> Lsn | None:
-        """The start of the first commit, abort or PREPARE that is later than ``moment``.
+        """Find where a replay to the time ``moment`` has to stop: before the first later commit, abort or PREPARE.
 
-        If there is none, but a later checkpoint shows that the log reaches ``moment``, the log's end.
+        Returns the start of that record. If there is none, but a later checkpoint shows that the log reaches
+        ``moment``, it returns the log's end, and otherwise None.
         """
         low, high = self._start // _WINDOW_BYTES, -(-self._end // _WINDOW_BYTES)
-        while low < high:  # the first window from which on the next end of a transaction is later
+        # Bisect for the first window from which on the next end of a transaction is later than the moment.
+        while low < high:
             middle = (low + high) // 2
             first = next((each for each in self._timed(middle, high) if each.kind in _TRANSACTION_ENDS), None)
             if first is None or first.at > moment:
@@ -70,12 +76,15 @@ class RestoredWal:
         return None
 
     def last_transaction_end(self, end: Lsn) -> Lsn:
-        """The end of the last commit, abort or PREPARE before ``end``; without one, the start of the replay."""
+        """Return the LSN at the end of the last commit, abort or PREPARE before ``end``.
+
+        If the replay has no such record, this is the start of the replay.
+        """
         ends = (each.end for each in self._backwards(end) if each.kind in _TRANSACTION_ENDS)
         return next(ends, self._horizon.quiet_from)
 
     def horizon_at(self, until: Lsn) -> Horizon:
-        """A later horizon, which remembers the last transactions before it."""
+        """Return a horizon at the later position ``until``, which remembers the last transactions before it."""
         ends = (each for each in self._beginning_before(until, self._start) if each.kind in _TRANSACTION_ENDS)
         last = next(ends, None)
         commit = last if last is None or last.kind is TimedKind.COMMIT else self.last_commit_from(self._start, until)
@@ -83,12 +92,20 @@ class RestoredWal:
         return Horizon(until, last.end if last else earlier.quiet_from, commit.at if commit else earlier.last_commit)
 
     def commits_after(self, found: WholeRecord) -> bool:
+        """Decide whether the transaction of the record ``found`` commits within this WAL.
+
+        The answer is no if it aborts, or if the server shuts down or the WAL ends before its commit.
+        """
         for each in self._timed(found.record.start // _WINDOW_BYTES, -(-self._end // _WINDOW_BYTES)):
             if each.start > found.record.start and (each.xid == found.xid or each.shutdown):
                 return each.kind is TimedKind.COMMIT
         return False
 
     def has_image_after(self, found: WholeRecord, page: bytes) -> bool:
+        """Decide whether a record after ``found`` has a full image of a certain page of a relation.
+
+        ``page`` is the bytes by which a record's block header refers to that page.
+        """
         for begin in range(found.record.start // PAGE_BYTES * PAGE_BYTES, self._end, PAGE_BYTES):
             data = self._read(begin, begin + 4 * PAGE_BYTES)
             header = _PAGE_HEADER if (begin + PAGE_BYTES) % self._size else _PAGE_HEADER + 16
@@ -101,31 +118,36 @@ class RestoredWal:
         return False
 
     def replace(self, found: WholeRecord, raw: bytes) -> None:
+        """Overwrite the record ``found`` in its segment files with ``raw``, a record of the same length, durably."""
         for at, data in patches(found.record, raw, self._size):
             with self._segments[segment_name(0, at // self._size, self._size)[8:]].open("r+b") as file:
                 os.pwrite(file.fileno(), data, at % self._size)
                 os.fsync(file.fileno())
 
     def last_commit(self, end: Lsn) -> datetime | None:
-        """The time of the last commit whose record ends at or before ``end``."""
+        """Return the time of the last commit whose record ends at or before ``end``, or None if there is none."""
         commits = (each.at for each in self._backwards(end) if each.kind is TimedKind.COMMIT)
         return next(commits, self._horizon.last_commit)
 
     def last_commit_from(self, start: int, end: int) -> TimedRecord | None:
-        """The last commit that begins in [start, end)."""
+        """Return the last commit record that begins in [start, end), or None if there is none."""
         for record in self._beginning_before(end, start):
             if record.kind is TimedKind.COMMIT:
                 return record
         return None
 
     def first_record(self, page: Lsn) -> Lsn | None:
-        """The start of the first complete record from this page on. None: none ends near it in the same segment."""
+        """Return the start of the first complete record from the WAL page at ``page`` on.
+
+        Returns None if no record ends near that page, within the same segment.
+        """
         data = self._read(page, min(page + _TAIL_BYTES, page - page % self._size + self._size))
         first = first_boundary(data, start=page)
         found = records(data, start=page, at=first, segment_size=self._size) if first else ()
         return next((each.start for each in found), None)
 
     def commits(self, start: int, end: int) -> list[TimedRecord]:
+        """Return the commit records that begin in [start, end), in WAL order."""
         begin = Lsn(start - start % PAGE_BYTES)
         found = timed_records(
             self._read(begin, end + _TAIL_BYTES), start=begin, segment_size=self._size, until=Lsn(end)
@@ -133,10 +155,11 @@ class RestoredWal:
         return [each for each in found if each.kind is TimedKind.COMMIT and each.start >= start]
 
     def _backwards(self, end: Lsn) -> Iterator[TimedRecord]:
+        """Yield the records with a timestamp that end at or before ``end``, the last one first."""
         return (each for each in self._beginning_before(end, self._start) if each.end <= end)
 
     def _beginning_before(self, end: int, start: int) -> Iterator[TimedRecord]:
-        """The replayed records with a timestamp that begin in [start, end), the last one first."""
+        """Yield the replayed records with a timestamp that begin in [start, end), the last one first."""
         start = max(start, self._start)
         for window in range(-(-end // _WINDOW_BYTES) - 1, start // _WINDOW_BYTES - 1, -1):
             begin = Lsn(window * _WINDOW_BYTES)
@@ -145,7 +168,10 @@ class RestoredWal:
             yield from (each for each in found if each.start >= start)
 
     def _timed(self, first: int, behind: int) -> Iterator[TimedRecord]:
-        """The replayed records with a timestamp that begin in the windows [first, behind)."""
+        """Yield the replayed records with a timestamp that begin in a range of windows, in WAL order.
+
+        ``first`` is the number of the first window, and ``behind`` the number after the last one.
+        """
         for window in range(first, behind):
             begin, until = Lsn(window * _WINDOW_BYTES), min(self._end, Lsn((window + 1) * _WINDOW_BYTES))
             for record in timed_records(self._window(begin), start=begin, segment_size=self._size, until=until):
@@ -153,14 +179,17 @@ class RestoredWal:
                     yield record
 
     def _window(self, begin: Lsn) -> bytes:
-        """Read a window with the ends of its records. Returns nothing if none of them has a timestamp."""
+        """Read the window of WAL at ``begin``, with enough of the following WAL to complete its records.
+
+        Returns no bytes if a quick test shows that none of these records has a timestamp.
+        """
         until = begin + _WINDOW_BYTES
         if may_have_timed(self._read(begin, until + PAGE_BYTES), start=begin, segment_size=self._size):
             return self._read(begin, until + _TAIL_BYTES)
         return b""
 
     def _read(self, begin: int, until: int) -> bytes:
-        """Read WAL, at most up to the end."""
+        """Read the WAL from ``begin`` to ``until`` from the files, but not past its end or a missing segment."""
         data, until = b"", min(until, self._end)
         while begin < until:
             path = self._segments.get(segment_name(0, begin // self._size, self._size)[8:])

@@ -38,10 +38,11 @@ _LATEST_HINT: Final = "recover --to latest gives everything that is there"
 
 @dataclass(frozen=True, slots=True)
 class StopPoint:
-    """The replay ends with the last complete record before ``end``, on ``timeline``.
+    """Where a replay ends: with the last complete record before ``end``, on ``timeline``.
 
-    ``last_commit``: the time of the last replayed commit; None: there is none. ``quiet_from``: no transaction ends from
-    here on. ``skipped``: records that the replay must not apply.
+    ``last_commit`` is the time of the last replayed commit, or None if there is none. No transaction ends between
+    ``quiet_from`` and ``end``. ``skipped`` has the records that the replay must not apply, and ``notes`` what the user
+    should know.
     """
 
     end: Lsn
@@ -62,10 +63,13 @@ def find_stop_point(
     may_skip: bool = True,
     horizon: Horizon | None = None,
 ) -> StopPoint:
-    """Find the stop point. ``history``: of the plan's timeline; the target may be on one of its ancestors.
+    """Search the WAL in ``pg_wal`` for the exact position at which the replay to the plan's target has to end.
 
-    ``found``: see wal_scan.py. ``horizon``: the search leaves out the WAL before it. Raises BadInput where the target
-    is not in the log, or before the end of the snapshot.
+    ``history`` is that of the plan's timeline; the target may be on one of its ancestors. ``found`` has the records
+    that `WalScan` has kept. ``may_skip`` allows the records of an uncommitted DROP to be skipped. The search leaves out
+    the WAL before a ``horizon``. No file is changed; `cut` does that.
+
+    Raises BadInput if the target is not in the log, or is before the end of the snapshot.
     """
     wal, snapshot, notes = RestoredWal(pg_wal, plan, plan.end, horizon), plan.snapshot, []
     end = _end_of_target(wal, plan)
@@ -74,9 +78,11 @@ def find_stop_point(
     if earlier and (first := earlier_end(between(found, snapshot.stop, end), quiet_from)):
         end = first.record.start
         notes.append(f"the replay ends before {statement(first)}, which was not committed at the target")
-    if isinstance(plan.target, Time) and end < log_end:  # a server that has all WAL can continue the log
+    # The end moves back only if it is before the log's end anyway: a server that has all WAL can continue the log.
+    if isinstance(plan.target, Time) and end < log_end:
         cleanups = (each.record.end for each in between(found, quiet_from, end) if each.type == DROP_DATABASE)
-        end = max(quiet_from, snapshot.stop, *cleanups)  # a move deletes the old files after its commit
+        # The move of a database deletes its old files after the commit, and these records stay in the replay.
+        end = max(quiet_from, snapshot.stop, *cleanups)
     skip_from = snapshot.stop if may_skip and earlier and end < log_end else None
     reviewed = review(between(found, snapshot.start, end), RestoredWal(pg_wal, plan, end), skip_from=skip_from)
     notes += move_warnings(between(found, snapshot.start, end), snapshot.stop)
@@ -85,6 +91,10 @@ def find_stop_point(
 
 
 def _end_of_target(wal: RestoredWal, plan: Plan) -> Lsn:
+    """Return the LSN at which the target is reached: the plan's end, or for a time the first later transaction end.
+
+    Raises BadInput if the log does not reach the time, or if the target is before the end of the snapshot.
+    """
     end = wal.first_after(plan.target.at) if isinstance(plan.target, Time) else plan.end
     if end is None and not plan.idle:
         last = wal.last_commit(plan.end)
@@ -99,9 +109,10 @@ def _end_of_target(wal: RestoredWal, plan: Plan) -> Lsn:
 
 
 def cut(pg_wal: Path, plan: Plan, stop: StopPoint) -> None:
-    """Replace the skipped records, and remove the WAL after the stop point. PostgreSQL takes zeros for its end.
+    """Make the WAL in ``pg_wal`` end at the stop point, and replace the skipped records by ones without effect.
 
-    Later timelines are deleted, too: otherwise PostgreSQL would record the newest of them as the new timeline's parent.
+    The rest of the last segment becomes zeros, which PostgreSQL takes for the end of the WAL. Later timelines are
+    deleted, too: otherwise PostgreSQL would record the newest of them as the new timeline's parent.
     """
     size, end = plan.snapshot.segment_size, stop.end
     for each in stop.skipped:
@@ -122,10 +133,10 @@ def cut(pg_wal: Path, plan: Plan, stop: StopPoint) -> None:
 
 
 def restored_commits(pg_wal: Path, plan: Plan, start: int, end: int) -> list[TimedRecord]:
-    """The commits in the restored WAL that begin in [start, end)."""
+    """Return the commit records that begin in [start, end) of the WAL that a recovery has placed in ``pg_wal``."""
     return RestoredWal(pg_wal, plan, plan.end).commits(start, end)
 
 
 def shown(moment: datetime | None) -> str:
-    """The time in PostgreSQL's format; "" for None."""
+    """Format a UTC time as PostgreSQL prints it, or return "" for None."""
     return f"{moment:%Y-%m-%d %H:%M:%S.%f}+00" if moment else ""

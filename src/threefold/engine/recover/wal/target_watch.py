@@ -18,13 +18,21 @@ _KEPT_BYTES: Final = 8 * PAGE_BYTES  # for a record that continues in the next p
 
 
 class TargetWatch:
-    """Takes the log without a gap, from the start of a page on."""
+    """Watches the WAL that is being fetched for a record that is later than the target time ``moment``.
+
+    It has to receive the log without a gap, from the start of a page on.
+    """
 
     def __init__(self, snapshot: Summary, moment: datetime) -> None:
         self._snapshot, self._moment = snapshot, moment
         self._kept = b""
 
     def has_passed(self, at: Lsn, data: bytes) -> bool:
+        """Take the next piece of WAL, at the LSN ``at``, and decide whether the log has passed the target time.
+
+        The fetch can then stop. A record from before the snapshot's end does not count, because the replay needs the
+        WAL up to there.
+        """
         start, wal = Lsn(at - len(self._kept)), self._kept + data
         self._kept = wal[-(len(wal) % PAGE_BYTES + _KEPT_BYTES) :]
         for record in timed_backwards(wal, start=start, segment_size=self._snapshot.segment_size):

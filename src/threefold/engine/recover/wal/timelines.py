@@ -20,9 +20,12 @@ from threefold.postgres.wal.timeline import history_name
 
 
 def restore_command(*, snapshot: int, wanted: int, known: Collection[int]) -> str:
-    """The command for a snapshot on timeline ``snapshot``.
+    """Build the restore_command that makes PostgreSQL replay the timeline ``wanted``, and then choose an unused one.
 
-    ``wanted``: the timeline to replay. ``known``: every timeline with a history, also abandoned ones.
+    ``snapshot`` is the timeline of the snapshot. ``known`` has every timeline with a history file, also abandoned ones.
+
+    For example, if 2 is wanted and 3 is known, the command hides the history of 3 before the replay, and provides it at
+    the promotion. PostgreSQL then replays timeline 2, and continues on 4.
     """
     between = [number for number in range(snapshot + 1, wanted) if number not in known]
     later = range(wanted + 1, max(known, default=0) + 1)
@@ -37,4 +40,5 @@ def restore_command(*, snapshot: int, wanted: int, known: Collection[int]) -> st
 
 
 def _names(numbers: Collection[int]) -> str:
+    """Return a pattern for the shell's ``case`` that matches the history files of these timelines."""
     return "|".join(history_name(number) for number in numbers)

@@ -32,27 +32,34 @@ class ReplayedWal(Protocol):
     """The WAL up to the end of the replay."""
 
     def commits_after(self, found: WholeRecord) -> bool:
-        """Whether the record's transaction commits."""
+        """Decide whether the transaction of the record ``found`` commits before the replay ends."""
         ...
 
     def has_image_after(self, found: WholeRecord, page: bytes) -> bool:
-        """Whether a later record has an image of this page."""
+        """Decide whether a replayed record after ``found`` has a full image of this page of a relation."""
         ...
 
 
 @dataclass(slots=True)
 class Review:
-    """``skipped``: the records that the replay must not apply."""
+    """What to do about the statements that had not committed at the end of a replay.
+
+    ``skipped`` has the records that the replay must not apply, and ``notes`` the sentences for the user.
+    """
 
     skipped: list[WholeRecord] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 
 
 def statement(found: WholeRecord) -> str:
-    """The statement of a record that precedes its commit and cannot be rolled back; empty for other records."""
+    """Name the SQL statement of a WAL record that changes files before its commit, and cannot be rolled back.
+
+    An example is "DROP DATABASE crm". Returns "" for all other records.
+    """
     if found.type == UPDATE_IN_PLACE and (mark := invalid_mark(found)):
         return f"DROP DATABASE {mark.name}"
-    if found.type == DROP_DATABASE and found.xid:  # without a transaction: the old files, after the commit of a move
+    # Without a transaction, this record only deletes the old files after the commit of a move.
+    if found.type == DROP_DATABASE and found.xid:
         return f"DROP DATABASE (OID {database_oid(found)})"
     if found.type == COPY_DATABASE:
         verb = "ALTER DATABASE SET TABLESPACE" if moves(found) else "CREATE DATABASE"
@@ -61,12 +68,19 @@ def statement(found: WholeRecord) -> str:
 
 
 def earlier_end(replayed: Sequence[WholeRecord], after: Lsn) -> WholeRecord | None:
-    """The first such record from ``after`` on, which is the end of the last transaction or of the snapshot."""
+    """Find the first record from ``after`` on that cannot be rolled back, so that the replay can end before it.
+
+    ``after`` is the end of the last transaction, or of the snapshot, so the record's statement has not committed.
+    Returns None if there is no such record.
+    """
     return next((each for each in replayed if each.record.start >= after and statement(each)), None)
 
 
 def first_records(found: Sequence[WholeRecord]) -> list[WholeRecord]:
-    """The first such record of each statement."""
+    """Return the first record of each statement that changes files before its commit.
+
+    DROP DATABASE has two such records: the one that marks the database as invalid, and the one that deletes its files.
+    """
     marked = {mark.oid for each in found if each.type == UPDATE_IN_PLACE and (mark := invalid_mark(each))}
     return [
         each for each in found if statement(each) and not (each.type == DROP_DATABASE and database_oid(each) in marked)
@@ -74,7 +88,11 @@ def first_records(found: Sequence[WholeRecord]) -> list[WholeRecord]:
 
 
 def review(replayed: Sequence[WholeRecord], wal: ReplayedWal, *, skip_from: Lsn | None) -> Review:
-    """Find the statements without a commit. ``skip_from``: the end of the snapshot; None: no record may be skipped."""
+    """Find the drops and moves that the replay begins without finishing, and decide which records it skips.
+
+    Only a drop that begins at or after ``skip_from``, the end of the snapshot, may be skipped; with None, no record may
+    be. Each statement that is found gets a note.
+    """
     result = Review()
     for first, records, can_skip in _uncommitted_drops(replayed, wal):
         if can_skip and skip_from is not None and first.record.start >= skip_from:
@@ -92,7 +110,11 @@ def review(replayed: Sequence[WholeRecord], wal: ReplayedWal, *, skip_from: Lsn 
 def _uncommitted_drops(
     replayed: Sequence[WholeRecord], wal: ReplayedWal
 ) -> Iterator[tuple[WholeRecord, list[WholeRecord], bool]]:
-    """For each database or tablespace: the first record, all records, and whether skipping them restores it."""
+    """Find each DROP DATABASE and DROP TABLESPACE that begins in the replay and does not commit there.
+
+    For each, it yields the first record, all records, and whether skipping them leaves the database or tablespace
+    intact.
+    """
     begun: dict[tuple[str, int], list[WholeRecord]] = {}
     for each in replayed:
         if each.type == UPDATE_IN_PLACE and (mark := invalid_mark(each)):
@@ -107,11 +129,12 @@ def _uncommitted_drops(
     for records in begun.values():
         first = records[0]
         mark = invalid_mark(first) if first.type == UPDATE_IN_PLACE else None
-        # A later image of the catalog's page would bring the mark back.
+        # Skipping does not help if a later image of pg_database's page would mark the database as invalid again.
         yield first, records, not wal.has_image_after(first, mark.page) if mark else first.type == DROP_TABLESPACE
 
 
 def _unfinished_moves(replayed: Sequence[WholeRecord]) -> Iterator[str]:
+    """Yield a note for each move of a database to another tablespace that has left two folders of it behind."""
     moving: dict[int, WholeRecord] = {}
     for each in replayed:
         if each.type == COPY_DATABASE and moves(each):
@@ -127,7 +150,11 @@ def _unfinished_moves(replayed: Sequence[WholeRecord]) -> Iterator[str]:
 
 
 def move_warnings(replayed: Sequence[WholeRecord], snapshot_stop: Lsn) -> Iterator[str]:
-    """The replay of a move deletes the destination and copies the source, which therefore has to be complete."""
+    """Yield a warning for each move of a database to another tablespace among the replayed records.
+
+    The replay of a move deletes the destination and copies the source, which therefore has to be complete. It may be
+    incomplete if the move ran during the snapshot, or if PostgreSQL replays the move again after a crash.
+    """
     for copy in (each for each in replayed if each.type == COPY_DATABASE and moves(each)):
         if copy.record.start < snapshot_stop:
             yield (

@@ -28,9 +28,10 @@ Enough = Callable[[Lsn, bytes], bool]  # gets each piece of the log; True: nothi
 
 
 async def prepared_wal(log: OpenLog, scan: WalScan, end: Lsn, enough: Enough | None = None) -> AsyncIterator[Piece]:
-    """The log from the scan's start up to ``end``, prepared for a replay. Raises Damaged where there is a gap.
+    """Yield the log from the position of ``scan`` up to ``end``, after ``scan`` has prepared it for a replay.
 
-    With ``enough``, it may end earlier, unless at most one segment is left.
+    ``enough`` sees each piece, and can end the reading early, unless at most one segment is left. Raises Damaged if the
+    log has a gap.
     """
     async with aclosing(log.read(scan.end, end, may_stop=True) if enough else log.read(scan.end, end)) as pieces:
         async for timeline, at, data in pieces:
@@ -55,9 +56,10 @@ async def scan_log(
     *,
     until: Callable[[list[WholeRecord]], object] | None = None,
 ) -> list[WholeRecord]:
-    """Read the log after a snapshot without writing it. Returns the records of wal_scan.py.
+    """Search the log from a snapshot up to ``end`` for the records that `WalScan` keeps, without writing it.
 
-    ``until``: whether the records so far are enough.
+    ``until`` gets the records found so far, and ends the search by returning a true value. ``title`` names the step in
+    the display of the progress.
     """
     scan = WalScan(segment_begin(snapshot), snapshot.segment_size)
     progress.step("search-wal", title, total=end - scan.end)
@@ -67,9 +69,10 @@ async def scan_log(
 
 
 async def place_wal(log: OpenLog, snapshot: Summary, into: Path, progress: Progress, *, end: Lsn) -> list[WholeRecord]:
-    """Write the log into ``pg_wal``, from the position that the snapshot needs up to ``end``. No server may run there.
+    """Write the log into ``pg_wal``, from the position that the snapshot needs up to ``end``, and sync it.
 
-    Returns the records of wal_scan.py; new tablespaces need links (`Destination.extended`).
+    No server may run on the folder. Returns the records that `WalScan` keeps; the tablespaces that they create still
+    need links (`Destination.extended`).
     """
     _announce(progress, snapshot, end)
     scan = await _place(log, snapshot, into, progress.advance, end=end, newest=None)
@@ -78,6 +81,7 @@ async def place_wal(log: OpenLog, snapshot: Summary, into: Path, progress: Progr
 
 
 def _announce(progress: Progress, snapshot: Summary, end: Lsn) -> None:
+    """Begin the step "fetching the log" in the display of the progress."""
     progress.step("fetch-wal", "fetching the log", total=end - segment_begin(snapshot))
 
 
@@ -92,7 +96,12 @@ async def _place(
     enough: Enough | None = None,
     feed: WalFeed | None = None,
 ) -> WalScan:
-    """``newest``: the timeline to replay. PostgreSQL would follow the history files of later ones (timelines.py)."""
+    """Write the history files and the log into ``pg_wal``, and return the scan that has seen the log.
+
+    The segments are not synced. ``newest`` is the timeline to replay: the history files of later ones are left out,
+    because PostgreSQL would follow them (timelines.py). ``enough`` can end the fetch before ``end``, and ``feed`` can
+    slow it down.
+    """
     pg_wal, start = into / "pg_wal", segment_begin(snapshot)
     pg_wal.mkdir(mode=0o700, exist_ok=True)
     histories = log.extent.history_files
@@ -115,10 +124,11 @@ async def _place(
 
 
 class BackgroundWal:
-    """Does the work of `place_wal` while the snapshot is restored. Leaving the context cancels it.
+    """Fetches the log into ``pg_wal`` in a background task, while the snapshot is restored.
 
-    For a target time, it stops soon after that time. After `finish`, ``plan`` ends where the placed WAL does.
-    ``feed``: sets the pace, for a replay that begins before the fetch has ended.
+    Leaving the context cancels the task. For a target time, the fetch stops soon after that time. After `finish`,
+    ``plan`` ends where the written WAL does. ``feed`` sets the pace, for a replay that begins before the fetch has
+    ended.
     """
 
     def __init__(self, log: OpenLog, plan: Plan, into: Path, feed: WalFeed | None = None) -> None:
@@ -137,10 +147,15 @@ class BackgroundWal:
         await cancel_and_wait(self._task)
 
     def start(self) -> None:
+        """Let the fetch begin. Call this when the restore of the snapshot deletes no more files in the folder."""
         self._started.set()
 
     async def waits_for_replay(self, progress: Progress) -> bool:
-        """Fetch until the feed is full, which returns True, or until the fetch has ended. `rest` follows a True."""
+        """Let the fetch run until it has to wait for the replay, or until it has ended.
+
+        Returns True in the first case: the caller then starts the replay, and calls `rest`. Otherwise, and without a
+        feed, it returns False, and the caller calls `finish`.
+        """
         if self._feed is None:
             return False
         self._report_to(progress)
@@ -155,17 +170,24 @@ class BackgroundWal:
         return True
 
     async def rest(self) -> list[WholeRecord]:
-        """Wait for the end of the fetch. The segments are not synced."""
+        """Wait for the end of a fetch that runs during the replay, and return the records that `WalScan` has kept.
+
+        The segments are not synced.
+        """
         return await self._task
 
     async def finish(self, progress: Progress) -> list[WholeRecord]:
-        """Report the progress from now on, and wait for the end. Returns and raises what `place_wal` does."""
+        """Wait for the end of the fetch while showing its progress, and write the WAL to the disk.
+
+        Returns the records that `WalScan` has kept, and raises the error of a fetch that has failed.
+        """
         self._report_to(progress)
         found = await self._task
         await asyncio.to_thread(sync_wal, self._pg_wal)
         return found
 
     def _report_to(self, progress: Progress) -> None:
+        """Start the fetch if it still waits, and show it in ``progress``, including what is already written."""
         self.start()
         if self._progress is not progress:
             self._progress = progress
@@ -173,6 +195,7 @@ class BackgroundWal:
             progress.advance(self._placed)
 
     async def _run(self, log: OpenLog, into: Path) -> list[WholeRecord]:
+        """Wait for `start`, fetch the log, and shorten ``plan`` to the WAL that was written."""
         await self._started.wait()
         plan = self.plan
         enough = TargetWatch(plan.snapshot, plan.target.at).has_passed if isinstance(plan.target, Time) else None
@@ -183,5 +206,6 @@ class BackgroundWal:
         return scan.found
 
     def _advance(self, amount: int) -> None:
+        """Count bytes of WAL as written, also while no progress is shown yet."""
         self._placed += amount
         self._progress.advance(amount)

@@ -50,7 +50,11 @@ Piece = tuple[int, Lsn, bytes]  # timeline, start, WAL
 
 
 class WalScan:
-    """Takes the log from the page at ``start`` on, and returns it with a short delay. ``found``: in WAL order."""
+    """A filter for the log that rewrites CREATE TABLESPACE, and collects the records that a recovery has to know.
+
+    It takes the log from the page at ``start`` on, and returns it with a short delay. ``found`` has the collected
+    records, in WAL order.
+    """
 
     def __init__(self, start: Lsn, segment_size: int) -> None:
         self.found: list[WholeRecord] = []
@@ -60,7 +64,7 @@ class WalScan:
         self._timelines: deque[tuple[int, int]] = deque()  # (timeline, end) of the held bytes
 
     def add(self, timeline: int, data: bytes) -> bool:
-        """Add the next bytes. True: there are enough for `take`."""
+        """Buffer the next bytes of the log; return True if enough are buffered to call `take`."""
         self._held += data
         if self._timelines and self._timelines[-1][0] == timeline:
             self._timelines.pop()
@@ -69,11 +73,14 @@ class WalScan:
 
     @property
     def end(self) -> Lsn:
-        """The end of the bytes that were added."""
+        """Return the LSN at the end of the bytes that were added."""
         return Lsn(self._start + len(self._held))
 
     def take(self, *, last: bool) -> list[Piece]:
-        """The prepared bytes. Before the ``last`` call, some pages stay, because a record in them may be incomplete."""
+        """Scan and rewrite the buffered WAL, and return it as pieces that are ready for a replay.
+
+        Unless this is the ``last`` call, a few pages stay in the buffer, because a record in them may be incomplete.
+        """
         until = self.end if last else max(self.end - self.end % PAGE_BYTES - _HELD_BYTES, self._start)
         for found in list(find_records(self._held, _TYPES, start=self._start, segment_size=self._size)):
             if found.record.start < until and (found.type != UPDATE_IN_PLACE or invalid_mark(found)):
@@ -83,6 +90,7 @@ class WalScan:
         return list(self._release(until))
 
     def _release(self, until: int) -> Iterator[Piece]:
+        """Remove the WAL before ``until`` from the buffer, and yield it as one piece for each timeline."""
         while self._start < until:
             timeline, end = self._timelines[0]
             count = min(end, until) - self._start
@@ -94,24 +102,31 @@ class WalScan:
 
 
 def between(found: Sequence[WholeRecord], start: int, end: int) -> list[WholeRecord]:
-    """The records that a replay from ``start`` to ``end`` applies. The log may lack the padding of its last record."""
+    """Return those of the records that a replay from ``start`` to ``end`` applies.
+
+    ``end`` is rounded up to 8 bytes, because the log may lack the padding of its last record.
+    """
     return [each for each in found if start <= each.record.start and each.record.end <= end + -end % 8]
 
 
 def created_tablespaces(found: Sequence[WholeRecord]) -> tuple[Tablespace, ...]:
-    """The tablespaces that these records create in folders of their own, also those that they drop again."""
+    """Return the tablespaces that these records create outside the data folder, even if they are dropped again."""
     created = (each for each in found if each.type == CREATE_TABLESPACE and location(each))
     return tuple(Tablespace(tablespace_oid(each), location(each)) for each in created)
 
 
 def dropped_tablespaces(found: Sequence[WholeRecord]) -> set[int]:
+    """Return the OIDs of the tablespaces that these records drop."""
     return {tablespace_oid(each) for each in found if each.type == DROP_TABLESPACE}
 
 
 def limits(first: Sequence[int], found: Sequence[WholeRecord], since: int) -> tuple[dict[str, str], dict[str, str]]:
-    """The highest values of `LIMITS`, and the lowest ones from the position ``since`` on.
+    """Work out which values limits such as max_connections had on the primary while it wrote these records.
 
-    ``first``: the values before these records.
+    ``first`` has the values of `LIMITS` before the records. Returns two dictionaries: the highest value of each limit,
+    which the replay needs, and its lowest value from the position ``since`` on.
+
+    If max_connections goes from 100 to 300 before ``since``, and to 200 after it, the results are 300 and 200.
     """
     changes = [each for each in found if each.type == PARAMETER_CHANGE]
     values = [first, *(struct.unpack_from("<5i", each.data) for each in changes)]
