@@ -31,17 +31,24 @@ _OPERATOR_ONLY: Final = ("allow_alter_system", "restart_after_crash", "restore_c
 
 
 def tool_of(into: Path, record: ServerRecord | None) -> Tool | None:
-    """The old server's manager. The files also show a Patroni that had not restarted its server yet."""
+    """Find out whether Patroni or CloudNativePG managed the old server; return None if neither did.
+
+    The record is asked first. The restored files also show a Patroni that had not restarted its server yet.
+    """
     if recorded := record and recorded_manager(record):
         return recorded.tool
     file = yielding_file(into)
-    if file.name == OPERATOR_CONF:  # a plain server can use that name too; the setting may be a comment by now
+    # A plain server can use that name too, so look for the operator's settings, even in comments.
+    if file.name == OPERATOR_CONF:
         return Tool.CLOUDNATIVEPG if _OPERATOR_PREFIX.encode() in file.read_bytes() else None
     return Tool.PATRONI if file.name == PATRONI_BASE else None
 
 
 def yielding_file(into: Path) -> Path:
-    """The settings file whose values give way to a manager's."""
+    """Return the settings file whose values apply until a cluster manager takes over, and then give way to its own.
+
+    This is postgresql.base.conf for Patroni, custom.conf for CloudNativePG, and otherwise postgresql.conf.
+    """
     names = {file.name for file in settings_files(into) if file.parent == into}
     if PATRONI_BASE in names:
         return into / PATRONI_BASE
@@ -49,7 +56,7 @@ def yielding_file(into: Path) -> Path:
 
 
 def operator_settings(settings: Mapping[str, str]) -> Iterator[str]:
-    """The names of the settings that work only in CloudNativePG's pods, or by which its servers are recognised."""
+    """Yield the names of the settings that work only in CloudNativePG's pods, or that identify its servers."""
     yield from (name for name in settings if name in _OPERATOR_ONLY or name.startswith(_OPERATOR_PREFIX))
     if settings.get("archive_command", "").startswith(_OPERATOR_PROGRAMS):
         yield from ("archive_command", "archive_mode")

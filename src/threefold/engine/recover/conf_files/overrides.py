@@ -46,13 +46,16 @@ _EXTERNAL = re.compile(
 
 
 def appended(auto_conf: str, settings: Mapping[str, str]) -> str:
-    """The file with new values for ``settings``, written as ALTER SYSTEM does."""
+    """Return the text of a settings file with ``settings`` at its end, and without their earlier lines.
+
+    The lines are written as ALTER SYSTEM writes them.
+    """
     before = without(auto_conf, settings).replace(f"{_LAID_OVER}\n", "").rstrip("\n")
     return f"{before}\n{_LAID_OVER}\n{conf_lines(settings)}".lstrip("\n")
 
 
 def without(text: str, names: Collection[str]) -> str:
-    """The file without its lines for those settings."""
+    """Return the text of a settings file without the lines that set one of ``names``."""
     if not names:
         return text
     any_of = "|".join(re.escape(name) for name in names)
@@ -60,12 +63,13 @@ def without(text: str, names: Collection[str]) -> str:
 
 
 def while_replaying(restore_command: str, raised: Mapping[str, str], *, chosen_end: bool = False) -> dict[str, str]:
-    """The settings for the replay. The file's final version is stored next to it, as `PROMOTED`.
+    """Return the settings that postgresql.auto.conf has only during the replay.
 
-    PostgreSQL replaces the file at the end of the replay, by the recovery_end_command. Only the settings in ``raised``
-    need a restart afterwards, where the final version has lower values.
+    The file's final version is stored next to it, as `PROMOTED`. PostgreSQL replaces the file at the end of the replay,
+    by the recovery_end_command. Only the settings in ``raised`` need a restart afterwards, where the final version has
+    lower values.
 
-    ``chosen_end``: the command also marks the new timeline's history file, which is the last one by then.
+    With ``chosen_end``, the command also marks the new timeline's history file, which is the last one by then.
     """
     mark = f'for h in pg_wal/*.history; do :; done; echo "{CHOSEN_END}" >> $h; sync $h; ' if chosen_end else ""
     return {
@@ -78,15 +82,15 @@ def while_replaying(restore_command: str, raised: Mapping[str, str], *, chosen_e
 
 
 def with_standby(auto_conf: str, settings: Mapping[str, str]) -> str:
-    """The file with the overrides of a standby; they replace earlier ones."""
+    """Return the text of postgresql.auto.conf with ``settings`` as the standby's overrides, instead of earlier ones."""
     before = without_standby(auto_conf).rstrip("\n")
     return f"{before}\n{_STANDBYS}\n{conf_lines(settings)}{_STANDBYS_END}\n".lstrip("\n")
 
 
 def without_standby(auto_conf: str) -> str:
-    """The file without the overrides of a standby.
+    """Return the text of postgresql.auto.conf without the block of overrides that a standby has added.
 
-    ALTER SYSTEM removes the comments that delimit them. The overrides then remain, and new ones take precedence.
+    ALTER SYSTEM removes the comments that delimit the block. The overrides then remain, and new ones take precedence.
     """
     before, begin, rest = auto_conf.partition(f"{_STANDBYS}\n")
     if not begin:
@@ -96,7 +100,7 @@ def without_standby(auto_conf: str) -> str:
 
 
 def of_standby(auto_conf: str) -> dict[str, str]:
-    """The overrides of a standby."""
+    """Return the settings in the block of overrides that a standby has added to postgresql.auto.conf."""
     return dict(parse(auto_conf.partition(f"{_STANDBYS}\n")[2].partition(f"{_STANDBYS_END}\n")[0]))
 
 
@@ -105,18 +109,19 @@ class LocalizedFile:
     """A settings file that was adapted to this machine."""
 
     text: str
-    removed: tuple[str, ...]  # the lines
-    includes: tuple[tuple[str, str], ...]  # (include, include_if_exists or include_dir; path) of the remaining ones
+    removed: tuple[str, ...]  # the lines that were commented out
+    includes: tuple[tuple[str, str], ...]  # the directive and the path of each include that remains
 
 
 def comment_out_setting(text: str, name: str, value: str | None = None) -> tuple[str, tuple[str, ...]]:
-    """Comment out the lines for a setting, with ``value`` only those with that value.
+    """Turn the lines for the setting ``name`` into comments; return the file's new text, and those lines.
 
-    Returns the file and the lines.
+    With ``value``, only lines with that value are changed.
     """
     found: list[str] = []
 
     def comment(line: re.Match[str]) -> str:
+        """Return a matched line as a comment and remember it, unless it has another value than the wanted one."""
         if value is not None and value not in dict(parse(line[0])).values():
             return line[0]
         found.append(line[0].strip())
@@ -127,11 +132,15 @@ def comment_out_setting(text: str, name: str, value: str | None = None) -> tuple
 
 
 def localized(text: str, is_here: Callable[[str], bool]) -> LocalizedFile:
-    """Comment out lines that refer to the primary's machine. An include remains where ``is_here(path)`` is true."""
+    """Comment out the lines of a settings file that refer to the primary's machine, or set a recovery target.
+
+    Examples are data_directory, hba_file and includes. An include remains if ``is_here`` is true for its path.
+    """
     removed: list[str] = []
     includes: list[tuple[str, str]] = []
 
     def comment_out(line: re.Match[str]) -> str:
+        """Return a matched line as a comment and remember it, unless it includes a file that exists here."""
         name = line[1].lower()
         path = line[3] or (line[2] or "").replace("''", "'")
         if name.startswith("include") and is_here(path):

@@ -62,7 +62,11 @@ _NOT_EMPTY: Final = "is not empty"
 
 @dataclass(frozen=True, slots=True)
 class Reuse:
-    """``exclude``: the patterns of each set in the settings. ``settings``: their folder, which no set may replace."""
+    """What ``--reuse`` needs to know to restore sets into folders that have files already.
+
+    ``exclude`` has the exclude patterns of each set in the settings. ``settings`` is the folder of the settings, which
+    no set may replace.
+    """
 
     exclude: Mapping[str, Sequence[str]]
     settings: Path
@@ -70,7 +74,11 @@ class Reuse:
 
 @dataclass(frozen=True, slots=True)
 class FilesRequest:
-    """``into``: the user's folder for the sets. ``configured``: the sets in the settings, with their paths or URLs."""
+    """Says where and how the application's files are restored, after the database in ``data_dir``.
+
+    ``into`` is the folder that the user has named for the sets. ``configured`` has the sets in the settings, each with
+    its path or URL. With ``production``, a set goes to its original path if possible.
+    """
 
     data_dir: Path
     into: Path | None = None
@@ -78,40 +86,52 @@ class FilesRequest:
     configured: Mapping[str, str] = field(default_factory=dict)
     reuse: Reuse | None = None
     owners: str | None = None  # "name" or "number"; None: chosen for each set
-    configured_owners: Mapping[str, str | None] = field(default_factory=dict)  # the setting of each set
-    settings: Path | None = None  # their folder
-    follow: Mapping[str, Sequence[str]] = field(default_factory=dict)  # the setting of each set
-    command: str = ""  # continues the sets that follow the application's start
+    configured_owners: Mapping[str, str | None] = field(default_factory=dict)  # each set's setting `owners`
+    settings: Path | None = None  # the folder of Threefold's settings
+    follow: Mapping[str, Sequence[str]] = field(default_factory=dict)  # each set's setting `follow`
+    command: str = ""  # the command that continues the sets which follow the application's start
 
     @property
     def folder(self) -> Path:
+        """Return the folder for the sets that do not go to their original paths: ``into``, or else ``DATA.files``."""
         data_dir = Path(os.path.abspath(self.data_dir))  # noqa: PTH100 - keeps links, and removes ".."
         return self.into.absolute() if self.into else data_dir.with_name(f"{data_dir.name}.files")
 
     def check(self) -> None:
-        """Raises BadInput for a folder that cannot take the sets."""
+        """Raise BadInput if the folder that the user has named for the sets is no folder, or is inside the database."""
         if self.into and self.into.resolve().is_relative_to(self.data_dir.resolve()):
             raise BadInput(f"{self.into} is inside the database's folder", hint="name another folder with --files-into")
         if self.into and not existing_parent(self.into).is_dir():
             raise BadInput(f"{existing_parent(self.into)} is not a folder", hint="name a folder with --files-into")
 
     def is_needed(self, name: str) -> bool:
-        """Whether the application may need a set on this machine. It uses no bucket's copy, and no retired set."""
+        """Decide whether the application may need this set on this machine in order to start.
+
+        It does not use the copy of a bucket, or a set that is no longer in the settings.
+        """
         return not self.configured or self.configured.get(name, "").startswith("/")
 
     def candidates(self, found: RecoveredSet) -> list[Path]:
-        """A set's possible paths, the preferred one first."""
+        """List the paths to which a set may be restored, the preferred one first.
+
+        For production, that is its original path, unless the user has named a folder or the set is retired.
+        """
         wanted = self.production and not self.into and not found.retired and found.original.startswith("/")
         return [*([Path(found.original)] if wanted else []), self.folder / found.name]
 
 
 @dataclass(slots=True)
 class RecoveredSet:
-    """``original``: its path or URL on the old site. ``restored``: None after an ``error``, or if it was done.
+    """The outcome of a recovery for one set of files.
 
-    ``incomplete``: why the stores themselves may lack files of this moment. ``retired``: a sentence, if it is no longer
-    protected. ``added_later``: its protection began after this moment, for which it has no files. ``unstored``: the
-    first paths that the agent had not stored. ``follows``: its files are still to come, after the application's start.
+    - ``original`` is the set's path or URL on the old site, and ``into`` the path to which it is restored.
+    - ``restored`` is None after an ``error``, or if an earlier run has restored the set.
+    - ``incomplete`` says why the stores themselves may lack files of this moment.
+    - ``resumed`` says that the path may have files from an earlier run, or from the application.
+    - ``retired`` is a sentence if the set is no longer protected.
+    - ``added_later`` says that its protection began after this moment, for which it therefore has no files.
+    - ``unstored`` has the first paths that the agent had not stored.
+    - ``follows`` says that its files are still to come, after the application's start.
     """
 
     name: str
@@ -130,14 +150,15 @@ class RecoveredSet:
 
     @property
     def complete(self) -> bool:
+        """Tell whether the set is fully restored, and the stores had all of its files for this moment."""
         return self.written and not self.incomplete
 
     @property
     def written(self) -> bool:
-        """Whether nothing is left to write.
+        """Tell whether the restore of this set has ended without an error, and has nothing left to write.
 
-        After an interruption, a conflict is a file that the application has written since. That does not hold for a
-        mounted file, which can have its earlier content, or a part of the stored one.
+        After an interruption, a conflict is a file that the application has written since, and does not count. That
+        does not hold for a mounted file, which can have its earlier content, or a part of the stored one.
         """
         if self.error or (done := self.restored) is None:
             return self.error is None and not self.follows
@@ -145,9 +166,9 @@ class RecoveredSet:
 
 
 def only_files_remain(data_dir: Path, target: Target, *, reuse: bool = False) -> bool:
-    """Whether the folder has a finished recovery to this target, whose files are unfinished.
+    """Decide whether the folder's database is already recovered to this target, and only its files are unfinished.
 
-    ``reuse``: only one with --reuse counts. The database of any other is to be replaced.
+    With ``reuse``, only a recovery that had --reuse too counts. The database of any other is to be replaced.
     """
     with suppress(OSError):
         pending = (read_marker(data_dir) or {}).get("files") or {}
@@ -166,10 +187,13 @@ async def recover_files(
     outlines: Mapping[str, Awaitable[Catalogue | None]] | None = None,
     before_later: Callable[[list[RecoveredSet]], Awaitable[None]] | None = None,
 ) -> list[RecoveredSet]:
-    """Restore the ``stored`` and the configured sets, after `recover` with ``files``. Each has its own error.
+    """Restore the application's files for the moment of the recovered database, and return each set's outcome.
 
-    ``outlines``: of the sets that may follow the application's start (later_sets.py). ``before_later`` gets the sets
-    that the application needs, when all of them are restored or can follow.
+    Call this after `recover` with ``files``. It covers the ``stored`` and the configured sets. An error of one set is
+    kept in its outcome, and does not stop the others.
+
+    ``outlines`` has the short catalogues of the sets that may follow the application's start (later_sets.py).
+    ``before_later`` gets the sets that the application needs, when all of them are restored or can follow.
     """
     sets = [RecoveredSet(name) for name in sorted({*request.configured, *stored})]
     if sets:
@@ -177,13 +201,15 @@ async def recover_files(
     async with AsyncExitStack() as stack:
 
         async def read_catalogue(name: str) -> Catalogue:
+            """Read a set's whole list of files from the stores, and keep it open until all sets are done."""
             progress.step("files-plan", f"{name}: reading the list of files", unit="objects")
             set_stores = SetStores(stores, keyring, clock, name, note=progress.note)
             return await stack.enter_async_context(open_catalogue(set_stores))
 
         recovery = _FilesRecovery(request, progress, clock.now(), read_catalogue)
         stack.callback(recovery.later.close)
-        is_waiting = outlines is not None or recovery.has_later_sets  # the application, for the sets that it needs
+        # If the application is waiting to start, the sets that it needs come first.
+        is_waiting = outlines is not None or recovery.has_later_sets
         first = [each for each in sets if not is_waiting or request.is_needed(each.name)]
         await recovery.restore_all(first, outlines or {})
         if before_later:
@@ -199,6 +225,7 @@ async def recover_files(
 
 @contextmanager
 def _keeping_error(found: RecoveredSet) -> Iterator[None]:
+    """Store an error of the block in the set's outcome instead of raising it, so that the other sets go on."""
     try:
         yield
     except ThreefoldError as error:
@@ -206,10 +233,15 @@ def _keeping_error(found: RecoveredSet) -> Iterator[None]:
 
 
 class _FilesRecovery:
-    """The marker has ``taken``, the set of each path that this recovery has taken, and the paths that are ``done``.
+    """Carries out the steps of restoring the sets, and keeps their state in the data folder's marker.
 
-    ``occupied``: the taken paths whose differing files are not set aside yet. ``merged``: those that keep their other
-    files. ``later``: those whose files follow the application's start.
+    An interrupted recovery continues from that state, which has these lists of paths:
+
+    - ``taken`` has each path that this recovery has taken, with the name of its set.
+    - ``occupied`` has the taken paths whose differing files are not set aside yet.
+    - ``merged`` has those that keep their other files.
+    - ``later`` has those whose files follow the application's start.
+    - ``done`` has those whose restore has ended.
     """
 
     def __init__(
@@ -222,18 +254,21 @@ class _FilesRecovery:
         empty: dict[str, Any] = {"taken": {}, "done": [], "occupied": [], "merged": [], "later": []}
         self._record: dict[str, Any] = empty | self._marker["files"]
         self._moment = parse_moment(self._record["moment"])
-        self._catalogues: dict[str, Catalogue] = {}  # the whole ones
+        self._catalogues: dict[str, Catalogue] = {}  # the whole lists of files, by set; outlines are not kept here
         self.later = LaterSets(request.data_dir.resolve(), self._moment, request.command)
 
     @property
     def has_later_sets(self) -> bool:
-        """Whether an earlier run of this recovery has let a set follow the application's start."""
+        """Tell whether an earlier run of this recovery has let a set follow the application's start."""
         return bool(self._record["later"])
 
     async def restore_all(
         self, sets: Sequence[RecoveredSet], outlines: Mapping[str, Awaitable[Catalogue | None]]
     ) -> None:
-        """Restore these sets, or prepare them for `fill`. Each step is done for all: one may be inside another."""
+        """Restore these sets, or prepare for `fill` those that follow the application's start.
+
+        Each step is done for all sets before the next one, because one set may be inside another.
+        """
         ready: dict[str, Catalogue] = {}
         for each in sets:
             with _keeping_error(each):
@@ -261,12 +296,16 @@ class _FilesRecovery:
                     each.notes += _exposure(each.into) if has_new_parent else ()
 
     async def _catalogue(self, found: RecoveredSet) -> Catalogue:
+        """Return the set's whole list of files, which is read from the stores at the first call."""
         if found.name not in self._catalogues:
             self._catalogues[found.name] = await self._read_catalogue(found.name)
         return self._catalogues[found.name]
 
     def _choose_later(self, sets: Sequence[RecoveredSet]) -> None:
-        """Decide which of the large sets follow. One that has begun to follow goes on, whatever the options are."""
+        """Decide which of the large sets are restored after the application's start, and set their ``follows``.
+
+        A set that has begun to follow in an earlier run goes on, whatever the options are.
+        """
         record = self._record
         large = [each for each in sets if each.into and each.name not in self._catalogues]
         for each in large:
@@ -285,7 +324,7 @@ class _FilesRecovery:
             each.follows = str(each.into) in record["later"] and str(each.into) not in record["done"]
 
     async def fill(self, found: RecoveredSet) -> None:
-        """Restore a set that follows the application's start."""
+        """Restore the files of a set that follows the application's start; do nothing for any other set."""
         if found.into is None or found.error or not found.follows:
             return
         catalogue = await self._catalogue(found)
@@ -295,10 +334,14 @@ class _FilesRecovery:
         await self._conclude(found, found.restored, catalogue)
 
     def _owners(self, found: RecoveredSet) -> str | None:
+        """Return whether the set's owners are restored by "name" or by "number"; None leaves that to the restore."""
         return self._request.owners or self._request.configured_owners.get(found.name)
 
     def has_files(self, found: RecoveredSet, catalogue: Catalogue) -> bool:
-        """False for a set that was added later. Raises NotFound for any other without files at this moment."""
+        """Decide whether the stores have files of the set for this moment, and record in ``found`` what they lack.
+
+        Returns False for a set whose protection began later. Raises NotFound for any other set without files.
+        """
         found.original = self._request.configured.get(found.name, catalogue.source)
         found.incomplete, found.unstored = catalogue.incomplete(self._moment), catalogue.unstored(self._moment)
         if next(catalogue.select(self._moment), None):
@@ -313,6 +356,11 @@ class _FilesRecovery:
         )
 
     def take_path(self, found: RecoveredSet, catalogue: Catalogue) -> None:
+        """Choose the path to which a set is restored, and record in the marker that this recovery has taken it.
+
+        This is the first candidate that is free, that an earlier run has taken, or whose content may be reused or
+        merged. Raises Refused if there is none.
+        """
         root = next(catalogue.select(self._moment))
         kind = Kind.FOLDER if root.version.path else root.version.kind
         taken = self._record["taken"]
@@ -339,22 +387,30 @@ class _FilesRecovery:
         raise Refused(" and ".join(obstacles), hint="move it away, or name another folder with --files-into")
 
     def _must_stay(self, path: Path) -> bool:
-        """Whether the files go into an original path that has content, because it cannot be moved away."""
+        """Decide whether a set is merged into its original path, whose content cannot be moved away.
+
+        That holds for a mount point or a volume, and for a folder that has nothing but the database or the settings.
+        """
         if path.parent == self._request.folder or not os.access(path, os.W_OK):
             return False
         own = inside(path, self._own_folders())
         return b"." not in own and bool(_has_only(path, own) or mounted_within(path) or is_volume(path))
 
     def _can_keep_aside(self) -> bool:
-        """In a container, the data folder can be a volume whose parent is read-only, or is deleted at the exit."""
+        """Decide whether files can be set aside next to the data folder, and would last there.
+
+        In a container, the data folder can be a volume whose parent is read-only, or is deleted at the exit.
+        """
         parent = existing_parent(self._aside)
         return os.access(parent, os.W_OK) and not ends_with_container(parent)
 
     def _own_folders(self) -> list[Path]:
+        """List the folders that no set may touch: those of the database, the settings, and the files set aside."""
         data_dir, settings = self._request.data_dir, self._request.settings
         return [data_dir, data_dir / "pg_wal", *links(data_dir).values(), self._aside, *filter(None, [settings])]
 
     def _why_not_reused(self, found: RecoveredSet, path: Path, reuse: Reuse) -> str:
+        """Return the reason why ``--reuse`` must not take this existing path for the set, or "" if it may."""
         if found.incomplete:
             return "may have files of this moment that the stores lack"
         if found.name not in reuse.exclude and path.parent != self._request.folder:
@@ -365,6 +421,10 @@ class _FilesRecovery:
         return ""
 
     async def set_aside(self, found: RecoveredSet, catalogue: Catalogue) -> None:
+        """Move the existing files that differ from the stored set out of its path, before the set is restored.
+
+        This is done once, and only for a path that had files when it was taken.
+        """
         if found.into is None or str(found.into) not in self._record["occupied"]:
             return
         reuse, merged = self._request.reuse, str(found.into) in self._record["merged"]
@@ -396,6 +456,7 @@ class _FilesRecovery:
         self._save(self._record)
 
     async def restore(self, found: RecoveredSet, catalogue: Catalogue) -> None:
+        """Write the set's files into the path that was taken for it, unless an earlier run has completed them."""
         if found.into is None or found.error:
             return
         if str(found.into) in self._record["done"] and found.into.exists():
@@ -425,7 +486,11 @@ class _FilesRecovery:
         found.notes += _exposure(found.into) if new_parent else ()
 
     async def _conclude(self, found: RecoveredSet, done: Restored, catalogue: Catalogue) -> None:
-        """A complete set needs no record of an unfinished restore, neither its own nor that of an earlier recovery."""
+        """Add the doubts and notes of a set's restore to its outcome, and mark the set as done if nothing is left.
+
+        A complete set needs no record of an unfinished restore, neither its own nor that of an earlier recovery, so
+        that record is removed.
+        """
         found.doubts = await asyncio.to_thread(doubts_of, catalogue, self._moment, restored=done.files)
         found.notes += done.notes(has_option=True)
         if found.into and found.written:
@@ -434,11 +499,16 @@ class _FilesRecovery:
             await asyncio.to_thread(_remove_record, found.into)
 
     def _has_new_parent(self, path: Path) -> bool:
+        """Decide whether restoring a set to ``path`` creates a parent folder that belongs to no set."""
         in_a_set = any(str(each) in self._record["taken"] for each in path.parents)
         return not in_a_set and not os.path.lexists(path.parent)
 
     def _links(self, found: RecoveredSet, root: Path, catalogue: Catalogue) -> frozenset[bytes]:
-        """The followed links that the application's own folder still has. A restored link is not among them."""
+        """Return the symbolic links in the set's folder through which the restore may write.
+
+        These are the links that the settings follow, and that the application's own folder still has. A restored link
+        is not among them.
+        """
         is_own = str(found.into) == found.original and (
             self._request.reuse or str(found.into) in self._record["merged"]
         )
@@ -446,7 +516,11 @@ class _FilesRecovery:
         return stored_as_folders(catalogue, self._moment, links)
 
     def finish(self, sets: Sequence[RecoveredSet]) -> None:
-        """As root, give a private folder that has only the sets to their owner, so that the application can use it."""
+        """End the recovery of the files, by removing its state from the marker.
+
+        As root, this also gives a private folder that has only the sets to their owner, so that the application can use
+        it.
+        """
         folder = self._request.folder
         inside = [each.into for each in sets if each.into and each.into.parent == folder]
         with suppress(OSError):
@@ -457,23 +531,31 @@ class _FilesRecovery:
         self._save(None)
 
     def _save(self, record: Mapping[str, Any] | None) -> None:
+        """Write the state of the files' recovery into the data folder's marker; None says that nothing remains."""
         with disk_errors(self._request.data_dir):
             Destination(self._request.data_dir, {}).amend_marker(files=record)
 
 
 def _remove_record(root: Path) -> None:
+    """Remove the record of an unfinished ``--files-later`` restore from a set's folder."""
     with disk_errors(root):
         remove_record(root)
 
 
 def _has_only(folder: Path, own: Sequence[bytes]) -> bool:
-    """Whether each entry of a folder leads to one of these paths. /etc can have the settings, among much else."""
+    """Decide whether each entry of a folder leads to one of the relative paths in ``own``.
+
+    It is not enough that the folder contains them: /etc can have the settings, among much else.
+    """
     names = {os.fsdecode(each.partition(b"/")[0]) for each in own}
     return bool(names) and all(each.name in names for each in folder.iterdir())
 
 
 def _exposure(path: Path) -> list[str]:
-    """A note for a set in a new parent folder. The stores lack the mode of the original one, which may be private."""
+    """Return a warning if other users can read a set whose parent folder the restore had to create.
+
+    The stores lack the mode of the original parent folder, which may have been private.
+    """
     with suppress(OSError):
         if path.stat().st_mode & 0o004:
             parent = shown_path(str(path.parent))
@@ -482,7 +564,10 @@ def _exposure(path: Path) -> list[str]:
 
 
 def _obstacle(path: Path, kind: Kind) -> str:
-    """Why a set cannot be written to this path; "" if it can. A link there is followed, as the agent does."""
+    """Return the reason why a set cannot be written to this path, such as "is not empty", or "" if it can.
+
+    A link at the path is followed, as the agent does.
+    """
     try:
         path = Path(os.path.realpath(path))
         if path.exists() and (kind is not Kind.FOLDER or not path.is_dir()):

@@ -17,7 +17,11 @@ from threefold.storage.files.choice import Moment
 
 
 def moment_of(plan: Plan, stop: StopPoint, extent: LogExtent, point_at: datetime | None = None) -> Moment:
-    """``extent``: of the plan's part of the log. ``point_at``: the time of the restore point, if that is the target."""
+    """Describe the point at which the database was recovered, so that the matching versions of files can be chosen.
+
+    ``extent`` is that of the plan's part of the log. ``point_at`` is the time of the restore point, if that is the
+    target.
+    """
     history = parse_history(plan.timeline, extent.history_files.get(plan.timeline))
     forks = tuple((each.timeline, int(each.at)) for each in history.switches if each.timeline < stop.timeline)
     committed_at = max(filter(None, (stop.last_commit, plan.snapshot.stopped)))
@@ -32,10 +36,11 @@ def moment_of(plan: Plan, stop: StopPoint, extent: LogExtent, point_at: datetime
 
 
 def moment_json(moment: Moment) -> Any:
+    """Convert a moment to a JSON value, which the marker of the data folder keeps."""
     return json_value(asdict(moment))
 
 
 def parse_moment(saved: Mapping[str, Any]) -> Moment:
-    """The reverse of `moment_json`."""
+    """Read a moment from the JSON value that `moment_json` has made of it."""
     times = {name: saved[name] and datetime.fromisoformat(saved[name]) for name in ("committed_at", "at")}
     return Moment(**{**saved, **times, "forks": tuple(map(tuple, saved["forks"]))})

@@ -23,13 +23,19 @@ from threefold.storage.files.version import Kind
 
 
 def has_usable_root(outline: Catalogue, moment: Moment) -> bool:
-    """Whether the set is a folder at this moment, in which its owner can keep the record of a restore."""
+    """Decide whether a set may be restored after the application's start, as far as its root folder is concerned.
+
+    The set has to be a folder at this moment, in which its owner can keep the record of the unfinished restore.
+    """
     root = next(outline.select(moment), None)
     return root is not None and root.version.kind is Kind.FOLDER and root.version.mode & stat.S_IRWXU == stat.S_IRWXU
 
 
 class LaterSets:
-    """The open records of these sets. `threefold status` shows their restore as running until `close`."""
+    """Restores the sets whose files follow the application's start, and keeps the record of each such restore open.
+
+    `threefold status` shows these restores as running until `close`.
+    """
 
     def __init__(self, data_dir: Path, moment: Moment, command: str) -> None:
         self._data_dir, self._moment, self._command = data_dir, moment, command
@@ -37,10 +43,14 @@ class LaterSets:
         self._stack = ExitStack()
 
     def close(self) -> None:
+        """Close the records of all sets, so that their restores no longer count as running."""
         self._stack.close()
 
     async def begin(self, root: Path, catalogue: Catalogue, owners: str | None) -> None:
-        """Create the set's folder with its owner and mode, and the record in it. ``catalogue`` can be an outline."""
+        """Prepare a set for the application's start: create its folder, with a record that its files are to come.
+
+        The folder gets its stored owner and mode. ``catalogue`` can be an outline instead of the whole list of files.
+        """
         if read_state(root) is None:
             chosen = [next(catalogue.select(self._moment))]
             await restore_files(
@@ -62,6 +72,6 @@ class LaterSets:
     async def fill(
         self, root: Path, catalogue: Catalogue, progress: Progress, owners: str | None
     ) -> tuple[Restored, list[str]]:
-        """Restore the files that are left. Returns the result and the notes."""
+        """Restore the files that are still missing from a set after `begin`; return the result and the notes."""
         with disk_errors(root):
             return await later_restore.fill(self._records[root], catalogue, self._moment, progress, owners=owners)

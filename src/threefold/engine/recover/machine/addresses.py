@@ -18,7 +18,11 @@ _UNPRIVILEGED_PORT_FILE: Final = Path("/proc/sys/net/ipv4/ip_unprivileged_port_s
 
 
 def check_addresses(settings: Mapping[str, str], account: Account) -> None:
-    """Check ``settings``: port, listen_addresses and unix_socket_directories, as in PostgreSQL. Raises BadInput."""
+    """Raise BadInput if a PostgreSQL that runs as ``account`` could not listen as its settings say.
+
+    ``settings`` has port, listen_addresses and unix_socket_directories, written as in PostgreSQL. It is enough if this
+    machine has one of the addresses.
+    """
     port = settings["port"]
     if not (port.isascii() and port.isdecimal() and 1 <= int(port) <= 65535):
         raise BadInput(f"not a port: {port}", hint="choose one from 1024 to 65535 with --port")
@@ -39,6 +43,7 @@ def check_addresses(settings: Mapping[str, str], account: Account) -> None:
 
 
 def _port_hint(port: str) -> str:
+    """Return the hint for a port that is in use; if a cluster of Debian has it, with the command that stops it."""
     if cluster := cluster_on(port):
         return (
             f"{cluster} has this port. Choose another one with --port, or stop that cluster and keep it from starting "
@@ -48,6 +53,7 @@ def _port_hint(port: str) -> str:
 
 
 def _first_unprivileged() -> int:
+    """Return the lowest port on which a user other than root may listen."""
     try:
         return int(_UNPRIVILEGED_PORT_FILE.read_text())
     except (OSError, ValueError):
@@ -55,7 +61,10 @@ def _first_unprivileged() -> int:
 
 
 def _can_listen(address: str, port: int) -> bool:
-    """False: this machine does not have the address. Raises BadInput where another program listens there."""
+    """Decide whether a server can listen on this entry of listen_addresses, by binding the port there briefly.
+
+    Returns False if this machine does not have the address. Raises BadInput if another program listens there.
+    """
     found = False
     for each in _WILDCARDS.get(address, (address,)):
         try:
@@ -68,6 +77,10 @@ def _can_listen(address: str, port: int) -> bool:
 
 
 def _bind(family: int, kind: int, protocol: int, place: tuple[str | int, ...] | tuple[int, bytes], port: int) -> bool:
+    """Try to bind one resolved address as PostgreSQL would, and return whether that works.
+
+    Raises BadInput if the port is in use there.
+    """
     try:
         with socket.socket(family, kind, protocol) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as PostgreSQL does
@@ -82,7 +95,10 @@ def _bind(family: int, kind: int, protocol: int, place: tuple[str | int, ...] | 
 
 
 def _check_socket(folder: Path, port: str) -> None:
-    """Raise BadInput where a server listens on the socket. PostgreSQL replaces a stale socket file by itself."""
+    """Raise BadInput if a server listens on PostgreSQL's Unix socket for this port in the folder.
+
+    A stale socket file is no obstacle, because PostgreSQL replaces it by itself.
+    """
     path = folder / f".s.PGSQL.{port}"
     with socket.socket(socket.AF_UNIX) as probe:
         probe.settimeout(1)

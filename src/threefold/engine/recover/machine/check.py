@@ -34,9 +34,10 @@ class MachineLacks(BadInput, kind="BadInput"):
 
 @dataclass
 class MachineCheck:
-    """The comparison of this machine with the records of one server.
+    """Compares this machine with the records of one old server: its installed software, and how it sorts text.
 
-    ``tolerates``: a lack that leaves the server partly working is only named. ``way_out``: how the user allows that.
+    With ``tolerates``, a lack that leaves the server partly working is only named. ``way_out`` tells the user how to
+    allow that.
     """
 
     binaries: Binaries
@@ -47,18 +48,25 @@ class MachineCheck:
     records: list[ServerRecord] = field(default_factory=list)
     _named: set[str] = field(default_factory=set)
     _offers_all: bool = True
-    _here: dict[Collation, Collation | None] = field(default_factory=dict)  # by definition; None: it is not measurable
+    # How each collation behaves on this machine, by its definition. None says that it cannot be measured.
+    _here: dict[Collation, Collation | None] = field(default_factory=dict)
 
     @property
     def recorded(self) -> list[Collation]:
+        """Return the collations in all records of the old server, with their behaviour there."""
         return [each for record in self.records for each in record.collations]
 
     @property
     def other_processor(self) -> bool:
+        """Tell whether the old server ran on another kind of processor than this machine has."""
         return any(has_other_processor(each, platform.machine()) for each in self.records)
 
     async def add(self, record: ServerRecord | None, only: Collection[str] = ()) -> None:
-        """Take a record of the old server, and `require` its needs. ``only``: just these databases are restored."""
+        """Add a record of the old server to the comparison, and check that this machine has what it needs.
+
+        If ``only`` names databases, just these are restored, and the needs of the others are ignored. Raises BadInput
+        for a lack that is not tolerated.
+        """
         record = record or ServerRecord()
         if only:
             record = replace(record, databases=[each for each in record.databases if each.name in {*only, "postgres"}])
@@ -67,7 +75,10 @@ class MachineCheck:
             await self.require(record)
 
     async def require(self, record: ServerRecord) -> None:
-        """Name what the record needs and this machine lacks. Raises BadInput for a lack that is not tolerated."""
+        """Raise BadInput if this machine lacks something that the record needs, unless that lack is tolerated.
+
+        Each tolerated lack is named in a note, once.
+        """
         found = await self.lacks(record)
         tolerated = {Effect.WORKS, Effect.PARTLY_WORKS} if self.tolerates else {Effect.WORKS}
         for text in (str(each) for each in found if each.effect in tolerated):
@@ -79,14 +90,20 @@ class MachineCheck:
             raise MachineLacks(blocking, f" ({self.way_out})" if can_go_on and self.way_out else "")
 
     async def lacks(self, record: ServerRecord) -> list[Lack]:
-        """Raises BadInput where this PostgreSQL cannot replay the log."""
+        """List the locales, extensions, libraries and features that the record needs, and this machine lacks.
+
+        Raises BadInput if this machine's PostgreSQL cannot replay the log.
+        """
         offer = await asyncio.to_thread(inspect_offer, self.binaries, record)
         if record.installation:
             self._offers_all &= await asyncio.to_thread(offers_all, offer, record.installation)
         return lacks(record, offer)
 
     async def differences(self) -> list[str]:
-        """Say which recorded collations behave otherwise here. The first call takes about a second."""
+        """Return a sentence for each recorded collation that sorts or changes case differently on this machine.
+
+        The first call takes about a second, because it measures the collations in an empty cluster.
+        """
         if new := {each.definition for each in self.recorded} - self._here.keys():
             self._here |= dict.fromkeys(new) | await measure_here(self.binaries, self.run_as, new)
         users: dict[str, dict[str, None]] = {}
@@ -98,11 +115,15 @@ class MachineCheck:
         return [f"this machine {what} (for {database_names([*names])})" for what, names in users.items()]
 
     def differs_for(self, provider: str) -> bool:
-        """Whether `differences` has found a changed collation of this provider."""
+        """Tell whether `differences` has found a changed collation of this provider, such as the C library or ICU."""
         return any(self._change(each) for each in self.recorded if each.provider == provider)
 
     async def may_sort_differently(self) -> bool:
-        """Whether an index may be wrong here: also if that is unknown, or concerns objects newer than the records."""
+        """Decide whether an index of the old server may be wrong on this machine.
+
+        The answer is also yes if that is unknown, or if the libraries have other versions, which may affect objects
+        that are newer than the records.
+        """
         if await self.differences() or self.other_processor or not self.records:
             return True
         if not all(each.sorting and self._here[each.definition] for each in self.recorded):
@@ -112,10 +133,15 @@ class MachineCheck:
         )
 
     async def is_like_the_old(self) -> bool:
-        """Whether every database of the old server is right on this machine, whatever it has begun to use since."""
+        """Decide whether this machine is so like the old one that the recovered databases need no inspection.
+
+        It has to sort alike, and to offer every extension and locale of the old machine, because a database may have
+        begun to use one since it was recorded.
+        """
         all_read = all(each.extensions is not None for record in self.records for each in record.databases)
         return all_read and self._offers_all and not await self.may_sort_differently()
 
     def _change(self, recorded: Collation) -> Change:
+        """Return how a recorded collation behaves differently here; one that was not measured counts as unchanged."""
         here = self._here.get(recorded.definition)
         return change_of(replace(here, version=recorded.version), self.recorded) if here else Change.NONE

@@ -25,7 +25,10 @@ _ENABLED: Final = Path("/etc/systemd/system/multi-user.target.wants")
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    """``config``: its folder in /etc/postgresql. ``start``: auto, manual or disabled, as in start.conf."""
+    """A PostgreSQL cluster that Debian's postgresql-common manages on this machine, such as 17/main.
+
+    ``config`` is its folder in /etc/postgresql. ``start`` is auto, manual or disabled, as in start.conf.
+    """
 
     config: Path
     data_dir: Path
@@ -37,24 +40,30 @@ class Cluster:
 
     @property
     def version(self) -> str:
+        """Return the cluster's major version of PostgreSQL."""
         return self.config.parent.name
 
     @property
     def unit(self) -> str:
+        """Return the name of the systemd unit that runs the cluster."""
         return f"postgresql@{self.version}-{self.config.name}.service"
 
     @property
     def is_enabled(self) -> bool:
-        """Whether `systemctl enable` was used for it, which starts it at boot whatever start.conf says."""
+        """Tell whether `systemctl enable` was used for the cluster, which starts it at boot although it is manual."""
         return (_ENABLED / self.unit).is_symlink()
 
     @property
     def starts_at_boot(self) -> bool:
+        """Tell whether the cluster starts at boot, because of its start.conf or of its enabled unit."""
         return self.start == "auto" or (self.start == "manual" and self.is_enabled)
 
     @property
     def is_empty(self) -> bool:
-        """Whether it has only what initdb creates. False if this user cannot see its files."""
+        """Tell whether the cluster has only the databases and relations that initdb creates.
+
+        The answer is False if this user cannot see its files.
+        """
         with suppress(OSError):
             base = self.data_dir / "base"
             has_more = any((self.data_dir / "pg_tblspc").iterdir()) or (self.data_dir / MARKER).exists()
@@ -65,18 +74,23 @@ class Cluster:
 
     @property
     def runs(self) -> bool:
-        """Whether its server runs. All users can see the process id file that pg_ctlcluster asks for."""
+        """Tell whether the cluster's server is running.
+
+        A user without access to the data folder relies on the process id file that pg_ctlcluster asks for, which all
+        users can see.
+        """
         if not os.access(self.data_dir, os.X_OK):
             return os.path.lexists(f"/run/postgresql/{self.version}-{self.config.name}.pid")
         return postmaster_of(self.data_dir) is not None
 
     @property
     def stop_command(self) -> str:
+        """Return the shell command that stops the cluster, for a hint."""
         return f"{_sudo()}pg_ctlcluster {self.version} {shlex.quote(self.config.name)} stop"
 
     @property
     def retire_command(self) -> str:
-        """The command that stops the cluster, and keeps it from starting at boot."""
+        """Return the shell command that stops the cluster and keeps it from starting at boot, for a hint."""
         steps = [self.stop_command] * self.runs
         if self.start == "auto":
             steps.append(f"echo manual | {_sudo()}tee {shlex.quote(str(self.config / 'start.conf'))}")
@@ -85,11 +99,12 @@ class Cluster:
         return "; ".join(steps)
 
     def has_folder(self, folder: Path) -> bool:
+        """Tell whether ``folder`` is the cluster's data folder, also if it is reached through a link."""
         return os.path.realpath(self.data_dir) == os.path.realpath(folder)
 
 
 def debian_clusters() -> list[Cluster]:
-    """All clusters whose settings this user can read."""
+    """List the clusters of Debian's postgresql-common whose settings this user can read."""
     found = []
     for file in sorted(Path(os.environ.get("PG_CLUSTER_CONF_ROOT") or "/etc/postgresql").glob("*/*/postgresql.conf")):
         settings = readable_settings(file)
@@ -100,12 +115,12 @@ def debian_clusters() -> list[Cluster]:
 
 
 def cluster_on(port: str) -> Cluster | None:
-    """The running cluster that has this port."""
+    """Return the running cluster of Debian's postgresql-common that has this port, or None."""
     return next((each for each in debian_clusters() if each.port == port and each.runs), None)
 
 
 def readable_settings(file: Path) -> dict[str, str]:
-    """The settings of another server's file; none if this user cannot read it."""
+    """Read the settings in another server's file; return none if this user cannot read it."""
     try:
         return of_file(file)
     except OSError:
@@ -113,7 +128,10 @@ def readable_settings(file: Path) -> dict[str, str]:
 
 
 def refuse_folder_of_empty_cluster(folder: Path) -> None:
-    """Name the cluster that the package has created in ``folder``, and how to make room. Raises Refused."""
+    """Raise Refused if ``folder`` has the empty cluster that Debian's package has created.
+
+    The hint has the command that moves this cluster out of the way.
+    """
     for cluster in debian_clusters():
         if cluster.has_folder(folder) and cluster.is_empty:
             move = shlex.join(["mv", "-T", str(cluster.data_dir), f"{cluster.data_dir}.unused"])
@@ -124,6 +142,7 @@ def refuse_folder_of_empty_cluster(folder: Path) -> None:
 
 
 def _start_mode(config: Path) -> str:
+    """Read from a cluster's start.conf whether it starts at boot: auto, manual or disabled. The default is auto."""
     with suppress(OSError):
         for line in (config / "start.conf").read_text(errors="replace").splitlines():
             if mode := line.partition("#")[0].strip():
@@ -132,4 +151,5 @@ def _start_mode(config: Path) -> str:
 
 
 def _sudo() -> str:
+    """Return the prefix that a proposed command needs to run as root: "sudo ", or nothing for root itself."""
     return "sudo " * (os.geteuid() != 0)

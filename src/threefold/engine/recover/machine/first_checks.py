@@ -21,13 +21,15 @@ from threefold.postgres.wal.timed_records import TimedKind, timed_records
 
 @contextmanager
 def sole_recovery(into: Path) -> Iterator[Callable[[], None]]:
-    """Lock the folder, because a second recovery would delete the WAL that the first has fetched. Raises Refused.
+    """Keep other recoveries out of the folder during the block, and raise Refused if one is running there.
 
-    Yields the function that locks a folder which was created later.
+    A second recovery would delete the WAL that the first has fetched. A folder that does not exist yet cannot be
+    locked, so this yields a function that locks it later.
     """
     held: list[int] = []
 
     def lock() -> None:
+        """Lock the folder if it exists, or raise Refused if another recovery has the lock."""
         with suppress(OSError):  # a new folder, or a file system without such locks
             if not held:
                 held.append(os.open(into, os.O_RDONLY | os.O_DIRECTORY))
@@ -43,9 +45,10 @@ def sole_recovery(into: Path) -> Iterator[Callable[[], None]]:
 def check_first(
     into: Path, listening: Mapping[str, str] | None, run_as: str | None = None, *, checked: bool = False
 ) -> None:
-    """Check them. ``listening``: port and addresses of the server to start, if any. Raises BadInput, Refused.
+    """Check the target folder, the user and the addresses of a recovery, before anything is read from the stores.
 
-    ``checked``: the folder has a database that may be replaced.
+    ``listening`` has the port and the addresses of the server to start, or is None if none is started. ``checked`` says
+    that the folder has a database that may be replaced. Raises BadInput or Refused.
     """
     if not checked and Destination(into.absolute(), {}, reusable=True).check() and was_used(into):
         raise Refused(
@@ -60,7 +63,7 @@ def check_first(
 
 
 def check_access(destination: Destination, user: Account) -> None:
-    """Raises BadInput where ``user`` could not reach one of the folders."""
+    """Raise BadInput if ``user``, which runs PostgreSQL, could not reach one of the destination's folders."""
     for root in destination.roots():
         if closed := inaccessible_parent(user, root):
             raise BadInput(
@@ -71,11 +74,15 @@ def check_access(destination: Destination, user: Account) -> None:
 
 
 def was_used(into: Path) -> bool:
-    """Whether an unfinished recovery's server has committed a transaction. It outlives a killed `threefold recover`."""
+    """Decide whether the server of an unfinished recovery has committed a transaction since its replay.
+
+    That server outlives a killed `threefold recover`, and its folder must then not be restored again. The answer is
+    also yes if the WAL at the end of the replay is gone.
+    """
     if is_reserved(into):
         return False
     record = read_marker(into) or {}
-    if "replay_end" not in record:  # then only a folder of an earlier release has a control file
+    if "replay_end" not in record:  # Without this field, only the folder of an earlier release has a control file.
         started = (into / "global" / "pg_control").exists() and not (into / "backup_label").exists()
         return started and "wal" not in record and not (into / "recovery.signal").exists()
     end, size = Lsn.parse(record["replay_end"]), record["segment_size"]
@@ -89,8 +96,12 @@ def was_used(into: Path) -> bool:
 
 
 def keep_used_database(into: Path, target: str, now: datetime) -> None:
-    """Mark an interrupted recovery to this target as finished if its server has committed, so that its files follow."""
-    with suppress(OSError):  # the recovery's own checks report it
+    """Mark an interrupted recovery as finished if its server has committed transactions since.
+
+    The repeated command then keeps the database, and restores only the application's files. This applies only if the
+    interrupted recovery had the same ``target``, and was to restore files.
+    """
+    with suppress(OSError):  # the recovery's own checks report the error
         record = read_marker(into) or {}
         files = record.pop("files_if_used", None) or {}
         if record.get("finished") is False and files.get("target") == target and was_used(into):
@@ -98,7 +109,10 @@ def keep_used_database(into: Path, target: str, now: datetime) -> None:
 
 
 def inaccessible_parent(user: Account, into: Path) -> Path | None:
-    """As root: the first parent folder of ``into`` that ``user`` cannot traverse."""
+    """Find the first parent folder of ``into`` that ``user`` may not traverse.
+
+    Returns None if there is none, or if this process is not root.
+    """
     if os.geteuid() != 0:
         return None
     above = existing_parent(into.absolute().parent).resolve()

@@ -29,7 +29,11 @@ _UNCHECKED: Final = (
 
 @dataclass
 class RecoveryMachine:
-    """``check``: None if another machine will run the folder. ``only``: just these databases are restored."""
+    """Decides for one recovery whether this machine is acceptable, and whether its indexes need a check.
+
+    ``check`` is None if another machine will run the folder. ``starts`` says that the recovery starts the server. If
+    ``only`` names databases, just these are restored.
+    """
 
     check: MachineCheck | None
     progress: Progress
@@ -39,7 +43,11 @@ class RecoveryMachine:
     _noted: set[str] = field(default_factory=set)
 
     async def admit(self, record: ServerRecord | None) -> None:
-        """Check the machine against a record of the old server. Raises BadInput, Refused."""
+        """Check that the recovery may go on with this machine, by a record of the old server.
+
+        Raises BadInput if the machine lacks something that the server needs. Raises Refused if it sorts differently,
+        and the recovery starts no server that could rebuild the indexes.
+        """
         for text in other_processor(record, platform.machine(), rebuilds=self.starts) if record else ():
             self._note(text)
         if self.check and self.starts:
@@ -52,7 +60,10 @@ class RecoveryMachine:
             self._note(_UNCHECKED)
 
     async def needs_inspection(self, *, log_adds_needs: bool) -> bool:
-        """Whether the replayed databases must be checked before they are opened (replay/indexes.py)."""
+        """Decide whether the replayed databases must be checked before they are opened (replay/indexes.py).
+
+        ``log_adds_needs`` says that the log may add needs that no record shows, for example with a new database.
+        """
         if self.check is None or self._measuring is None:
             return False
         await self._measuring
@@ -62,11 +73,15 @@ class RecoveryMachine:
         return log_adds_needs or not await self.check.is_like_the_old()
 
     def end(self) -> None:
+        """Cancel the measurement of the sort order, if it still runs in the background."""
         if self._measuring is not None:
             self._measuring.cancel()
 
     async def _check_unstarted(self, check: MachineCheck, record: ServerRecord | None) -> bool:
-        """Returns whether it is unknown that this machine sorts alike."""
+        """Check the machine for a recovery that starts no server, and raise Refused if it sorts text differently.
+
+        Returns True if it remains unknown whether this machine sorts like the old one.
+        """
         try:
             await check.add(record)
         except BadInput as error:
@@ -80,6 +95,7 @@ class RecoveryMachine:
         return await check.may_sort_differently()
 
     def _note(self, text: str) -> None:
+        """Show a note to the user, unless the same text was shown before."""
         if text not in self._noted:
             self._noted.add(text)
             self.progress.note(text)

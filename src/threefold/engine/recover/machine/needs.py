@@ -13,7 +13,10 @@ from threefold.storage.vault.server_record import DatabaseNeeds, ServerRecord
 
 @dataclass(frozen=True, slots=True)
 class Need:
-    """Something that a recovery machine must have. ``command`` installs it on Debian and Ubuntu; "": there is none."""
+    """Something that a recovery machine must have, such as a locale or an extension.
+
+    ``command`` installs it on Debian and Ubuntu, and is "" if no such command is known.
+    """
 
     what: str
     command: str = ""
@@ -50,7 +53,10 @@ def machine_needs(record: ServerRecord, major: int) -> list[Need]:
 
 
 def locales_in_use(record: ServerRecord) -> dict[str, str]:
-    """The locales of the C library that the databases use, each with the encoding of such a database."""
+    """Return the locales of the C library that the databases use, each with the encoding of such a database.
+
+    C and POSIX are left out.
+    """
     found: dict[str, str] = {}
     for database in record.databases:
         of_collations = (
@@ -61,11 +67,12 @@ def locales_in_use(record: ServerRecord) -> dict[str, str]:
 
 
 def extensions_in_use(record: ServerRecord) -> set[str]:
+    """Return the names of the extensions in any of the server's databases, without plpgsql."""
     return {name for each in record.databases for name in each.extensions or ()} - {"plpgsql"}
 
 
 def with_databases(record: ServerRecord, databases: Sequence[DatabaseNeeds]) -> ServerRecord:
-    """Put the databases as they are after a replay into a record.
+    """Return the record with the databases as they are after a replay, in place of the recorded ones.
 
     An extension that the record does not know was created later, so the old server had its package by then.
     """
@@ -77,5 +84,6 @@ def with_databases(record: ServerRecord, databases: Sequence[DatabaseNeeds]) -> 
 
 
 def preloaded_libraries(record: ServerRecord) -> list[str]:
+    """List the libraries that the server's shared, session and local preload settings name."""
     preloads = (each for each in record.settings if each.name.endswith("_preload_libraries"))
     return list(dict.fromkeys(each for setting in preloads for each in setting_list(setting.value)))

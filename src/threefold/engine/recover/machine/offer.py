@@ -37,7 +37,10 @@ def check_chosen(binaries: Binaries, settings: Mapping[str, str]) -> None:
 
 
 def inspect_offer(binaries: Binaries, record: ServerRecord) -> Offer:
-    """Look for what the record names. Raises BadInput where this PostgreSQL cannot replay the log."""
+    """Find out which of the locales, extensions, libraries and features that the record needs are on this machine.
+
+    Raises BadInput if this PostgreSQL cannot replay the log, because it lacks the compression method of the WAL.
+    """
     compression = record.value("wal_compression")
     if compression and rejected_settings(binaries, {"wal_compression": compression}):
         raise BadInput(
@@ -69,13 +72,17 @@ def inspect_offer(binaries: Binaries, record: ServerRecord) -> Offer:
 
 
 def library_test(binaries: Binaries) -> Callable[[str], bool]:
-    """The test whether PostgreSQL finds a library. Without pg_config that is unknown, and it accepts every name."""
+    """Return a function that tells whether this PostgreSQL would find a shared library of a given name.
+
+    Without pg_config that is unknown, and the function accepts every name.
+    """
     try:
         folder = library_folder(binaries)
     except NotFound:
         return lambda _: True
 
     def has_library(name: str) -> bool:
+        """Decide whether the library's file exists; one that this process may not see counts as existing."""
         path = folder / Path(name.replace("$libdir", str(folder)))
         try:
             return path.exists() or path.with_name(f"{path.name}.so").exists()
@@ -86,14 +93,14 @@ def library_test(binaries: Binaries) -> Callable[[str], bool]:
 
 
 def has_same_libraries(binaries: Binaries, old: Installation) -> bool:
-    """Whether the C library and ICU have the versions that they had on the old server, where those are known."""
+    """Decide whether the C library and ICU have the same versions here as on the old server, where those are known."""
     name, version = platform.libc_ver()
     same_libc = old.libc in {"", version if name == "glibc" else "musl"}
     return same_libc and (not old.icu or old.icu == _icu_version(binaries, "und"))
 
 
 def offers_all(offer: Offer, old: Installation) -> bool:
-    """Whether this machine has every extension and locale that a database could use on the old server."""
+    """Decide whether this machine has every extension and locale that a database could use on the old server."""
     if offer.extensions is None or not offer.extensions.issuperset(old.extensions):
         return False
     with suppress(OSError, subprocess.SubprocessError):  # initdb lists the locales in the same way
@@ -103,13 +110,17 @@ def offers_all(offer: Offer, old: Installation) -> bool:
 
 
 def _installer() -> Installer:
+    """Find out how software is installed on this machine: with apt, with dnf, or by rebuilding Threefold's image."""
     if "THREEFOLD_IMAGE" in os.environ:  # set by the Containerfile
         return Installer.IMAGE
     return Installer.DNF if shutil.which("dnf") and not shutil.which("apt-get") else Installer.APT
 
 
 def _icu_version(binaries: Binaries, locale: str) -> str:
-    """ICU's version for a locale. Its function names contain the major version, which the postgres program links to."""
+    """Return the version of ICU's collation for a locale, from the library that PostgreSQL uses; "" if unknown.
+
+    ICU's function names contain its major version, which is read from the postgres program that links to it.
+    """
     with (
         (binaries.bin_dir / "postgres").open("rb") as file,
         mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as program,

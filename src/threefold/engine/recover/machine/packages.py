@@ -41,22 +41,25 @@ _CHARSETS: Final = {"UTF8": "UTF-8", "LATIN1": "ISO-8859-1", "LATIN2": "ISO-8859
 
 
 class Installer(Enum):
+    """The way in which software is installed on a machine, which determines the commands in hints."""
+
     APT = auto()
     DNF = auto()
     IMAGE = auto()  # Threefold's container image, which is built again instead
 
 
 def module_name(library: str) -> str:
-    """The name by which a library is looked up: ``$libdir/postgis-3.so`` gives postgis."""
+    """Return the bare name by which a library's package is looked up: ``$libdir/postgis-3.so`` gives postgis."""
     return re.sub(r"(-[\d.]+)?(\.so)?$", "", PurePosixPath(library).name)
 
 
 def is_contrib(name: str) -> bool:
+    """Decide whether an extension or library comes with PostgreSQL's own package on Debian."""
     return name in _CONTRIB.split()
 
 
 def for_programs(major: int, installer: Installer) -> str:
-    """The command that installs the newest release of this major version, with ICU, lz4 and the contrib modules."""
+    """Return the command that installs the newest release of this major version, with ICU, lz4 and contrib."""
     return {
         Installer.APT: f"apt-get install -y postgresql-{major}",
         Installer.DNF: f"dnf install -y postgresql{major}-server postgresql{major}-contrib",
@@ -65,7 +68,10 @@ def for_programs(major: int, installer: Installer) -> str:
 
 
 def for_module(name: str, major: int, installer: Installer) -> str:
-    """The command that installs an extension or a library. Where its package is unknown, the one that finds it."""
+    """Return the command that installs an extension or a library.
+
+    If its package is unknown, the command searches for the package instead.
+    """
     if is_contrib(name) or installer is Installer.IMAGE:
         return for_programs(major, installer)
     if installer is Installer.DNF:
@@ -79,7 +85,10 @@ def for_module(name: str, major: int, installer: Installer) -> str:
 
 
 def for_locale(locale: str, encoding: str, installer: Installer) -> str:
-    """The command that installs a locale. Debian deletes a locale at the next upgrade unless locale.gen lists it."""
+    """Return the command that installs a locale.
+
+    For Debian, it also adds the locale to locale.gen, because the next upgrade would delete it otherwise.
+    """
     if installer is Installer.DNF:
         return f"dnf install -y {shlex.quote('glibc-langpack-' + re.split('[_.@]', locale)[0])}"
     name, at, modifier = locale.partition("@")
@@ -93,9 +102,10 @@ def for_locale(locale: str, encoding: str, installer: Installer) -> str:
 
 
 def _charset(name: str) -> str:
-    """The name of a character map for the short form in a locale's name: utf8 gives UTF-8, iso885915 ISO-8859-15."""
+    """Expand the character set in a locale's name: utf8 gives UTF-8, and iso885915 gives ISO-8859-15."""
     return re.sub(r"^(UTF|ISO-8859|EUC|KOI8)-?", r"\1-", re.sub(r"^ISO-?", "ISO-", name.upper()))
 
 
 def _with_image(major: int) -> str:
+    """Return the advice to rebuild Threefold's container image on top of the database's own image."""
     return f"build Threefold's image with --build-arg BASE=IMAGE, the database's own image of PostgreSQL {major}"

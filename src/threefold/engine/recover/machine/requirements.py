@@ -26,9 +26,10 @@ _NAMED_DATABASES: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """What this machine offers to one server. ``extensions``: the installed ones; None: unknown.
+    """What this machine and its PostgreSQL have of the things that one server needs.
 
-    ``missing_locales`` and ``missing_libraries``: of those that the server's record names.
+    ``extensions`` has the installed extensions, or is None if they are unknown. ``missing_locales`` and
+    ``missing_libraries`` have those that the server's record names, and this machine lacks.
     """
 
     version: str
@@ -51,7 +52,10 @@ class Effect(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Lack:
-    """``what`` reads after "this machine lacks"."""
+    """Something that the server needs and this machine lacks, with the command that installs it.
+
+    ``what`` continues the words "this machine lacks".
+    """
 
     what: str
     command: str
@@ -62,11 +66,12 @@ class Lack:
 
 
 def lacks(record: ServerRecord, offer: Offer) -> list[Lack]:
-    """Everything that the server needs and the machine lacks, the gravest first."""
+    """List everything that the server needs and the machine lacks, the gravest first."""
     return [*_locales(record, offer), *_build(record, offer), *_modules(record, offer), *_release(record, offer)]
 
 
 def _locales(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
+    """Yield a lack for each locale that a database uses, and that is not installed on this machine."""
     for name, encoding in locales_in_use(record).items():
         if name in offer.missing_locales:
             users = [each for each in record.databases if name in locales_in_use(replace(record, databases=(each,)))]
@@ -75,6 +80,7 @@ def _locales(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
 
 
 def _build(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
+    """Yield a lack for ICU and for lz4, if a database uses it and this PostgreSQL was built without it."""
     programs = packages.for_programs(offer.major, offer.installer)
     with_icu = [each for each in record.databases if any(used.provider == "i" for used in each.collations)]
     if with_icu and not offer.icu:
@@ -84,13 +90,15 @@ def _build(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
 
 
 def _modules(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
-    """Only an extension that worked on the old server, and certainly does not here, keeps the database closed.
+    """Yield a lack for each extension and library that the server uses, and that is not installed on this machine.
 
-    The catalog can name an extension or a library that the old server lacked too. And with its own search path, the
-    server may find an extension that we do not.
+    Only an extension that worked on the old server, and certainly does not here, keeps the database closed. The catalog
+    can name an extension or a library that the old server lacked too. And with its own search path, the server may find
+    an extension that this check does not.
     """
 
     def lack(kind: str, name: str, users: str, effect: Effect) -> Lack:
+        """Describe a missing extension or library, with its ``users`` and the command that installs it."""
         command = packages.for_module(packages.module_name(name), offer.major, offer.installer)
         return Lack(f"the {kind} {name}{users}", f"copy {name} to this machine" if name[0] == "/" else command, effect)
 
@@ -111,6 +119,7 @@ def _modules(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
 
 
 def _release(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
+    """Yield a lack, which is only named, if this machine has an older release of PostgreSQL than the old server."""
     old = record.installation.version if record.installation else ""
     if old and _numbers(offer.version) < _numbers(old):
         what = f"the corrections of the old server's PostgreSQL {old}, because it has the older release {offer.version}"
@@ -118,30 +127,38 @@ def _release(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
 
 
 def _numbers(version: str) -> tuple[int, ...]:
-    """17.4 gives (17, 4), and 18beta1 gives (18,)."""
+    """Turn a version of PostgreSQL into numbers that can be compared: 17.4 gives (17, 4), and 18beta1 gives (18,)."""
     found = re.match(r"\d+(\.\d+)?", version)
     return tuple(map(int, found[0].split("."))) if found else ()
 
 
 def _used_by(databases: list[DatabaseNeeds]) -> str:
+    """Return the words that name the databases which need something, such as " (for database crm)"."""
     return f" (for {database_names([each.name for each in databases])})"
 
 
 def database_names(names: list[str]) -> str:
-    """Name a few databases, or count many."""
+    """Name databases in a message: "databases crm, shop" for a few, and "7 databases" for many."""
     if len(names) > _NAMED_DATABASES:
         return plural(len(names), "database")
     return f"database{'s' * (len(names) > 1)} {', '.join(names)}"
 
 
 def has_other_processor(record: ServerRecord, here: str) -> bool:
-    """``here``: as `platform.machine` names it."""
+    """Decide whether the old server is known to have had another kind of processor than this machine.
+
+    ``here`` is this machine's, as `platform.machine` names it.
+    """
     old, new = (_PROCESSORS.get(name.lower(), name.lower()) for name in (record.processor, here))
     return bool(old) and old != new
 
 
 def other_processor(record: ServerRecord, here: str, *, rebuilds: bool) -> Iterator[str]:
-    """Notes for a recovery on another kind of processor. ``rebuilds``: the recovery rebuilds the indexes itself."""
+    """Yield the warnings for a recovery on another kind of processor, and nothing on the same kind.
+
+    ``rebuilds`` says that the recovery rebuilds the affected indexes itself. Otherwise the warnings have the REINDEX
+    statements.
+    """
     if not has_other_processor(record, here):
         return
     yield (

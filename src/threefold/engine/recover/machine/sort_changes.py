@@ -14,23 +14,25 @@ from threefold.storage.vault.server_record import Collation
 
 
 class Change(IntEnum):
+    """How a collation behaves differently on this machine than on the old server."""
+
     NONE = 0
     CASING = 1  # only lower(), upper() and the classes of letters differ
     SORTING = 2
 
 
 def change_of(here: Collation, recorded: Iterable[Collation], *, library_differs: bool = False) -> Change:
-    """Compare a collation as it was measured ``here`` with all records of the old server.
+    """Decide whether a collation, as measured ``here``, sorts or changes case differently than on the old server.
 
-    ``here.version`` is that of the recovered catalog. ``library_differs``: another collation of its provider has
-    changed. A log can pass over several machines, so one record that differs is enough.
+    ``here.version`` is the version in the recovered catalog. ``library_differs`` says that another collation of the
+    same provider has changed. A log can pass over several machines, so one differing record in ``recorded`` is enough.
     """
     known = _measured(here, recorded)
     other_version = here.version != here.actual
     if not known:
         return Change.SORTING if other_version or library_differs else Change.NONE
     rebuilt_since = other_version and all(each.version != here.version for each in known)
-    # In other encodings, the list of words has too few letters to replace the version.
+    # Outside UTF8, the words behind the digests cover too few letters, so the library's version has to match too.
     too_few_words = here.encoding != "UTF8" and any(each.actual != here.actual for each in known)
     if rebuilt_since or too_few_words or any(each.sorting != here.sorting for each in known):
         return Change.SORTING
@@ -38,7 +40,7 @@ def change_of(here: Collation, recorded: Iterable[Collation], *, library_differs
 
 
 def only_version_differs(here: Collation, recorded: Iterable[Collation]) -> bool:
-    """Whether an unchanged collation may get this machine's version, which ends PostgreSQL's warning.
+    """Decide whether an unchanged collation may get this machine's version, which ends PostgreSQL's warning.
 
     If the old server had that warning too, its indexes may have been wrong already, and the warning stays.
     """
@@ -46,4 +48,5 @@ def only_version_differs(here: Collation, recorded: Iterable[Collation]) -> bool
 
 
 def _measured(here: Collation, recorded: Iterable[Collation]) -> list[Collation]:
+    """Return the old server's records of the same collation as ``here`` that have digests of its behaviour."""
     return [each for each in recorded if each.sorting and each.definition == here.definition]

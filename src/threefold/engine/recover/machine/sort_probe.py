@@ -24,7 +24,11 @@ from threefold.storage.vault.server_record import Collation
 async def measure_here(
     binaries: Binaries, run_as: str | None, definitions: Collection[Collation]
 ) -> dict[Collation, Collation]:
-    """Add this machine's digests and version to each definition. One that cannot be measured is left out."""
+    """Measure how this machine's PostgreSQL sorts and changes case with each of these collations.
+
+    Returns, for each definition, a copy with this machine's digests and version. A collation that cannot be measured is
+    left out.
+    """
     found: dict[Collation, Collation] = {}
     if not definitions:
         return found
@@ -40,6 +44,7 @@ async def measure_here(
 
 
 async def _measure(single: SingleUser, definition: Collation, name: str) -> Collation:
+    """Create one collation under ``name`` in the empty cluster, and return it with its digests and version there."""
     database = "postgres"
     if definition.encoding not in {"", "UTF8"}:
         database, encoding = name, plain_literal(definition.encoding)

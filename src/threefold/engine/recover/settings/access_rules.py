@@ -50,9 +50,9 @@ _FULLY_SHOWN_METHODS: Final = frozenset({"gss", "trust", "reject", "md5", "passw
 
 
 def write_access_rules(into: Path, progress: Progress, server: ServerRecord | None, restored: Path) -> list[str]:
-    """Write both files in ``into``. ``restored``: the folder with the snapshot's files.
+    """Write pg_hba.conf and pg_ident.conf in ``into``, with the old server's rules as far as they are known.
 
-    Returns a note for each file whose rules are unknown.
+    ``restored`` is the folder with the snapshot's files. Returns a note for each file whose rules are unknown.
     """
     server = server or ServerRecord()
     hba, ident = _hba(restored, progress, server), _ident(restored, server)
@@ -62,7 +62,10 @@ def write_access_rules(into: Path, progress: Progress, server: ServerRecord | No
 
 
 def update_access_rules(into: Path, progress: Progress, server: ServerRecord) -> None:
-    """Give a standby's files the rules that the record has. Where it has none, the file remains."""
+    """Update a standby's pg_hba.conf and pg_ident.conf to the rules in a newer record of the primary.
+
+    A file for which the record has no rules remains as it is.
+    """
     here = replace(
         server, data_directory=str(into), paths={name: str(into / name) for name in (HBA, IDENT)}, invalid=()
     )
@@ -73,11 +76,16 @@ def update_access_rules(into: Path, progress: Progress, server: ServerRecord) ->
 
 
 def _write(path: Path, text: str) -> None:
+    """Write a file durably, unless it has this text already."""
     if not path.exists() or path.read_text(errors="surrogateescape") != text:
         write_durably(path, text)
 
 
 def _hba(folder: Path, progress: Progress, server: ServerRecord) -> str | None:
+    """Return the text for pg_hba.conf: that of the restored file if it is still right, or else the recorded rules.
+
+    Returns None if the rules are unknown. A note names rules that may admit other clients than before.
+    """
     text, usable = _restored(folder, server, HBA)
     if usable and (server.hba is None or not server.replaces_files):
         return text
@@ -108,6 +116,10 @@ def _hba(folder: Path, progress: Progress, server: ServerRecord) -> str | None:
 
 
 def _ident(folder: Path, server: ServerRecord) -> str | None:
+    """Return the text for pg_ident.conf: that of the restored file if it is still right, or else the recorded maps.
+
+    Returns None if the maps are unknown.
+    """
     text, usable = _restored(folder, server, IDENT)
     if server.ident is None:
         return text if usable else None
@@ -118,7 +130,11 @@ def _ident(folder: Path, server: ServerRecord) -> str | None:
 
 
 def _restored(folder: Path, server: ServerRecord, name: str) -> tuple[str, bool]:
-    """The text of the file that the server read, or "" if it was not restored; and whether it works in the folder."""
+    """Read the restored copy of the old server's pg_hba.conf or pg_ident.conf; return its text and if it is usable.
+
+    The text is "" if the file that the server read was not restored. The file is unusable if it had an error, or if its
+    includes may not work in this folder.
+    """
     location = server.location(name)
     if location is None or not (folder / location).is_file():
         return "", False
@@ -127,12 +143,16 @@ def _restored(folder: Path, server: ServerRecord, name: str) -> tuple[str, bool]
         return text, False
     moved = Path(location).parent != Path()  # relative paths would lead elsewhere
     if moved or (server.hba if name == HBA else server.ident) is not None:
-        return text, not any(_references(text))  # the record also has the rules of links in an included folder
+        # With includes, the record is preferred: it also has the rules of files that were links in an included folder.
+        return text, not any(_references(text))
     return text, _is_complete(folder, folder / location, ())
 
 
 def _is_complete(folder: Path, file: Path, above: tuple[Path, ...]) -> bool:
-    """Whether the file, and all that it includes, are in the folder."""
+    """Decide whether a file of rules, and everything that it includes, exists within the folder.
+
+    ``above`` has the files that include this one, so that a cycle ends with False.
+    """
     if file in above or not file.resolve().is_relative_to(folder.resolve()) or not file.exists():
         return False
     if file.is_dir():
@@ -142,7 +162,7 @@ def _is_complete(folder: Path, file: Path, above: tuple[Path, ...]) -> bool:
 
 
 def _references(text: str) -> Iterator[str]:
-    """The files and folders that the text includes, also as @file."""
+    """Yield the paths of the files and folders that a file of rules includes, by a directive or as @file."""
     for fields in map(_fields, _lines(text)):
         if fields[0] in _INCLUDES and len(fields) == 2:
             yield _unquoted(fields[1])
@@ -150,20 +170,25 @@ def _references(text: str) -> Iterator[str]:
 
 
 def _lines(text: str) -> Iterator[str]:
-    """The lines with a rule. A backslash at the end continues a line."""
+    """Yield the lines that have a rule, without blank lines and comments. A backslash at the end continues a line."""
     return (line.strip() for line in re.sub(r"\\\r?\n", "", text).split("\n") if _fields(line))
 
 
 def _fields(line: str) -> list[str]:
+    """Split a line of pg_hba.conf or pg_ident.conf into its fields, with their quotes and without a comment."""
     return [field for field in _FIELD.findall(line) if not field.startswith("#")]
 
 
 def _unquoted(word: str) -> str:
+    """Remove the double quotes from a word of a rule; a doubled quote within quotes becomes a single one."""
     return re.sub(r'"((?:[^"]|"")*)"', lambda found: found[1].replace('""', '"'), word)
 
 
 def _matching_lines(lines: Sequence[str], rules: Sequence[HbaRule]) -> list[str | None]:
-    """For each rule, the first line that matches it and no earlier rule."""
+    """Find the line of the restored pg_hba.conf for each recorded rule, or None if the file lacks the rule.
+
+    A rule gets the first line that matches it, and that no earlier rule has got.
+    """
     unused, found = list(lines), []
     for rule in rules:
         at = next((at for at, line in enumerate(unused) if _matches(line, rule)), None)
@@ -172,7 +197,7 @@ def _matching_lines(lines: Sequence[str], rules: Sequence[HbaRule]) -> list[str 
 
 
 def _matches(line: str, rule: HbaRule) -> bool:
-    """Whether the view would show the line as ``rule``."""
+    """Decide whether PostgreSQL's view of the rules would show this line of pg_hba.conf as ``rule``."""
     parsed = _parse(line)
     if parsed is None or replace(parsed, options=None) != replace(
         rule, database=tuple(rule.database), user_name=tuple(rule.user_name), options=None
@@ -183,7 +208,7 @@ def _matches(line: str, rule: HbaRule) -> bool:
 
 
 def _as_shown(rule: HbaRule) -> set[str]:
-    """The options of a line with their defaults, written as the view writes them."""
+    """Return the options of a parsed line as PostgreSQL's view of the rules writes them, with the defaults added."""
     given = dict(each.partition("=")[::2] for each in rule.options or ())
     if rule.auth_method == "cert":
         given["clientcert"] = "verify-full"
@@ -197,7 +222,7 @@ def _as_shown(rule: HbaRule) -> set[str]:
 
 
 def _of_ldap_url(url: str) -> dict[str, str]:
-    """The options in scheme://host:port/basedn?attribute?scope?filter."""
+    """Split an ldapurl, scheme://host:port/basedn?attribute?scope?filter, into the options that it stands for."""
     scheme, _, rest = url.partition("://")
     address, _, rest = rest.partition("/")
     host, _, port = address.partition(":")
@@ -214,7 +239,10 @@ def _of_ldap_url(url: str) -> dict[str, str]:
 
 
 def _parse(line: str) -> HbaRule | None:
-    """None for an include, and for a line that is invalid or refers to a file."""
+    """Parse a line of pg_hba.conf into a rule.
+
+    Returns None for an include, and for a line that is invalid or refers to a file.
+    """
     fields = _fields(line)
     if len(fields) < (4 if fields[0] == "local" else 5) or any(_references(line)):
         return None
@@ -233,31 +261,39 @@ def _parse(line: str) -> HbaRule | None:
 
 
 def _is_fully_shown(rule: HbaRule) -> bool:
+    """Decide whether PostgreSQL's view shows every option of such a rule, so that the record of it is complete."""
     return rule.auth_method in _FULLY_SHOWN_METHODS and not any(
         each.startswith("clientcert=") for each in rule.options or ()
     )
 
 
 def _hba_line(rule: HbaRule) -> str:
+    """Write a recorded rule as a line of pg_hba.conf."""
     address = [part for part in (rule.address, rule.netmask) if part and rule.type != "local"]
     shown = rule.options or ()
     flags = {"include_realm=true": "include_realm=1", "ldaptls=true": "ldaptls=1"}
-    options = [_token(flags.get(each, each)) for each in shown if not each.startswith("ldapscope=")]  # only in ldapurl
+    # Ldapscope is left out, because pg_hba.conf can give it only within ldapurl.
+    options = [_token(flags.get(each, each)) for each in shown if not each.startswith("ldapscope=")]
     if rule.auth_method in _KERBEROS and "include_realm=true" not in shown:
         options.append("include_realm=0")
     return " ".join([rule.type, _names(rule.database), _names(rule.user_name), *address, rule.auth_method, *options])
 
 
 def _ident_line(mapping: IdentMapping) -> str:
+    """Write a recorded mapping of user names as a line of pg_ident.conf."""
     return " ".join(map(_token, astuple(mapping)))
 
 
 def _names(names: Sequence[str]) -> str:
+    """Write the databases or the roles of a rule as one field of pg_hba.conf."""
     return ",".join(_token(name) for name in names)
 
 
 def _token(text: str) -> str:
-    """Quote a name if needed. A leading + (group) or / (pattern) stays outside the quotes, where it has its meaning."""
+    """Quote a name for pg_hba.conf or pg_ident.conf, if it has special characters.
+
+    A leading + (group) or / (pattern) stays outside the quotes, where it has its meaning.
+    """
     if _PLAIN_TOKEN.fullmatch(text):
         return text
     sign, rest = (text[0], text[1:]) if text[:1] in {"+", "/"} else ("", text)

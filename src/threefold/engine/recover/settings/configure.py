@@ -44,9 +44,10 @@ def configure(
     signal: str,
     server: ServerRecord | None = None,
 ) -> None:
-    """Write the settings files, then postgresql.auto.conf as ``lay_over`` returns it, then the signal file.
+    """Write all configuration of a restored folder: the old server's settings, the caller's, and the signal file.
 
-    ``signal``: recovery.signal, or standby.signal for a server that stays in recovery until it is promoted.
+    ``lay_over`` gets the text of postgresql.auto.conf, and returns it with the caller's settings. ``signal`` is
+    recovery.signal, or standby.signal for a server that stays in recovery until it is promoted.
     """
     write_files(into, progress, server)
     auto_conf = into / AUTO_CONF
@@ -56,9 +57,10 @@ def configure(
 
 
 def write_files(into: Path, progress: Progress, server: ServerRecord | None, *, restored: Path | None = None) -> None:
-    """Give the files the recorded settings and rules, and comment out settings that refer to files outside the folder.
+    """Give the configuration files in ``into`` the settings and access rules that were recorded of the old server.
 
-    ``restored``: the snapshot's files, if ``into`` has copies of only some of them.
+    Missing files are created, and settings that refer to files outside the folder are commented out. ``restored`` is
+    the folder with the snapshot's files, if ``into`` has copies of only some of them.
     """
     conf, auto_conf = into / CONF, into / AUTO_CONF
     lacking = [each.name for each in (conf, auto_conf) if not each.exists()]
@@ -75,7 +77,10 @@ def write_files(into: Path, progress: Progress, server: ServerRecord | None, *, 
 
 
 def update_files(into: Path, progress: Progress, server: ServerRecord) -> None:
-    """Give the files of a standby, without its overrides, the settings and rules of a newer record."""
+    """Update the configuration files of a standby to the settings and access rules in a newer record of the primary.
+
+    This removes the standby's overrides, which the caller has to write again.
+    """
     write_durably(into / AUTO_CONF, overrides.without_standby(_text(into / AUTO_CONF)))
     _write_settings(into, server, ())
     _remove_operator_settings(into, progress, server)
@@ -84,12 +89,14 @@ def update_files(into: Path, progress: Progress, server: ServerRecord) -> None:
 
 
 def _remove_operator_settings(into: Path, progress: Progress, server: ServerRecord | None) -> None:
+    """Comment out the settings that work only in CloudNativePG's pods, if that operator ran the old server."""
     if tool_of(into, server) is Tool.CLOUDNATIVEPG and (names := list(operator_settings(effective(into)))):
         _remove_settings(into, names)
         progress.note(f"settings for the pods of CloudNativePG are now comments: {', '.join(names)}")
 
 
 def _report(progress: Progress, server: ServerRecord | None, unknown: list[str]) -> None:
+    """Show the notes about unknown settings and rules, and the GRANT with which they would be recorded in future."""
     for note in unknown:
         progress.note(note)
     if unknown and server and server.role and (server.hba is None or server.known_dotted is not None):
@@ -97,9 +104,10 @@ def _report(progress: Progress, server: ServerRecord | None, unknown: list[str])
 
 
 def _write_settings(into: Path, server: ServerRecord, lacking: Collection[str]) -> None:
-    """Change the lines that differ from the record. ``lacking``: files that were just created.
+    """Change the lines of the settings files that differ from the record of the old server.
 
-    Where the record is not newer than the files, the values of the files that the server read remain.
+    If the record is not newer than the files, the values of the files that the server read remain. ``lacking`` names
+    the files that the snapshot lacked, and that were just created.
     """
     read = {str(file.relative_to(into)) for file in _own_files(into)} - set(lacking)
     # Where the server read another file than the folder's postgresql.conf, the latter's values are wrong.
@@ -113,16 +121,24 @@ def _write_settings(into: Path, server: ServerRecord, lacking: Collection[str]) 
 
 
 def _is_carried(name: str) -> bool:
+    """Decide whether a setting of the old server is copied at all; its file paths and recovery targets are not."""
     return name not in _NOT_CARRIED and not name.startswith("recovery_target")
 
 
 def _is_kept(server: ServerRecord, name: str, lacking: Collection[str]) -> bool:
-    """Whether the files have a value that waits for a restart."""
+    """Decide whether a setting keeps its value in the restored files, because that value was waiting for a restart.
+
+    The record has the value that the old server was running with, which is then the older one.
+    """
     return not server.replaces_files and name in server.pending and server.location(CONF) == CONF and not lacking
 
 
 def _set(into: Path, settings: list[Setting], server: ServerRecord) -> None:
-    """Settings of ALTER SYSTEM go to postgresql.auto.conf, so that RESET works on them; others to postgresql.conf."""
+    """Write recorded settings into the folder's files, and comment out the lines that contradict them.
+
+    Settings of ALTER SYSTEM go to postgresql.auto.conf, so that RESET works on them. Others go to postgresql.conf, or
+    to the file in which Patroni or CloudNativePG expects them.
+    """
     conf, auto_conf = into / CONF, into / AUTO_CONF
     in_conf, in_auto = of_file(conf), of_file(auto_conf)
     added: dict[Path, dict[str, str]] = {}
@@ -136,7 +152,9 @@ def _set(into: Path, settings: list[Setting], server: ServerRecord) -> None:
             _comment_out([auto_conf], name)
         if (in_auto if altered else in_conf).get(name) != each.value:
             _comment_out([auto_conf] if altered else _own_files(into), name)
-            # Patroni would drop a value of its base file from postgresql.conf. There, the operator's would stay.
+            # A value from Patroni's base file goes back there, because Patroni would drop it from postgresql.conf. With
+            # CloudNativePG, values go into the operator's file, because in postgresql.conf they would stay after it has
+            # taken over.
             managed = yielding.name == OPERATOR_CONF or yielding.name == PATRONI_BASE == Path(each.file).name
             added.setdefault(auto_conf if altered else yielding if managed else conf, {})[each.name] = each.value
     for file, values in added.items():
@@ -144,7 +162,7 @@ def _set(into: Path, settings: list[Setting], server: ServerRecord) -> None:
 
 
 def _unknown(server: ServerRecord | None, lacking: Collection[str]) -> Iterator[str]:
-    """Notes on the settings and rules that are not recovered."""
+    """Yield a note for each kind of settings or access rules of the old server that cannot be recovered."""
     conf = "the primary's postgresql.conf was a link or outside its data folder"
     if CONF in lacking and (server is None or not server.data_directory):
         yield f"{conf}, and the snapshot does not have it: check the recovered server's settings"
@@ -169,7 +187,10 @@ def _unknown(server: ServerRecord | None, lacking: Collection[str]) -> Iterator[
 
 
 def take_out(into: Path, name: str, progress: Progress, why: str, *, value: str | None = None) -> bool:
-    """Comment out a setting in every file that PostgreSQL reads; with ``value``, only lines with that value."""
+    """Comment out a setting in all of the folder's settings files, and tell the user ``why``.
+
+    With ``value``, only lines with that value are changed. Returns whether a line was found.
+    """
     found = _comment_out(_own_files(into), name, value)
     for file, line in found:
         progress.note(f"{file.relative_to(into)} had {line}: {why}; the line is now a comment")
@@ -177,7 +198,11 @@ def take_out(into: Path, name: str, progress: Progress, why: str, *, value: str 
 
 
 def set_below_manager(into: Path, settings: Mapping[str, str]) -> None:
-    """Put the settings in force, in the file that yields to Patroni or CloudNativePG (conf_files/managed_files.py)."""
+    """Put settings in force so that Patroni or CloudNativePG can still override them when it takes over.
+
+    They are written into the file that yields to the manager (conf_files/managed_files.py), and commented out in all
+    others.
+    """
     file = yielding_file(into)
     _remove_settings(into, settings)
     write_durably(file, overrides.appended(_text(file), settings))
@@ -191,6 +216,10 @@ def _remove_settings(into: Path, names: Iterable[str]) -> None:
 
 
 def _comment_out(files: list[Path], name: str, value: str | None = None) -> list[tuple[Path, str]]:
+    """Turn the lines for the setting ``name`` in these files into comments; return each such line with its file.
+
+    With ``value``, only lines with that value are changed.
+    """
     found: list[tuple[Path, str]] = []
     for file in files:
         text, lines = overrides.comment_out_setting(_text(file), name, value)
@@ -201,11 +230,15 @@ def _comment_out(files: list[Path], name: str, value: str | None = None) -> list
 
 
 def _own_files(into: Path) -> list[Path]:
-    """The settings files in the folder. A former primary may also include files elsewhere, which are never changed."""
+    """Return the server's settings files that are inside the data folder, and may therefore be changed.
+
+    A former primary may also include files elsewhere, which are never changed.
+    """
     return [file for file in settings_files(into) if file.parent.resolve().is_relative_to(into.resolve())]
 
 
 def _text(file: Path) -> str:
+    """Return the text of a settings file, or "" if it does not exist."""
     return file.read_text(errors="surrogateescape") if file.exists() else ""
 
 
@@ -230,5 +263,8 @@ def _localize(into: Path, files: list[Path], progress: Progress) -> None:
 
 
 def _restored(into: Path, base: Path, path: str) -> bool:
-    """Whether the included file was restored, too. ``base``: the folder of the including file."""
+    """Decide whether the file that an include directive names was restored into the data folder, too.
+
+    ``base`` is the folder of the including file.
+    """
     return (base / path).is_relative_to(into) and ".." not in Path(path).parts and (base / path).exists()

@@ -40,7 +40,13 @@ _ENABLE: Final = (
 
 @dataclass
 class Connections:
-    """``decision``: None if the original is not checked; then subscriptions are kept, and archiving is off."""
+    """Controls whether the recovered server keeps its subscriptions, scheduled jobs and archiving.
+
+    ``decision`` says whether the server is an isolated copy. It is None if the original is not checked; subscriptions
+    are then kept, and archiving is off. For the result of the recovery, ``disabled`` lists what was switched off, and
+    ``named`` what can still reach other servers. ``last_check`` is the caller's check, which raises an error to end the
+    recovery.
+    """
 
     progress: Progress
     decision: Decision | None = None
@@ -62,7 +68,10 @@ class Connections:
         drill: bool = False,
         isolated: bool = False,
     ) -> Connections:
-        """Start to check the original server, which takes seconds. `decided` waits for the result."""
+        """Decide from the options whether the recovered server is an isolated copy, or begin to check the original.
+
+        That check takes seconds, and runs in the background. `decided` waits for its result.
+        """
         if drill:
             return cls(progress, _DRILL)
         if isolated:
@@ -74,9 +83,14 @@ class Connections:
 
     @property
     def isolated(self) -> bool:
+        """Tell whether the recovered server is a copy that must not connect to other servers."""
         return self.decision is not None and self.decision.isolated
 
     async def decided(self) -> None:
+        """Run the caller's last check, and wait until it is decided whether the server is an isolated copy.
+
+        If the original was checked earlier, it is checked again, because it may have come back during the restore.
+        """
         if self.last_check is not None:
             await self.last_check()
         if self._deciding is None or self._protected is None:
@@ -95,10 +109,15 @@ class Connections:
     def start_overrides(
         self, severed: Mapping[str, str], before: Mapping[str, str], *, started: bool, advice: str = ""
     ) -> dict[str, str]:
-        """The settings to start with, instead of ``severed``. ``before``: the old server's settings.
+        """Choose the settings that keep the server from connecting to others, as far as its role requires that.
 
-        ``started``: `separate` is called later. Otherwise the user starts the server, and its replication workers stay
-        disabled. ``advice``: how to enable a setting, where ALTER SYSTEM is not the way.
+        ``severed`` has the overrides so far, which switch archiving off, and the result replaces them. A successor gets
+        its archiving back. A copy also runs without replication workers, and without libraries that connect to other
+        servers.
+
+        ``before`` has the old server's settings. ``started`` says that the recovery starts the server, and calls
+        `separate` later; otherwise the replication workers of a copy stay disabled. ``advice`` says how to enable a
+        setting, where ALTER SYSTEM is not the way.
         """
         self._before = dict(before)
         if self.decision is None:
@@ -123,7 +142,10 @@ class Connections:
         return {**severed, **WORKERS_OFF, **({PRELOADED: kept} if before.get(PRELOADED) else {})}
 
     async def separate(self, server: Server) -> None:
-        """Disable the subscriptions of a copy that was promoted, and start it again with its workers allowed."""
+        """Disable the subscriptions of a promoted copy, and start it again with its replication workers allowed.
+
+        Nothing is done unless the server is an isolated copy.
+        """
         if not self.isolated:
             return
         self.progress.step("separate", "disabling the copy's subscriptions", unit="databases")
@@ -149,16 +171,19 @@ class Connections:
             self._deciding.cancel()
 
     def _allow_workers(self, auto_conf: Path) -> None:
+        """Give max_logical_replication_workers the old server's value again, once the subscriptions are disabled."""
         text = overrides.without(auto_conf.read_text(errors="surrogateescape"), WORKERS_OFF)
         write_durably(auto_conf, text)
         if (own := self._before.get(_WORKERS)) and own != effective(auto_conf.parent).get(_WORKERS):
             write_durably(auto_conf, overrides.appended(text, {_WORKERS: own}))
 
     def _workers_stay_off(self) -> None:
+        """Tell the user that all subscriptions stay off because the copy has no workers, and how to change that."""
         self.disabled.append(OutboundConnection("subscription", "*", enable=_ENABLE))
         self.progress.note(f"logical subscriptions stay disabled by {_WORKERS} = 0. To use them: {_ENABLE}")
 
     def _disabled(self, *found: OutboundConnection) -> None:
+        """Record these connections as disabled for the result, and tell the user about each."""
         self.disabled += found
         for each in found:
             self.progress.note(each.sentence)

@@ -19,7 +19,7 @@ from threefold.postgres.server.single_user import SingleUser
 WORKERS_OFF: Final = {"max_logical_replication_workers": "0"}
 PRELOADED: Final = "shared_preload_libraries"
 DECIDED: Final = frozenset({PRELOADED, *WORKERS_OFF})  # a copy has its own values, which override --set
-# Their workers run jobs, send requests, replicate.
+# Libraries whose workers run jobs, send requests or replicate.
 _LIBRARIES: Final = ("pg_cron", "pg_net", "pglogical", "spock", "bdr", "pgactive")
 _SETTINGS: Final = ("archive_command", "archive_library", "primary_conninfo")  # emptied by overrides.SEVERED
 
@@ -40,9 +40,10 @@ UNION ALL SELECT 'extension', extname, '' FROM pg_extension WHERE extname IN ('d
 
 @dataclass(frozen=True, slots=True)
 class OutboundConnection:
-    """Something that connects to other servers. ``enable``: the SQL that enables it again.
+    """Something in a database that connects to other servers, such as a subscription or a foreign server.
 
-    ``advice``: what to do with one that must stay disabled. With neither, it is enabled.
+    If it was disabled, ``enable`` has the SQL that enables it again, or ``advice`` says what to do instead. With
+    neither, it is still enabled.
     """
 
     kind: str  # subscription, library, setting, foreign server, extension
@@ -53,6 +54,7 @@ class OutboundConnection:
 
     @property
     def sentence(self) -> str:
+        """Return the note for the user: that it is disabled and how to go on, or that it can reach other servers."""
         where = f" in database {self.database}" if self.database else ""
         if self.advice:
             return f"{self.kind} {self.name}{where} is disabled; {self.advice}"
@@ -62,12 +64,12 @@ class OutboundConnection:
 
 
 def libraries_kept(preloaded: str) -> str:
-    """``shared_preload_libraries`` without the libraries whose workers connect to other servers."""
+    """Return a value of ``shared_preload_libraries`` without the libraries whose workers connect to other servers."""
     return ",".join(each for each in setting_list(preloaded) if _base(each) not in _LIBRARIES)
 
 
 def switched_off(settings: Mapping[str, str]) -> Iterator[OutboundConnection]:
-    """The libraries and settings of the old server that are disabled in a copy."""
+    """Yield the libraries and settings of the old server that a copy runs without, each with the SQL to enable it."""
     preloaded = setting_list(settings.get(PRELOADED, ""))
     libraries = ", ".join(f"'{each}'" for each in preloaded)
     for each in preloaded:
@@ -82,9 +84,10 @@ def switched_off(settings: Mapping[str, str]) -> Iterator[OutboundConnection]:
 
 
 async def separate(single: SingleUser, port: int) -> tuple[list[OutboundConnection], list[OutboundConnection]]:
-    """Disable the subscriptions of a stopped server: (what is disabled, what can still reach other servers).
+    """Disable the subscriptions of a stopped server, and detach them from their slots at the publishers.
 
-    ``port``: the server's, for the advice.
+    Returns two lists: the subscriptions that were disabled, and the foreign servers and extensions that can still reach
+    other servers. ``port`` is the server's, for the advice.
     """
     rows = await single.run("template1", query=_DATABASES)
     subscriptions = [row for row in rows if row["name"] is not None]
@@ -97,9 +100,10 @@ async def separate(single: SingleUser, port: int) -> tuple[list[OutboundConnecti
 
 
 def _disabled(row: Mapping[str, Any], port: int) -> OutboundConnection:
+    """Describe a subscription that was disabled, with the way to enable it again. ``row`` is from `_DATABASES`."""
     if not row["follows_source"]:
         return OutboundConnection("subscription", row["name"], row["database"], _enabling(row))
-    advice = (  # its slot belongs to the live copy
+    advice = (  # the slot of this subscription belongs to the live copy
         f"to work with this copy: `threefold source promote --port {port}`; if its server replaces the one in "
         "[system], to follow the source again: `threefold source init --again`"
     )
@@ -107,6 +111,7 @@ def _disabled(row: Mapping[str, Any], port: int) -> OutboundConnection:
 
 
 def _disabling(subscriptions: Sequence[Mapping[str, Any]]) -> list[str]:
+    """Return the SQL statements that disable these subscriptions, and detach them from their slots."""
     return [
         f"ALTER SUBSCRIPTION {row['quoted']} {change}"
         for row in subscriptions
@@ -115,15 +120,17 @@ def _disabling(subscriptions: Sequence[Mapping[str, Any]]) -> list[str]:
 
 
 def _enabling(row: Mapping[str, Any]) -> str:
+    """Return the SQL that gives a disabled subscription its slot back, and enables it if it was enabled."""
     slot = f"ALTER SUBSCRIPTION {row['quoted']} SET (slot_name = {row['quoted_slot']})" if row["slot"] else ""
     enable = f"ALTER SUBSCRIPTION {row['quoted']} ENABLE" if row["enabled"] else ""
     return "; ".join(each for each in (slot, enable) if each)
 
 
 def _through(row: Mapping[str, Any]) -> str:
+    """Return the name of a foreign server with its wrapper, as in ``billing (postgres_fdw)``, or of an extension."""
     return f"{row['name']} ({row['through']})" if row["through"] else str(row["name"])
 
 
 def _base(library: str) -> str:
-    """``$libdir/pg_cron.so`` is pg_cron."""
+    """Return the bare name of a library: ``$libdir/pg_cron.so`` gives pg_cron."""
     return library.rpartition("/")[2].removesuffix(".so")

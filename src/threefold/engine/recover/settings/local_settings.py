@@ -28,13 +28,16 @@ _TLS_FILES: Final = {
 DEFAULT_ADDRESSES: Final = {"listen_addresses": "localhost", "port": "5432"}
 _LOOPBACK: Final = frozenset({"localhost", "127.0.0.1", "::1"})
 _BUFFERS_SHARE: Final = 4  # a quarter of the memory, as PostgreSQL's documentation advises for a server of its own
-_MEMORY_SHARE: Final = 0.8  # of the machine's memory; more cannot be shared memory
+_MEMORY_SHARE: Final = 0.8  # the largest share of the machine's memory that may be shared memory
 MB: Final = 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)
 class SettingChange:
-    """``name`` is set to ``value``; ``why`` reads after "NAME is VALUE here: "."""
+    """A setting that gets another value on this machine than on the old server, with the reason.
+
+    ``why`` continues the note "NAME is VALUE here: ".
+    """
 
     name: str
     value: str
@@ -49,13 +52,17 @@ class MachineChecks:
     """Checks of this machine, made for the user that PostgreSQL runs as."""
 
     readable: Callable[[str], bool]  # a relative path is in the data folder
-    writable: Callable[[str], bool]  # a folder
+    writable: Callable[[str], bool]  # gets the path of a folder
     has_library: Callable[[str], bool]
     has_group: Callable[[str], bool] = lambda _: True
 
 
 def paths(settings: Mapping[str, str], machine: MachineChecks) -> Iterator[SettingChange]:
-    """Replace settings that refer to files of the old machine, or to links, which a base backup skips."""
+    """Yield changes for the settings that name files, folders or a group which are unusable on this machine.
+
+    Such a file stayed on the old machine, or was behind a link, which a base backup skips. For example, ssl is switched
+    off if the certificate is missing.
+    """
     if _is_on(settings.get("ssl", "off")):
         for name, default in _CERTIFICATE_FILES.items():
             if not machine.readable(file := settings.get(name, default)):
@@ -77,7 +84,10 @@ def paths(settings: Mapping[str, str], machine: MachineChecks) -> Iterator[Setti
 
 
 def libraries(settings: Mapping[str, str], machine: MachineChecks) -> Iterator[SettingChange]:
-    """Remove libraries that are not installed here: PostgreSQL would not start, or would reject every client."""
+    """Yield changes that remove the libraries which are not installed here from the preload settings.
+
+    With them, PostgreSQL would not start, or would reject every client.
+    """
     for name in PRELOADS:
         listed = setting_list(settings.get(name, ""))
         missing = [each for each in listed if not machine.has_library(each)]
@@ -91,7 +101,11 @@ def libraries(settings: Mapping[str, str], machine: MachineChecks) -> Iterator[S
 
 
 def addresses(settings: Mapping[str, str], here: Mapping[str, str], file: str = "") -> Iterator[SettingChange]:
-    """How the port and the addresses ``here`` differ from the old server's. ``file``: replaces ALTER SYSTEM."""
+    """Yield a change for the port, and one for listen_addresses, if old clients would not reach the new server.
+
+    ``settings`` are the old server's, and ``here`` has the new values. ``file`` names the file in which the user can
+    change the addresses, where ALTER SYSTEM is not the way.
+    """
     settings = DEFAULT_ADDRESSES | dict(settings)
     old, new = settings["listen_addresses"], here["listen_addresses"]
     if set(setting_list(old)) - _LOOPBACK - set(setting_list(new)) and new != "*":
@@ -106,9 +120,9 @@ def addresses(settings: Mapping[str, str], here: Mapping[str, str], file: str = 
 
 
 def sockets(settings: Mapping[str, str], usable: Callable[[str], bool]) -> str:
-    """The socket folders: those of the old server that are usable here, else a default one.
+    """Choose unix_socket_directories: the old server's folders that are usable here, or else a default folder.
 
-    Empty where the old server had none.
+    Returns "" if the old server had no sockets, or if no folder is usable.
     """
     value = settings.get("unix_socket_directories")
     wanted = setting_list(value) if value is not None else []
@@ -119,9 +133,10 @@ def sockets(settings: Mapping[str, str], usable: Callable[[str], bool]) -> str:
 
 
 def is_exposed(settings: Mapping[str, str], folders: str, *, recorded: bool) -> bool:
-    """Whether the sockets in ``folders`` give access to local users who had no access to the old server.
+    """Decide whether sockets in ``folders`` may admit local users who had no access to the old server's sockets.
 
-    ``recorded``: the snapshot has the settings of the old server's command line, which may have had no sockets.
+    ``recorded`` says that ``settings`` include those of the old server's command line. Otherwise that command line may
+    have switched the sockets off.
     """
     value = settings.get("unix_socket_directories")
     if value is None:
@@ -132,7 +147,10 @@ def is_exposed(settings: Mapping[str, str], folders: str, *, recorded: bool) -> 
 def memory(
     settings: Mapping[str, str], shared_bytes: int, *, machine_bytes: int, huge_bytes: int
 ) -> Iterator[SettingChange]:
-    """Reduce the memory settings. ``shared_bytes``: what PostgreSQL would allocate; ``huge_bytes``: free huge pages."""
+    """Yield changes that reduce shared_buffers and relax huge_pages, if this machine has too little memory for them.
+
+    ``shared_bytes`` is what PostgreSQL would allocate, and ``huge_bytes`` what is free in huge pages.
+    """
     if shared_bytes > machine_bytes * _MEMORY_SHARE:
         reduced = max(machine_bytes // _BUFFERS_SHARE // MB, 1)
         yield SettingChange(
@@ -152,7 +170,10 @@ def memory(
 
 
 def limits(settings: Mapping[str, str], primary: Mapping[str, str]) -> dict[str, str]:
-    """Settings that are lower than the primary's and have to be raised while its log is replayed."""
+    """Return the primary's value of each limit, such as max_connections, that ``settings`` lack or have too low.
+
+    These limits have to be raised while the primary's log is replayed.
+    """
     return {
         name: minimum
         for name, minimum in primary.items()
@@ -165,4 +186,5 @@ def _is_absolute(path: str) -> bool:
 
 
 def _is_on(value: str) -> bool:
+    """Decide whether PostgreSQL reads this value of a boolean setting as true."""
     return value.lower() in {"on", "true", "yes", "1", "t", "y", "tr", "tru", "ye"}

@@ -20,6 +20,7 @@ _CGROUP_LIMITS: Final = (Path("/sys/fs/cgroup/memory.max"), Path("/sys/fs/cgroup
 
 
 def inspect_machine(binaries: Binaries, account: Account, data_dir: Path) -> MachineChecks:
+    """Return the tests for whether PostgreSQL's user finds a file, folder, library or group on this machine."""
     return MachineChecks(
         # The data folder may not belong to PostgreSQL's user yet.
         readable=lambda path: (
@@ -32,6 +33,7 @@ def inspect_machine(binaries: Binaries, account: Account, data_dir: Path) -> Mac
 
 
 def _has_group(name: str) -> bool:
+    """Decide whether this machine has a group of this name; a number always counts as one."""
     try:
         return name.isdecimal() or bool(grp.getgrnam(name))
     except KeyError:
@@ -39,9 +41,13 @@ def _has_group(name: str) -> bool:
 
 
 def existing_files(data_dir: Path) -> MachineChecks:
-    """The checks that are possible without knowing PostgreSQL's programs and user."""
+    """Return the tests of this machine that are possible without knowing PostgreSQL's programs and user.
+
+    They only check that a path exists, and accept every library.
+    """
 
     def exists(path: str) -> bool:
+        """Decide whether a path exists; one that this process may not see counts as existing."""
         try:
             return (data_dir / path).exists()
         except PermissionError:  # PostgreSQL's user may have the permission
@@ -51,7 +57,10 @@ def existing_files(data_dir: Path) -> MachineChecks:
 
 
 def usable_for_sockets(folder: str, port: int, account: Account) -> bool:
-    """Whether a server can create its socket for ``port`` there: the folder is writable and the port is not in use."""
+    """Decide whether a server can create its socket for ``port`` in the folder.
+
+    The folder must be writable for ``account``, and no running process may have the socket's lock file.
+    """
     if folder.startswith("@"):  # Linux's abstract sockets need no folder
         return True
     lock = Path(folder, f".s.PGSQL.{port}.lock")
@@ -64,7 +73,7 @@ def usable_for_sockets(folder: str, port: int, account: Account) -> bool:
 
 
 def memory_bytes() -> int:
-    """The memory of the machine, or of the container if that has a lower limit."""
+    """Return the total memory of the machine, or the limit of the container if that is lower."""
     found = [int(psutil.virtual_memory().total)]
     for path in _CGROUP_LIMITS:
         try:
@@ -75,7 +84,10 @@ def memory_bytes() -> int:
 
 
 def free_huge_bytes(page_size: str = "0") -> int:
-    """The bytes in free, unreserved huge pages. ``page_size``: as huge_page_size, in kB; 0: the system's default."""
+    """Return how many bytes this machine has in free, unreserved huge pages of one size.
+
+    ``page_size`` is in kB, like huge_page_size; "0" means the system's default.
+    """
     size = page_size if page_size.isdigit() and page_size != "0" else _default_huge_kb()
     folder = _HUGE_PAGES / f"hugepages-{size}kB"
     try:
@@ -86,6 +98,7 @@ def free_huge_bytes(page_size: str = "0") -> int:
 
 
 def _default_huge_kb() -> str:
+    """Return the system's default size of a huge page, in kB, or 2048 if it is unknown."""
     try:
         lines = _MEMINFO.read_text().splitlines()
     except OSError:
@@ -94,6 +107,10 @@ def _default_huge_kb() -> str:
 
 
 def _has_permission(account: Account, right: str, path: str) -> bool:
+    """Decide whether PostgreSQL's user may read (``-r``) or write (``-w``) a path.
+
+    Root runs the test as ``account``. Any other user tests its own permissions.
+    """
     if os.geteuid() != 0:
         return os.access(path, os.R_OK if right == "-r" else os.W_OK | os.X_OK)
     return subprocess.run(["/usr/bin/test", right, path], check=False, cwd="/", **account.popen()).returncode == 0

@@ -24,7 +24,10 @@ _POLL_S: Final = 1.0
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """``reason`` completes "because"; ``report`` is the newest one that was seen."""
+    """Whether a recovered server is an isolated copy or the successor of the original, and why.
+
+    ``reason`` continues a sentence after "because". ``report`` is the newest beacon of the leader that was seen.
+    """
 
     isolated: bool
     reason: str
@@ -35,7 +38,10 @@ _REPORTS: Final = Decision(isolated=True, reason="its leader still reports to th
 
 
 async def decide(protected: ProtectedServer, clock: Clock) -> Decision:
-    """Check the original. This takes `SILENCE_S` if it is lost, so start it early, in parallel with other work."""
+    """Decide whether the recovered server has to be an isolated copy, by checking whether the original still works.
+
+    This takes `SILENCE_S` if the original is lost, so start it early, in parallel with other work.
+    """
     address, report = await asyncio.gather(protected.answering(), protected.last_report())
     if address:
         return _answers(address)
@@ -53,7 +59,10 @@ async def decide(protected: ProtectedServer, clock: Clock) -> Decision:
 
 
 async def decide_again(before: Decision, protected: ProtectedServer) -> Decision:
-    """Repeat the check after a time in which the original may have come back."""
+    """Check whether an original that counted as lost has come back, and return the decision that now applies.
+
+    A decision for an isolated copy is never reversed.
+    """
     if before.isolated:
         return before
     address, report = await asyncio.gather(protected.answering(), protected.last_report())
@@ -63,7 +72,11 @@ async def decide_again(before: Decision, protected: ProtectedServer) -> Decision
 
 
 async def sign_of_life(protected: ProtectedServer, clock: Clock) -> str:
-    """Why the original may still commit; empty if it is lost. A leader may report on without its primary."""
+    """Return the reason why the original server may still accept commits, or "" if it is lost.
+
+    Unlike in `decide`, a leader's new report counts only if it says that the leader receives WAL: a leader may go on
+    reporting without its primary.
+    """
     address, first = await asyncio.gather(protected.answering(), protected.last_report())
     if address:
         return _answers(address).reason
@@ -79,8 +92,10 @@ async def sign_of_life(protected: ProtectedServer, clock: Clock) -> str:
 
 
 def _answers(address: str) -> Decision:
+    """Return the decision for an isolated copy, with the reason that the original answers at ``address``."""
     return Decision(isolated=True, reason=f"the protected server answers at {address}")
 
 
 def _newer(report: LeaderReport | None, before: LeaderReport | None) -> bool:
+    """Decide whether the leader has written ``report`` since ``before`` was read, which shows that it is alive."""
     return report is not None and (report.awaited or (before is not None and report.number > before.number))

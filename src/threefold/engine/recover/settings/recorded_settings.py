@@ -59,12 +59,16 @@ async def record_at(
     end: Lsn,
     at: datetime | None = None,
 ) -> ServerRecord | None:
-    """The snapshot's record, with the settings at the target. Where they are unknown, a note says so.
+    """Return the record of the old server with the settings and access rules that it had at the target.
 
-    ``end``: where the replay ends. ``at``: the time of the last replayed commit or restore point.
+    This is the snapshot's record, updated from the documents that the leader has stored after later reloads. If these
+    cannot be read, a note says so, and the snapshot's settings apply. Returns None if there is no record at all.
+
+    ``end`` is where the replay ends, and ``at`` the time of the last replayed commit or restore point.
     """
     summary, own = manifest.summary, manifest.server
-    # A standby's files can be older than the record, which is the primary's; and the record later than the target.
+    # In a snapshot of a standby, the record is the primary's. The files can be older than that record, and the record
+    # can be later than the target.
     of_standby = any(file.path == "standby.signal" for file in manifest.files)
     own = replace(own, replaces_files=True) if own and of_standby else own
     documents = StoredDocuments(vault.stores, vault.keyring, vault.clock, DOCUMENT_KIND)
@@ -108,7 +112,10 @@ async def record_at(
 async def record_after(
     stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, extent: LogExtent, document: str
 ) -> ServerRecord | None:
-    """The newest stored settings; None unless they are newer than ``document``. Raises Unavailable, Damaged."""
+    """Read the primary's newest stored settings, if they are newer than those in the document named ``document``.
+
+    Returns None otherwise. Raises Unavailable or Damaged.
+    """
     documents = StoredDocuments(stores, keyring, clock, DOCUMENT_KIND)
     history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
     name = max(_on_history(await documents.names(), extent.part, history), default=None)
@@ -118,7 +125,11 @@ async def record_after(
 def in_force(
     names: Iterable[DocumentName], history: History, target: Target, end: Lsn, at: datetime | None
 ) -> DocumentName | None:
-    """The last reload before the target. Pure."""
+    """Choose the document with the settings that were in force at the target: that of the last reload before it.
+
+    ``end`` is where the replay ends, and ``at`` the time of the last replayed commit or restore point. Returns None if
+    no reload is that early. Pure.
+    """
     if isinstance(target, Latest):
         return max(names, default=None)
     reached = (each for each in names if timeline_of(each.line) <= timeline_at(history, end - 1))
@@ -128,7 +139,7 @@ def in_force(
 
 
 def is_newer(name: DocumentName, snapshot: Summary, record: ServerRecord | None) -> bool:
-    """Whether the document is from a later reload than the snapshot's record. Pure."""
+    """Decide whether a document of settings is from a later reload than the snapshot's own record. Pure."""
     line, loaded = line_of(snapshot.part, snapshot.timeline), _loaded(record)
     if name.line != line:
         return name.line > line
@@ -138,6 +149,7 @@ def is_newer(name: DocumentName, snapshot: Summary, record: ServerRecord | None)
 
 
 def _on_history(names: Iterable[str], part: int, history: History) -> list[DocumentName]:
+    """Parse the names of the stored settings documents, and keep those of this part of the log and this history."""
     parsed = filter(None, map(DocumentName.parse, names))
     return [
         each for each in parsed if part_of(each.line) == part and contains(history, timeline_of(each.line), each.lsn)
@@ -145,16 +157,21 @@ def _on_history(names: Iterable[str], part: int, history: History) -> list[Docum
 
 
 async def _read(documents: StoredDocuments, name: DocumentName) -> ServerRecord:
+    """Read a document of settings from the stores, as a record that takes precedence over the restored files."""
     record = from_document(str(name), await documents.read(str(name)))
     return replace(record, document=str(name), replaces_files=True)
 
 
 def _loaded(record: ServerRecord | None) -> datetime | None:
+    """Return the time at which the server last loaded the settings of this record, or None if it is unknown."""
     return datetime.fromisoformat(record.loaded) if record and record.loaded else None
 
 
 def _changed(before: ServerRecord, after: ServerRecord) -> set[str]:
-    """The names of the settings and files that differ. Values are not shown, because some are secret."""
+    """Return the names of the settings and the files of access rules that differ between two records.
+
+    Only names are returned for the note, because some values are secret.
+    """
     old, new = ({(each.name, each.value) for each in record.settings} - _DEFAULT_LIMITS for record in (before, after))
     names = {name for name, _ in old ^ new if before.covers(name.lower()) and after.covers(name.lower())}
     rules = ((HBA, before.hba, after.hba), (IDENT, before.ident, after.ident))

@@ -67,11 +67,14 @@ NOT_IN_FILES: Final = (
 
 @dataclass
 class ServerFiles:
-    """``chosen``: the user's settings (--set), which override all others and are never changed.
+    """Writes the configuration files of a recovered server, for its replay and for the time after the promotion.
 
-    ``highest_limits``: those that the replay needs. ``last_limits``: the primary's at the end of the replay. Where the
-    WAL sets none, the control file has them. ``chosen_end``: the user has named a target (health/chosen_end.py).
-    ``for_patroni``: Patroni starts the folder next, whatever managed the old server.
+    - ``chosen`` has the user's settings (--set), which override all others and are never changed.
+    - ``start_overrides`` collects the recovery's own values, which replace the old server's.
+    - ``highest_limits`` has the values of limits such as max_connections that the replay needs, and ``last_limits`` the
+      primary's values at the end of the replay. Where the WAL sets none, the control file has them.
+    - ``chosen_end`` says that the user has named a target (health/chosen_end.py).
+    - ``for_patroni`` says that Patroni starts the folder next, whatever managed the old server.
     """
 
     into: Path
@@ -82,20 +85,24 @@ class ServerFiles:
     start_overrides: dict[str, str] = field(default_factory=lambda: dict(overrides.SEVERED))
     raised: dict[str, str] = field(default_factory=dict)  # for the replay only: the final values are lower
     highest_limits: Mapping[str, str] = field(default_factory=dict)
-    last_limits: Mapping[str, str] | None = field(default_factory=dict)  # None: `keep_limits` follows the replay
+    # `last_limits` is None while it is unknown; the caller then calls `keep_limits` after the replay.
+    last_limits: Mapping[str, str] | None = field(default_factory=dict)
     chosen_end: bool = False
     for_patroni: bool = False
     manager: Tool | None = None  # known once the files are written
 
     def write(self, record: ServerRecord | None) -> None:
-        """Write the settings for a server that the user starts, on a machine without PostgreSQL's programs."""
+        """Write the settings for a server that the user starts later, without using PostgreSQL's programs."""
         self._write_files(record)
         missing = local_settings.paths(effective(self.into), existing_files(self.into))
         self.start_overrides |= _reported(missing, self.progress, self.chosen)
         self._leave_to_user()
 
     async def write_for_user(self, server: Server, record: ServerRecord | None) -> None:
-        """As `write`, and adapted to the programs of ``server``. The old port and addresses remain."""
+        """Write the settings for a server that the user starts later, adapted to the programs of ``server``.
+
+        The old server's port and addresses remain.
+        """
         self._write_files(record)
         self.start_overrides |= await adapt_file_settings(self.into, server, self.progress, self.chosen)
         self._keep_sockets(server, recorded=record is not None)
@@ -103,10 +110,12 @@ class ServerFiles:
         self._leave_to_user()
 
     def _write_files(self, record: ServerRecord | None) -> None:
+        """Write the old server's settings and rules, and find out whether Patroni or CloudNativePG manages it."""
         write_files(self.into, self.progress, record)
         self.manager = Tool.PATRONI if self.for_patroni else tool_of(self.into, record)
 
     def _leave_to_user(self) -> None:
+        """Add the recovery's own settings to the files of a server that this recovery does not start."""
         self._connect(started=False)
         with contextlib.suppress(Damaged):  # PostgreSQL reports a control file that it cannot read
             self._set_limits()
@@ -114,13 +123,13 @@ class ServerFiles:
         self._leave_to_manager()
 
     def _keep_sockets(self, server: Server, *, recorded: bool) -> None:
-        """Replace socket folders that this machine lacks."""
+        """Keep the old server's socket folders, and replace only those that are unusable on this machine."""
         old = effective(self.into).get(_SOCKETS)
         if old and (folders := socket_folders(self.into, server, self.progress, recorded=recorded)) != old:
             self.start_overrides[_SOCKETS] = folders
 
     def _check_addresses(self, server: Server, settings: Mapping[str, str]) -> None:
-        """Report addresses on which the server cannot listen."""
+        """Tell the user if the server could not listen on its configured port and addresses on this machine."""
         listening = {name: settings.get(name, value) for name, value in local_settings.DEFAULT_ADDRESSES.items()}
         try:
             check_addresses(listening, server.account)
@@ -128,9 +137,10 @@ class ServerFiles:
             self.progress.note(f"{error.message}: before the start, change port or listen_addresses in {CONF}")
 
     async def write_for(self, server: Server, record: ServerRecord | None) -> None:
-        """Write the settings for ``server``. Report and replace those that this machine does not support.
+        """Write the settings for ``server``, which the recovery starts next.
 
-        Raises BadInput where it would not start.
+        Settings that this machine does not support are reported and replaced. Raises BadInput if the server would not
+        start.
         """
         self._write_files(record)
         if self.for_patroni:
@@ -148,6 +158,7 @@ class ServerFiles:
         self._leave_to_manager()
 
     def _set_addresses(self, server: Server, *, recorded: bool) -> None:
+        """Choose the port, addresses and socket folders of the new server, and report how they differ from the old."""
         file = yielding_file(self.into).name if self.manager else ""
         _reported(local_settings.addresses(effective(self.into), server.addresses, file), self.progress, self.chosen)
         self.start_overrides |= server.addresses
@@ -155,7 +166,11 @@ class ServerFiles:
             self.start_overrides[_SOCKETS] = socket_folders(self.into, server, self.progress, recorded=recorded)
 
     def _leave_to_manager(self) -> None:
-        """Report what a manager that takes the folder over will find."""
+        """Tell the user which settings apply when Patroni or CloudNativePG takes the folder over.
+
+        For an isolated copy, and for Patroni's bootstrap, Patroni's cached configuration is also renamed, so that it is
+        not used.
+        """
         if self.manager is None:
             return
         isolated = self.connections is not None and self.connections.isolated
@@ -179,6 +194,10 @@ class ServerFiles:
             )
 
     def _set_limits(self) -> None:
+        """Raise limits such as max_connections to what the replay needs, if the settings have lower ones.
+
+        The primary's values at the target stay afterwards. Higher values apply only during the replay.
+        """
         first = read_limits(self.into)
         if self.last_limits is not None:
             self._raise(first | dict(self.last_limits), permanently=True)
@@ -186,7 +205,10 @@ class ServerFiles:
             self._raise(limits, permanently=False)
 
     def _raise(self, limits: Mapping[str, str], *, permanently: bool) -> None:
-        """Raise the limits that are too low; those of the user only for the replay."""
+        """Raise each setting that is below its value in ``limits``, for the replay or ``permanently``.
+
+        A setting that the user has chosen is raised only for the replay.
+        """
         settings = effective(self.into) | self.start_overrides | dict(self.chosen) | self.raised
         for name, value in local_settings.limits(settings, limits).items():
             stays = permanently and name not in self.chosen
@@ -211,7 +233,7 @@ class ServerFiles:
         (self.into / overrides.REPLAYING).unlink(missing_ok=True)
 
     async def put_in_force(self, server: Server) -> None:
-        """Make the promoted server use the final files."""
+        """Make the promoted server use its final settings: by a reload, or by a restart if limits were raised."""
         if self.raised:
             source = "--set gives" if self.raised.keys() <= self.chosen.keys() else "the server has"
             self.progress.note(
@@ -223,10 +245,14 @@ class ServerFiles:
             server.reload()
 
     def _connect(self, *, started: bool) -> None:
-        """Decide which connections to other servers remain enabled."""
+        """Add the settings that decide which of the server's connections to other servers remain enabled.
+
+        ``started`` says that the recovery starts the server itself. For an isolated copy, these settings also replace
+        the user's.
+        """
         if self.connections is not None:
             libraries = {name: value for name, value in self.start_overrides.items() if name == PRELOADED}
-            before = effective(self.into) | libraries  # without those that this machine lacks
+            before = effective(self.into) | libraries  # without the libraries that this machine lacks
             before |= {name: value for name, value in self.chosen.items() if name in DECIDED}
             advice = _ENABLE[self.manager].format(file=yielding_file(self.into).name) if self.manager else ""
             self.start_overrides = self.connections.start_overrides(
@@ -237,6 +263,7 @@ class ServerFiles:
                 self.chosen = {name: value for name, value in self.chosen.items() if name not in decided}
 
     def _write(self) -> None:
+        """Write both versions of postgresql.auto.conf: the one for the replay, and the final one next to it."""
         auto_conf, promoted = self.into / AUTO_CONF, self.into / overrides.PROMOTED
         final = (promoted if promoted.exists() else auto_conf).read_text(errors="surrogateescape")
         settings = {**self.start_overrides, **self.chosen}
@@ -254,7 +281,11 @@ class ServerFiles:
 
 
 def socket_folders(into: Path, server: Server, progress: Progress, *, recorded: bool) -> str:
-    """unix_socket_directories for this machine. ``recorded``: the files have the command line's settings."""
+    """Choose unix_socket_directories for this machine, and tell the user if it differs from the old server's.
+
+    Returns "" if a socket in another folder would let more local users in without a password. ``recorded`` says that
+    the files include the settings of the old server's command line.
+    """
     settings = effective(into)
     found = local_settings.sockets(settings, lambda folder: usable_for_sockets(folder, server.port, server.account))
     exposed = local_settings.is_exposed(settings, found, recorded=recorded)
@@ -300,14 +331,18 @@ async def adapt_standby_files(into: Path, server: Server, progress: Progress, ch
 async def adapt_file_settings(
     into: Path, server: Server, progress: Progress, chosen: Mapping[str, str]
 ) -> dict[str, str]:
-    """New values for settings that refer to files of the old machine. Comments out settings that PostgreSQL rejects."""
+    """Return new values for the settings that name files or libraries which this machine lacks.
+
+    Settings that this machine's PostgreSQL rejects are also commented out in the files. Each change is reported, and
+    the ``chosen`` settings get no new value.
+    """
     files = effective(into)
     machine = await asyncio.to_thread(inspect_machine, server.binaries, server.account, into)
     changes = _reported(
         [*local_settings.paths(files, machine), *local_settings.libraries(files, machine)], progress, chosen
     )
     why, found = f"PostgreSQL {server.binaries.version} here does not accept it", True
-    while found:  # an earlier line may set it, too
+    while found:  # repeat, because an earlier line may have a rejected value for the same setting
         files = effective(into)
         refused = await asyncio.to_thread(rejected_settings, server.binaries, {**files, **changes})
         removed = [take_out(into, name, progress, why, value=files[name]) for name in refused if name in files]
@@ -318,7 +353,10 @@ async def adapt_file_settings(
 async def adapt_memory_settings(
     into: Path, server: Server, progress: Progress, chosen: Mapping[str, str]
 ) -> dict[str, str]:
-    """New values for settings that need too much memory. Raises BadInput where the server would not start."""
+    """Return new values for the settings that need more memory than this machine has, and report them.
+
+    Raises BadInput if the server would not start.
+    """
     needed = await server.shared_memory_bytes()
     files = effective(into)
     huge_bytes = free_huge_bytes(files.get("huge_page_size", "0"))
@@ -329,7 +367,7 @@ async def adapt_memory_settings(
 def _reported(
     changes: Iterable[local_settings.SettingChange], progress: Progress, chosen: Mapping[str, str]
 ) -> dict[str, str]:
-    """Report the changes, without those of settings that the user has chosen."""
+    """Tell the user about each change, and return the new values; settings that the user has chosen are left out."""
     made = [change for change in changes if change.name not in chosen]
     for change in made:
         progress.note(str(change))

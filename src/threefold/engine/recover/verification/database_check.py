@@ -22,7 +22,11 @@ _CHECK_LINES_KEPT: Final = 20
 
 
 async def run_amcheck(dsn: str, binaries: Binaries | None, *, install: bool) -> str:
-    """Returns ``passed``, or the reason why pg_amcheck did not run. Raises Damaged."""
+    """Check the tables and indexes of all databases of a running server with pg_amcheck.
+
+    Returns ``passed``, or the reason why the check did not cover every database. ``install`` creates the extension
+    amcheck where it is missing. Raises Damaged if pg_amcheck fails.
+    """
     if binaries is not None:
         with contextlib.suppress(NotFound):
             return await asyncio.to_thread(_amcheck, binaries.program("pg_amcheck"), dsn, install=install)
@@ -30,7 +34,10 @@ async def run_amcheck(dsn: str, binaries: Binaries | None, *, install: bool) -> 
 
 
 def _amcheck(program: Path, dsn: str, *, install: bool) -> str:
-    """Run pg_amcheck. It gets the password in a file that only this user can read, not in the arguments."""
+    """Run the pg_amcheck program, and turn its output into the result or the error of `run_amcheck`.
+
+    The program gets the password in a file that only this user can read, not in its arguments.
+    """
     parts = {name: str(value) for name, value in conninfo_to_dict(dsn).items()}
     password = parts.pop("password", "")
     with tempfile.NamedTemporaryFile("w") as passwords:

@@ -37,7 +37,10 @@ _DAMAGED_REMEDY: Final = (
 
 @dataclass(frozen=True, slots=True)
 class VerifyProblem:
-    """``store``: "" for a problem of all stores. ``costs_recovery``: some recovery point is not restorable."""
+    """A problem that `threefold verify` has found with the object ``key``, and its remedy.
+
+    ``store`` is "" for a problem of all stores. ``costs_recovery`` says that some recovery point is not restorable.
+    """
 
     store: str
     key: str
@@ -48,7 +51,10 @@ class VerifyProblem:
 
 @dataclass(slots=True)
 class VerifiedSet:
-    """A set of files (verify_files.py). ``incomplete``: why the stores lack some of its files."""
+    """What was checked of one set of the application's files (verify_files.py).
+
+    ``incomplete`` says why the stores lack some of its files.
+    """
 
     name: str
     objects: int = 0
@@ -58,7 +64,10 @@ class VerifiedSet:
 
 @dataclass(slots=True)
 class VerifyReport:
-    """What was checked, and the problems found. ``damaged_pages``: by snapshot, those that the server already had."""
+    """What `threefold verify` has checked, and the problems that it has found.
+
+    ``damaged_pages`` has, for each snapshot, the pages that were already damaged on the server.
+    """
 
     snapshots: int = 0
     packs: int = 0
@@ -73,11 +82,16 @@ class VerifyReport:
 
     @property
     def restorable(self) -> bool:
+        """Tell whether there is a snapshot, and no problem makes a recovery point unrestorable."""
         return self.snapshots > 0 and not any(problem.costs_recovery for problem in self.problems)
 
 
 async def verify_stored(vault: Vault, log: OpenLog | ThreefoldError, progress: Progress, *, deep: bool) -> VerifyReport:
-    """Run all checks. ``log``: the opened log, or the error from opening it. Raises Unavailable: no store answers."""
+    """Check that the stores have all snapshots and the log that they need, and return the report.
+
+    ``log`` is the opened log, or the error from opening it. With ``deep``, the data is also read and authenticated.
+    Raises Unavailable if no store answers.
+    """
     report = VerifyReport()
     progress.step("verify-snapshots", "reading the snapshots' manifests", unit="objects")
     catalogue = await vault.catalogue()
@@ -122,6 +136,10 @@ async def _verify_presence(
     places: Mapping[str, Mapping[bytes, ChunkLocation]],
     used_by: Mapping[str, Sequence[str]],
 ) -> None:
+    """Ask each store for the packs that the snapshots need, and report missing copies and lost packs.
+
+    ``places`` has the needed chunks of each pack, and ``used_by`` the ids of the snapshots that need the pack.
+    """
     report.packs = len(places)
     reaches = ends(place for chunks in places.values() for place in chunks.values())
     for pack, presence in (await vault.presence(reaches)).items():
@@ -137,11 +155,15 @@ async def _verify_chunks(
     used_by: Mapping[str, Sequence[str]],
     progress: Progress,
 ) -> None:
-    """Check each store's copies separately. A pack is lost only if one of its chunks is damaged on every store."""
+    """Read and verify every needed chunk in each store's copy of each pack, and report the damaged copies.
+
+    A pack is lost only if one of its chunks is damaged on every store.
+    """
     progress.step("verify-packs", "reading every copy of every pack", total=len(places), unit="packs")
     room = asyncio.Semaphore(_PACKS_AT_ONCE)
 
     async def one(pack: str, chunks: Mapping[bytes, ChunkLocation]) -> None:
+        """Verify all stores' copies of one pack, and add the result to the report."""
         async with room:
             bad_everywhere, copies = set(chunks), 0
             for name in vault.stores:
@@ -172,6 +194,7 @@ async def _verify_chunks(
 async def _verify_log(
     vault: Vault, log: OpenLog | ThreefoldError, report: VerifyReport, progress: Progress, *, deep: bool
 ) -> None:
+    """Check the newest part of the log, and each earlier part that has a snapshot; add problems to the report."""
     if isinstance(log, ThreefoldError):
         report.problems.append(
             VerifyProblem("", "log", log.message, log.hint or "start `threefold protect`", costs_recovery=True)
@@ -191,13 +214,17 @@ async def _verify_log(
 
 
 async def _open_part(vault: Vault, part: int, progress: Progress) -> OpenLog:
+    """Open an earlier part of the log, by its number, on the vault's stores."""
     return await open_quorum_log(vault.stores, vault.keyring, vault.clock, progress.note, part=part)
 
 
 async def _verify_part(
     log: OpenLog, summaries: Sequence[Summary], report: VerifyReport, progress: Progress, *, deep: bool
 ) -> None:
-    """Check one part of the log, and whether each of its snapshots is usable."""
+    """Check that one part of the log can be replayed from each of its snapshots, and add problems to the report.
+
+    With ``deep``, its WAL is read from the oldest usable snapshot on.
+    """
     start: Lsn | None = None
     for summary in summaries:
         try:
@@ -224,6 +251,10 @@ async def _verify_part(
 def _copies(
     report: VerifyReport, key: str, stores: Iterable[str], on: frozenset[str], *, unknown: frozenset[str] = frozenset()
 ) -> None:
+    """Report a problem for each store that lacks the object ``key``, or that did not answer.
+
+    ``on`` names the stores that have the object, and ``unknown`` those that did not answer.
+    """
     for name in stores:
         if name in unknown:
             report.problems.append(_unknown(name, key, "the store does not answer"))
@@ -233,10 +264,12 @@ def _copies(
 
 
 def _unknown(store: str, key: str, what: str) -> VerifyProblem:
+    """Describe the problem that a store's copy of an object could not be checked."""
     return VerifyProblem(store, key, what, "verify again when the store is back", costs_recovery=False)
 
 
 def _lost(pack: str, what: str, snapshots: Sequence[str]) -> VerifyProblem:
+    """Describe the problem that no store has a pack intact, with the snapshots that need it."""
     where = ", ".join(snapshots)
     return VerifyProblem(
         "", pack_key(pack), f"{what}; snapshots that need it: {where}", "take a new snapshot", costs_recovery=True
@@ -244,5 +277,6 @@ def _lost(pack: str, what: str, snapshots: Sequence[str]) -> VerifyProblem:
 
 
 def _by_pack(manifest: Manifest, places: dict[str, dict[bytes, ChunkLocation]]) -> None:
+    """Add the chunks of a snapshot to ``places``, which has the needed chunks of each pack."""
     for name, place in zip(manifest.names, manifest.places, strict=True):
         places.setdefault(place.pack, {})[name] = place

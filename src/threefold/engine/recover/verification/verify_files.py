@@ -35,18 +35,22 @@ _UNKNOWN: Final = ("unknown, because the store does not answer", "verify again w
 
 
 class _RecordingCatalogue(Catalogue):
-    """``slots``: the keys of the entries that were read. The last ``entries`` of them follow the manifest."""
+    """A set's list of files that also remembers which journal entries it was read from, so that they can be checked.
+
+    ``slots`` has the keys of these entries. The last ``entries`` of them follow the manifest.
+    """
 
     def __init__(self, stores: SetStores) -> None:
         super().__init__(stores)
         self.slots: list[str] = []
 
     def add(self, slot: Slot) -> None:
+        """Apply an entry of the journal to the list of files, and remember its key."""
         super().add(slot)
         self.slots.append(object_keys.slot_key(self.stores.name, slot.run, slot.slot))
 
     def needed(self) -> dict[str, int]:
-        """All needed objects, each with the least size of a complete copy."""
+        """Return the key of each object that a restore of the set needs, with the least size of a complete copy."""
         keys = [key for key in self.slots[len(self.slots) - self.entries :] if key not in self.lost]
         if self.manifest_number:
             keys.append(object_keys.numbered(object_keys.MANIFESTS, self.stores.name, self.manifest_number))
@@ -54,7 +58,10 @@ class _RecordingCatalogue(Catalogue):
 
 
 async def verify_set(stores: SetStores, report: VerifyReport, progress: Progress, *, deep: bool) -> None:
-    """Add one set to the report."""
+    """Check that the stores have all objects of one set of files, and add the result to the report.
+
+    With ``deep``, every copy is also read and authenticated.
+    """
     found, where = VerifiedSet(stores.name), f"{object_keys.PREFIX}/{stores.name}"
     report.files.append(found)
     progress.step("verify-files", f"{stores.name}: reading the list of files", unit="objects")
@@ -87,7 +94,11 @@ async def verify_set(stores: SetStores, report: VerifyReport, progress: Progress
 
 
 class _Check:
-    """``lost``: object → the names of its chunks that no store has intact; None for all."""
+    """Checks the stores' copies of the objects of one set of files, and collects what is wrong.
+
+    ``bad_copies`` has the affected keys for each store and kind of problem. ``lost`` has, for each lost object, the
+    names of its chunks that no store has intact; None stands for all of them.
+    """
 
     def __init__(self, catalogue: Catalogue, found: VerifiedSet) -> None:
         self._catalogue, self._stores, self._found = catalogue, catalogue.stores, found
@@ -97,7 +108,13 @@ class _Check:
         self.lost: dict[str, set[bytes] | None] = {}
 
     async def presence(self, needed: Mapping[str, int]) -> None:
+        """Ask each store whether it has the needed objects, and record missing copies and lost objects.
+
+        ``needed`` has the least size of a complete copy for each key.
+        """
+
         async def has(store: ObjectStore, key: str) -> bool | Unknown:
+            """Find out whether a store has a long enough copy of an object, by reading its last needed byte."""
             answer = await store.read(key, start=needed[key] - 1, length=1)
             return answer if isinstance(answer, Unknown) else isinstance(answer, bytes) and len(answer) == 1
 
@@ -108,6 +125,7 @@ class _Check:
                 self.lost[key] = None
 
     def _bad_copy(self, store: str, key: str, problem: tuple[str, str]) -> None:
+        """Record that a store's copy of an object is missing, damaged or unknown, once for each copy."""
         if problem is _UNKNOWN:
             self._unknown.add(key)
         if (store, key) not in self._reported:
@@ -115,11 +133,13 @@ class _Check:
             self.bad_copies[store, problem].append(key)
 
     async def content(self, needed: Collection[str], progress: Progress) -> None:
+        """Read and authenticate every store's copy of each needed object, and record what is damaged or lost."""
         text = f"{self._stores.name}: reading every copy of every object"
         progress.step("verify-file-objects", text, total=len(needed), unit="objects")
         waiting = iter(needed)
 
         async def work() -> None:
+            """Check the copies of one object after the other; several such tasks share the objects."""
             for key in waiting:
                 await self._check_copies(key)
                 progress.advance(1)
@@ -127,6 +147,10 @@ class _Check:
         await asyncio.gather(*(work() for _ in range(_OBJECTS_AT_ONCE)))
 
     async def _check_copies(self, key: str) -> None:
+        """Read and authenticate each store's copy of one object.
+
+        If no copy is intact and all stores have answered, the chunks that are lost with it are recorded.
+        """
         damaged, intact = [], False
         for name, store in self._stores.stores.items():
             if key in self._unknown and (name, key) in self._reported:
@@ -146,7 +170,10 @@ class _Check:
             self.lost[key] = await asyncio.to_thread(self._lost_chunks, key, damaged)
 
     def _lost_chunks(self, key: str, copies: list[bytes]) -> set[bytes]:
-        """Each copy may have other chunks intact."""
+        """Return the names of an object's chunks that none of its damaged ``copies`` has intact.
+
+        Each copy may have other chunks intact.
+        """
         catalogue, lost = self._catalogue, set()
         for index in (index for index, each in enumerate(catalogue.containers) if each.key == key):
             for (name,) in catalogue.table.query("SELECT name FROM chunks WHERE container = ?", index):
@@ -155,6 +182,7 @@ class _Check:
         return lost
 
     def _opens(self, name: bytes, body: bytes) -> bool:
+        """Decide whether the chunk ``name`` is intact in ``body``, a damaged copy of the object that contains it."""
         place = self._catalogue.place(name)
         start = place.base + place.offset
         with suppress(Damaged):
@@ -163,6 +191,7 @@ class _Check:
         return False
 
     def affected_files(self) -> Listing:
+        """List the files of which at least one version needs a chunk that is lost."""
         files = Listing()
         for _, records in self._catalogue.table.walk():
             versions = list(map(decode, records))
@@ -171,6 +200,7 @@ class _Check:
         return files
 
     def _is_lost(self, name: bytes) -> bool:
+        """Decide whether a chunk is lost: no store has it intact, or the list of files has no place for it."""
         try:
             lost = self.lost.get(self._catalogue.place(name).key, set())
         except NotFound:
