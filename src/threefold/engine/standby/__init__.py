@@ -1,1 +1,23 @@
-"""The warm standby: a PostgreSQL that is restored from the stores and keeps replaying. failover/ decides about it."""
+"""The warm standby: a PostgreSQL that is restored from the stores and keeps replaying, ready to take over.
+
+The package `failover` decides about it: `failover/agent.py` and `failover/site_role.py` choose the role of a site, and
+`failover/switching/standby_manager.py` calls the code here. Read this package in the following order:
+
+1. `warm_standby.py` prepares the data folder, and connects the other parts. `settings.py` has the rules for the folder,
+   the standby's settings and its WAL. `copy.py` restores a snapshot as a standby, and `folder.py` reads and changes the
+   small files of its folder.
+2. `server.py` runs PostgreSQL. It builds its connection strings with `upstream.py`, asks for the position with
+   `position.py`, and notices a stopped replay with `replay.py`.
+3. `log_feeder.py` copies the log from the stores when streaming does not deliver it, and `feed.py` compares and writes
+   the segment files.
+4. `promotion.py` replays the log to its end, and makes the standby the primary.
+5. `tablespaces.py` keeps the tablespaces in the standby's own folders.
+
+`settings_follower.py` adopts the primary's newer settings, and `differences.py` lists what still differs.
+`machine_fit.py` compares the two machines, and rebuilds indexes at the promotion if they sort differently.
+
+`files_copy.py` keeps the standby's copy of the application's files, and removes surplus ones with `files/sweep.py`. In
+a switch, `failover/switching/site_files.py` completes these copies.
+
+`replica.py` is apart from all this: it creates a replica from the stores for Patroni, which then runs it.
+"""

@@ -51,9 +51,9 @@ from threefold.storage.vault.server_record import ServerRecord
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
-    """The result of `Standby.prepare`. ``how``: ``kept``, ``restored`` or ``rebuilt``.
+    """Says how `Standby.prepare` has obtained the standby: ``how`` is ``kept``, ``restored`` or ``rebuilt``.
 
-    ``bytes_needed`` and ``bytes_fetched`` count the snapshot's files. ``why``: the reason why a former primary was
+    ``bytes_needed`` and ``bytes_fetched`` count the snapshot's files. ``why`` is the reason why a former primary was
     rebuilt.
     """
 
@@ -68,8 +68,8 @@ class Prepared:
 class CopyDeps:
     """The components with which a standby is made and fed from the stores.
 
-    ``had_period``: the guard of this host has a period that the stores may not know. ``accepts_loss``: a rebuild may
-    destroy commits that a guard confirmed.
+    ``had_period`` says that the guard of this host has a period that the stores may not know. ``accepts_loss`` allows a
+    rebuild to destroy commits that a guard confirmed.
     """
 
     stores: Mapping[str, ObjectStore]
@@ -82,17 +82,21 @@ class CopyDeps:
     accepts_loss: bool = False
 
     async def log(self, fenced: Extent | None = None) -> OpenLog:
-        """Open the log. ``fenced``: as a take-over has left it."""
+        """Open the log in the stores for reading.
+
+        ``fenced`` is the extent that a take-over has just left; with it, the log's end is not searched again.
+        """
         if fenced is not None:
             return await open_fenced_log(self.stores, self.keyring, self.clock, self.progress.note, fenced)
         return await self.open_log(self.stores, self.keyring, self.clock, self.progress.note)
 
 
 async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:
-    """Restore the newest snapshot as a standby without a primary. No server may run on ``into``.
+    """Restore the newest snapshot into ``into``, as a standby that follows no primary yet.
 
-    Raises Refused for another system's database, NotFound where the stores have no usable snapshot, Damaged,
-    Unavailable, BadInput.
+    No server may run on the folder. ``rebuild`` replaces the database that it has. Raises Refused for another system's
+    database, or if a guard may have confirmed commits that only this folder has. Raises NotFound if the stores have no
+    usable snapshot, and Damaged, Unavailable or BadInput.
     """
     progress = deps.progress
     vault = Vault(deps.stores, deps.keyring, deps.clock, note=progress.note)
@@ -164,9 +168,10 @@ async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:
 
 
 async def _check_guarded_commits(deps: CopyDeps, into: Path, search: PointSearch, log: OpenLog) -> None:
-    """Raises Refused if the former primary has commits that the log lacks, and a guard may have confirmed them.
+    """Refuse to rebuild a former primary that has commits which the log lacks, if a guard may have confirmed them.
 
-    Without a guard, no client has received an answer for such commits.
+    Without a guard, no client has received an answer for such commits. Raises Refused, or Unavailable if too few stores
+    answer.
     """
     declared = await (await list_declarations(deps.stores, deps.keyring)).completed()
     if not declared.complete:
@@ -183,14 +188,17 @@ async def _check_guarded_commits(deps: CopyDeps, into: Path, search: PointSearch
 
 
 async def newest_record(deps: CopyDeps) -> ServerRecord | None:
-    """The primary's configuration as the newest snapshot recorded it."""
+    """Read the primary's configuration as the newest snapshot recorded it; return None if there is none."""
     vault = Vault(deps.stores, deps.keyring, deps.clock, note=deps.progress.note)
     summaries = sorted((await vault.catalogue()).summaries, key=lambda each: each.started)
     return (await vault.restorable(summaries[-1].id)).server if summaries else None
 
 
 async def _same_system(deps: CopyDeps, into: Path, extent: LogExtent) -> None:
-    """Raises Refused unless the folder has the log's database, also from before an upgrade."""
+    """Raise Refused unless the database in ``into`` is the one that the log belongs to.
+
+    The same database from before an upgrade of PostgreSQL counts too.
+    """
     major = major_of(into)
     if major is None:
         raise Refused(

@@ -24,7 +24,8 @@ from threefold.kernel.sql_text import setting_list
 from threefold.postgres.server.process import Server
 
 SOCKETS: Final = "unix_socket_directories"
-# What local_settings.py makes of a path that the other site lacks. A former primary has these paths itself.
+# The values that local_settings.py chooses if a machine lacks the file or folder of a setting. The new primary may run
+# with them, while a former primary has these paths on its own machine.
 _FALLBACKS: Final = {
     "ssl": "off",
     "ssl_ca_file": "",
@@ -39,24 +40,28 @@ _OVERRIDDEN: Final = (
     ("synchronous_standby_names", "", "so that commits wait for the stores"),
 )
 _ARCHIVE_FOLDER: Final = re.compile(r"""(?:^|[\s'">=])(/[^\s'"%$]*)/%f""")
-_MAX_NOTES: Final = 30  # the beacon carries them
+_MAX_NOTES: Final = 30  # limited, because the agent's beacon carries the notes
 
 
 class Notes(NoProgress):
-    """Collects notes, and passes them on."""
+    """A progress that collects its notes in ``texts``, and passes them on to another progress."""
 
     def __init__(self, progress: Progress) -> None:
         self.texts: list[str] = []
         self._progress = progress
 
     def note(self, text: str) -> None:
+        """Keep the note, and show it to the user."""
         self.texts.append(text)
         self._progress.note(text)
 
 
 @contextmanager
 def keeping_notes(data_dir: Path, progress: Progress) -> Iterator[Progress]:
-    """Yields a progress whose notes are added to the marker."""
+    """Yield a progress whose notes are also saved in the standby's marker when the block ends.
+
+    `differences` later lists these notes.
+    """
     notes = Notes(progress)
     yield notes
     known = dict.fromkeys([*_marked(data_dir, "notes", ()), *notes.texts])
@@ -64,30 +69,42 @@ def keeping_notes(data_dir: Path, progress: Progress) -> Iterator[Progress]:
 
 
 def primary_settings(data_dir: Path) -> dict[str, str]:
-    """The settings of the files without the standby's overrides."""
+    """Return the settings in a standby's files without the standby's overrides, which leaves the primary's."""
     auto_conf = data_dir / AUTO_CONF
     altered = overrides.without_standby(auto_conf.read_text(errors="surrogateescape")) if auto_conf.exists() else ""
     return of_file(data_dir / "postgresql.conf") | dict(parse(altered))
 
 
 def own_settings(data_dir: Path) -> dict[str, str]:
-    """The settings of a former primary that refer to its machine."""
+    """Return the settings of a former primary that refer to its machine: socket folders, TLS files and log folder.
+
+    They are kept in the marker, so that the server gets them back as a standby.
+    """
     return {name: value for name, value in effective(data_dir).items() if name in {SOCKETS, *_FALLBACKS}}
 
 
 def own_paths_changed(data_dir: Path, before: Mapping[str, str]) -> bool:
-    """Whether `fit_to_machine` may choose other values than for the primary's settings ``before``."""
+    """Decide whether new settings of the primary affect the paths that `fit_to_machine` has chosen for the standby.
+
+    ``before`` has the primary's settings before the change.
+    """
     now, own = primary_settings(data_dir), _marked(data_dir, "own_settings", {})
     return any(now.get(name) != before.get(name) for name in (SOCKETS, *own))
 
 
 def local_overrides(data_dir: Path) -> dict[str, str]:
-    """The result of the last `fit_to_machine`. A standby of an earlier build has no socket."""
+    """Return the settings that `fit_to_machine` last chose for this machine, from the standby's marker.
+
+    If the marker has none, as for a standby of an earlier build, the standby gets no socket.
+    """
     return dict(_marked(data_dir, "overrides", {SOCKETS: ""}))
 
 
 def fit_to_machine(server: Server) -> None:
-    """Choose the socket folders, before a start. A former primary also gets its own TLS files and log folder back."""
+    """Choose the standby's socket folders for this machine before a start, and save the choice in its marker.
+
+    A former primary also gets its own TLS files and log folder back.
+    """
     data_dir = server.data_dir
     primary, own = primary_settings(data_dir), _marked(data_dir, "own_settings", {})
     chosen = {
@@ -105,7 +122,10 @@ def fit_to_machine(server: Server) -> None:
 
 
 def _sockets(server: Server, settings: Mapping[str, str]) -> str:
-    """No socket if it would let other local users in without a password."""
+    """Choose the standby's unix_socket_directories from the folders that are usable on this machine.
+
+    Returns "" if a socket there would let other local users in without a password.
+    """
     found = local_settings.sockets(settings, lambda folder: usable_for_sockets(folder, server.port, server.account))
     exposed = local_settings.is_exposed(settings, found, recorded=_marked(server.data_dir, "recorded", False))
     hba = (server.data_dir / "pg_hba.conf").read_text(errors="surrogateescape")
@@ -113,7 +133,7 @@ def _sockets(server: Server, settings: Mapping[str, str]) -> str:
 
 
 def differences(server: Server) -> list[str]:
-    """What applications and administrators will find changed after a switch to this standby."""
+    """List, as sentences, what applications and administrators will find changed after a switch to this standby."""
     data_dir = server.data_dir
     primary, here = primary_settings(data_dir), effective(data_dir)
     found = [*address_notes(primary, {**server.addresses, SOCKETS: here.get(SOCKETS, "")})]
@@ -130,7 +150,10 @@ def differences(server: Server) -> list[str]:
 
 
 def address_notes(primary: Mapping[str, str], here: Mapping[str, str]) -> Iterator[str]:
-    """How clients reach the standby, where that differs from the primary. Pure."""
+    """Yield a sentence for each way in which the standby's addresses, port or sockets differ from the primary's.
+
+    Pure.
+    """
     old = primary.get("listen_addresses", "localhost"), primary.get("port", "5432")
     new = here["listen_addresses"], here["port"]
     if old != new:
@@ -146,7 +169,10 @@ def address_notes(primary: Mapping[str, str], here: Mapping[str, str]) -> Iterat
 
 
 def _archive_note(server: Server, command: str) -> str:
-    """The command itself may contain a secret."""
+    """Return the sentence that says whether the primary's archive_command can work here after a switch.
+
+    It does not quote the command, which may contain a secret.
+    """
     user, folders = server.account.name, dict.fromkeys(_ARCHIVE_FOLDER.findall(command))
     writable = inspect_machine(server.binaries, server.account, server.data_dir).writable
     if closed := [folder for folder in folders if not writable(folder)]:
@@ -158,4 +184,5 @@ def _archive_note(server: Server, command: str) -> str:
 
 
 def _marked(data_dir: Path, name: str, default: Any) -> Any:
+    """Return the field ``name`` of the standby's marker file, or ``default`` if it has none."""
     return (read_marker(data_dir) or {}).get(name, default)

@@ -55,18 +55,21 @@ _RETRY_INTERVAL_S: Final = 0.5
 
 @dataclass(frozen=True, slots=True)
 class FeedResult:
-    """The standby has the log up to ``end``; ``written`` bytes of it are new."""
+    """The result of feeding a standby: it has the log up to ``end``, and ``written`` bytes of that are new."""
 
     end: Lsn
     written: int
 
 
 class ForeignCopy(Refused):
-    """The standby has another history than the log. `Standby.prepare` rebuilds it from the stores."""
+    """The error for a standby with another history than the log. `Standby.prepare` rebuilds it from the stores."""
 
 
 class PgWal:
-    """The segment files of a standby. ``history``: the log's, which determines their names."""
+    """Reads the segment files in the ``pg_wal`` of a standby or a former primary.
+
+    ``history`` is the log's history of timelines, which determines the names of the files.
+    """
 
     def __init__(self, pg_wal: Path, segment_size: int, history: History, owner: Account) -> None:
         self.folder = pg_wal
@@ -76,12 +79,15 @@ class PgWal:
         self._lineage = [history.timeline, *(switch.timeline for switch in reversed(history.switches))]
 
     def find(self, number: int) -> Path | None:
-        """The standby's file of a segment. Of several, PostgreSQL uses that of the newest timeline."""
+        """Return the file that has the segment with this number, or None if there is none.
+
+        Of several files, PostgreSQL uses that of the newest timeline, and so does this method.
+        """
         names = (self.folder / segment_name(timeline, number, self.size) for timeline in self._lineage)
         return next((path for path in names if path.exists()), None)
 
     def read(self, start: Lsn, end: Lsn) -> bytes:
-        """The WAL from ``start`` up to ``end``, or up to the first missing file."""
+        """Read the WAL from ``start`` up to ``end``, or up to the first missing file."""
         parts = []
         at = start
         while at < end:
@@ -97,7 +103,10 @@ class PgWal:
         return b"".join(parts)
 
     def whole_until(self, replayed: Lsn) -> Lsn:
-        """The end of the last complete record that the standby has, at or after ``replayed``."""
+        """Return the end of the last complete record in the files, which is as far as PostgreSQL can replay them.
+
+        The search begins at ``replayed``, the standby's position, and the result is never before it.
+        """
         start = segment_start(segment_no(max(replayed - 1, 0), self.size), self.size)
         at = replayed
         while True:
@@ -108,7 +117,10 @@ class PgWal:
             start, at = segment_start(segment_no(end - 1, self.size), self.size), end
 
     def last_record_end(self, after: Lsn, end: Lsn) -> Lsn:
-        """The end of the last complete record before ``end``; ``after`` where there is none after it."""
+        """Return the end of the last complete record before ``end``, which a replay up to ``end`` will reach.
+
+        ``after`` is a position that the replay has reached, and is returned if no record follows it.
+        """
         number = segment_no(max(end - 1, 0), self.size)
         while segment_start(number, self.size) > after:
             start = segment_start(number, self.size)
@@ -123,23 +135,32 @@ class PgWal:
         return last_whole_record_end(data, start=start, segment_size=self.size, at=after) or after
 
     def tablespace_records(self, start: int, end: int) -> list[WholeRecord]:
-        """The records of CREATE TABLESPACE that may reach into [start, end). They may differ from the log's."""
+        """Find the records of CREATE TABLESPACE in the files that may reach into [start, end).
+
+        They may differ from the log's, because a standby rewrites their paths.
+        """
         for page in (max(start // PAGE_BYTES - 1, 0) * PAGE_BYTES, start // PAGE_BYTES * PAGE_BYTES):
             if wal := self.read(Lsn(page), Lsn(end + PAGE_BYTES)):
                 return list(find_records(wal, (CREATE_TABLESPACE,), start=page, segment_size=self.size))
         return []
 
     def comparable(self, at: int, logged: bytes) -> bytes:
-        """Bytes of the log, with CREATE TABLESPACE as these files have it (tablespaces.py)."""
+        """Return the log's bytes at ``at`` with each CREATE TABLESPACE in the form that these files have.
+
+        A standby rewrites these records (tablespaces.py), which must not count as a difference from the log.
+        """
         return with_forms(logged, at, self.tablespace_records(at, at + len(logged)), self.size)
 
     def read_original(self, start: Lsn, end: Lsn) -> bytes:
-        """Like `read`, with CREATE TABLESPACE as the primary wrote it."""
+        """Read the WAL from ``start`` to ``end`` as the primary wrote it, with CREATE TABLESPACE not rewritten."""
         return with_forms(self.read(start, end), start, self.tablespace_records(start, end), self.size, original=True)
 
 
 def put_histories(pg_wal: Path, files: Mapping[int, bytes], owner: Account) -> None:
-    """Write missing ``.history`` files. Raises ForeignCopy where the standby has another history for a timeline."""
+    """Write the timelines' ``.history`` files that the standby lacks into its ``pg_wal``.
+
+    Raises ForeignCopy if the standby has another history for one of these timelines.
+    """
     missing = {timeline: files[timeline] for timeline in files if not (pg_wal / history_name(timeline)).exists()}
     for timeline in sorted(files.keys() - missing.keys()):
         there = parse_history(timeline, (pg_wal / history_name(timeline)).read_bytes()).switches
@@ -152,9 +173,10 @@ def put_histories(pg_wal: Path, files: Mapping[int, bytes], owner: Account) -> N
 
 
 class WalWriter:
-    """Writes the log's bytes up to ``end`` into the segment files, in order.
+    """Writes the log's bytes up to ``end`` into a standby's segment files, in order, where the files lack them.
 
-    It works with or without a running server.
+    It works with or without a running server. ``replayed`` is the standby's position, and ``written`` counts the new
+    bytes.
     """
 
     def __init__(self, files: PgWal, *, replayed: Lsn, end: Lsn) -> None:
@@ -171,9 +193,14 @@ class WalWriter:
         self.written = 0
 
     def put(self, start: Lsn, data: bytes) -> None:
-        """Write the next bytes. Raises ForeignCopy, and Damaged where there is a gap."""
+        """Compare the next bytes of the log with the standby's files, and write those that the files lack.
+
+        Raises ForeignCopy if the standby may have replayed other WAL there, and Damaged if there is a gap before
+        ``start``.
+        """
         refuse_gap(self._at or start, start)
-        for at, piece in split(start, data, _COMPARE_BYTES):  # a segment's size is a multiple of it
+        # No piece spans two segments: their size is a multiple of this one.
+        for at, piece in split(start, data, _COMPARE_BYTES):
             number = segment_no(at, self._files.size)
             if number != self._number:
                 self._close(at)
@@ -183,7 +210,10 @@ class WalWriter:
         self._at = Lsn(start + len(data))
 
     def finish(self) -> None:
-        """Sync the files to disk. Raises Damaged where the bytes do not reach ``end``."""
+        """Complete the last segment, and write the files to the disk.
+
+        Raises Damaged if the bytes do not reach ``end``.
+        """
         refuse_early_end(self._at or self._end, self._end)
         self._close(self._end)
         sync_folder(self._files.folder)
@@ -197,6 +227,11 @@ class WalWriter:
         self._file = self._base = None
 
     def _open(self, number: int, at: Lsn) -> None:
+        """Open the file of the segment ``number`` for writing from ``at`` on, or create a new one.
+
+        A new file begins with the bytes before ``at`` from the file of an older timeline. A segment that the standby
+        has replayed and removed gets no file, and is skipped.
+        """
         self._number, self._dirty = number, False
         size = self._files.size
         timeline = timeline_at(self._files.history, min(self._end, (number + 1) * size) - 1)
@@ -215,6 +250,10 @@ class WalWriter:
             self._file.write(self._base.read(at % size))
 
     def _write(self, at: Lsn, data: bytes) -> None:
+        """Write a piece of the log into the open segment; in an existing file, only from the first differing byte on.
+
+        Raises ForeignCopy if that byte is within the standby's complete records, which it may have replayed.
+        """
         offset = at % self._files.size
         have = b""
         if self._base is not None:
@@ -242,7 +281,10 @@ class WalWriter:
         self._dirty = True
 
     def _close(self, at: Lsn) -> None:
-        """Close the segment. ``at``: the end of the bytes that were written to it."""
+        """Finish the open segment: if it was written to, zero its rest and sync it, and give a new file its name.
+
+        ``at`` is the end of the log's bytes in it.
+        """
         file, base, path = self._file, self._base, self._path
         if file is None or path is None:
             self.abandon()
@@ -268,10 +310,11 @@ _REBUILD_HINT: Final = "it is rebuilt from the stores; only the chunks that diff
 async def taken_timelines(
     stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, *, part: int, above: int, timeout_s: float
 ) -> dict[int, bytes]:
-    """Timelines after ``above`` that other promoted servers have registered in the stores without writing to the log.
+    """Read the history files of the timelines after ``above`` that are already in use, so that a promotion avoids them.
 
-    A promotion uses the first number without a ``.history`` file, so only consecutive numbers are read. Raises
-    Unavailable.
+    Other promoted servers have registered these in the stores without writing to the log. A promotion uses the first
+    number without a ``.history`` file, so only consecutive numbers are read. Raises Unavailable if too few stores
+    answer within ``timeout_s``.
     """
     taken: dict[int, bytes] = {}
     driver, until = Driver(stores, clock), clock.monotonic() + timeout_s
@@ -296,6 +339,7 @@ def _read_each(stores: tuple[str, ...], key: str) -> Procedure[Answers]:
     """Read a key from every store. Once two have answered, wait only briefly for the third."""
 
     def is_decided(answers: Answers) -> bool:
+        """Tell whether a quorum of the stores has answered, either with the object or that it is absent."""
         answered = sum(answer is ABSENT or isinstance(answer, bytes) for answer in answers.values())
         return answered >= min(QUORUM, len(stores))
 

@@ -55,13 +55,15 @@ _FOLLOW_INTERVAL_S: Final = 5.0
 _STALE_S: Final = 30.0  # as for the database: a shorter outage of the stores leaves the standby ready
 _SYNC_INTERVAL_S: Final = 60.0
 _RETRY_FAILED_S: Final = 300.0
-_NAMED: Final = 3  # of the files that the stores lack
+_NAMED: Final = 3  # how many of the files that the stores lack are named
 _MORE_ROOM: Final = 1.1  # files that did not fit are fetched again when the free space has grown by this factor
 _COMPLETE_ATTEMPTS: Final = 3  # a file also fails if its stores do not answer in time
 _CTIME_LAG_NS: Final = 2 * 10**9  # the times of a file system are coarser than the clock
 
 
 class CopyState(StrEnum):
+    """The state of a standby's copy of a set of files, as the agent's beacon reports it."""
+
     COPYING = "copying"
     CURRENT = "current"
     BLOCKED = "blocked"
@@ -70,9 +72,11 @@ class CopyState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class CopyPlace:
-    """``folder``: has the marker, and the files that were set aside. ``refusal``: why ``path`` cannot be a copy.
+    """Says where a standby keeps its copy of one set of files, which is at ``path``.
 
-    ``follow``: the set's setting. ``neighbour``: the set's path at the other site, if that is on this host.
+    ``folder`` has the marker, and the files that were set aside. ``refusal`` is the error that says why ``path`` cannot
+    be a copy. ``follow`` is the set's setting, which names the links to follow. ``neighbour`` is the set's path at the
+    other site, if that is on this host.
     """
 
     path: Path
@@ -84,18 +88,28 @@ class CopyPlace:
 
 
 def marker_of(folder: Path, name: str) -> Path:
-    """It exists while the site's folder of this set is a copy. ``folder``: as in `CopyPlace`."""
+    """Return the path of the marker file that exists while a site's folder of the set ``name`` is a standby's copy.
+
+    ``folder`` is the one of `CopyPlace`.
+    """
     return folder / f"{name}.copy"
 
 
 def newest_moment(extent: LogExtent) -> Moment:
-    """The newest versions in the log's history, without the extra files of a recovery."""
+    """Return the moment that selects the newest version of each file in the history of this log.
+
+    Unlike the moment of a recovery, it adds no extra files.
+    """
     history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
     return Moment(extent.part, extent.timeline, tuple((each.timeline, each.at) for each in history.switches))
 
 
 class FilesCopy:
-    """``newest``: reads the `newest_moment`. ``problems``: why files are missing. For one coroutine at a time."""
+    """Keeps a standby's copy of one set of files equal to the stores, and completes it for a switch.
+
+    ``newest`` reads the `newest_moment` of the log. ``problems`` says why files are missing. Only one coroutine at a
+    time may use the object.
+    """
 
     def __init__(
         self,
@@ -112,21 +126,22 @@ class FilesCopy:
         self._aside = place.folder / f"{stores.name}.kept"
         self._opened = AsyncExitStack()
         self._catalogue: Catalogue | None = None
-        self._moment: Moment | None = None  # that the copy has; None: all of it has to be compared
+        self._moment: Moment | None = None  # the moment that the copy has; None if all of it has to be compared
         self._updated_at: float | None = None
         self._compared_at = self._synced_at = -inf
         self._unsynced = False
-        self._links = frozenset[bytes]()  # through which the last update has written
+        self._links = frozenset[bytes]()  # the links through which the last update has written
         self._failed: list[str] = []
         self._error: ThreefoldError | None = None
-        self._full: tuple[Unavailable, int] | None = None  # files did not fit; with the free space after that
+        # If files did not fit on the disk, this has the error and the free space at that time.
+        self._full: tuple[Unavailable, int] | None = None
         self.state = CopyState.COPYING
         self.problems: list[str] = []
         self.notes: list[str] = []
 
     @property
     def fault(self) -> ThreefoldError | None:
-        """Why a switch would have to wait for this copy."""
+        """Return an error that says why a switch would have to wait for this copy, or None if it would not."""
         if self.state is CopyState.BLOCKED and self._error is not None:
             return Unavailable(f"files {self._stores.name}: {self._error.message}", hint=self._error.hint)
         if self.state is CopyState.COPYING:
@@ -135,15 +150,19 @@ class FilesCopy:
 
     @property
     def _root(self) -> Path:
-        """A link at the set's path is followed."""
+        """Return the real path of the copy; a link at the set's path is followed."""
         return Path(os.path.realpath(self._place.path))
 
     @property
     def _is_in_own_folder(self) -> bool:
+        """Tell whether the copy is directly in the standby's own folder for files, next to its marker."""
         return self._place.path.parent == self._place.folder
 
     def facts(self) -> dict[str, Any]:
-        """For the agent's beacon. ``age_s``: since the copy last had all that the stores have."""
+        """Return the state of the copy for the agent's beacon.
+
+        ``age_s`` is the time since the copy last had all that the stores have.
+        """
         age_s = None if self._updated_at is None else round(self._clock.monotonic() - self._updated_at, 1)
         return {
             "path": str(self._place.path),
@@ -156,7 +175,10 @@ class FilesCopy:
     # --- while another site is active ---
 
     async def follow(self) -> None:
-        """Runs until it is cancelled."""
+        """Update the copy from the stores every few seconds, until the task is cancelled.
+
+        A failed update is reported, and does not end the loop.
+        """
         while True:
             try:
                 await self.update()
@@ -168,6 +190,10 @@ class FilesCopy:
             await self._clock.sleep(_FOLLOW_INTERVAL_S)
 
     def _not_updated(self, error: ThreefoldError) -> None:
+        """Record and report that an update has failed, and mark the copy as blocked.
+
+        A short outage of the stores leaves the state as it is.
+        """
         if self._error is None or self._error.message != error.message:
             self._report("the copy of the files does not keep up", level="warning", reason=error.message)
         self._error = error
@@ -176,8 +202,13 @@ class FilesCopy:
             self.state = CopyState.BLOCKED
 
     async def update(self) -> None:
-        """Write what has changed in the stores. Raises ThreefoldError."""
-        began, moment, self._moment = self._clock.monotonic(), self._moment, None  # None also after an interruption
+        """Bring the copy up to date once, by writing the files that have changed in the stores.
+
+        The whole copy is compared instead if the changes are unknown, or if failed files are due for another attempt.
+        Raises ThreefoldError.
+        """
+        # `_moment` stays None if this update is interrupted, so that the next one compares everything.
+        began, moment, self._moment = self._clock.monotonic(), self._moment, None
         catalogue, changed = await self._read()
         if catalogue is not None:
             if moment is None or changed is None or self._is_retry_due(began):
@@ -195,26 +226,33 @@ class FilesCopy:
         self._updated_at, self._error = began, None
 
     def _is_retry_due(self, now: float) -> bool:
+        """Decide whether to try missing files again: a full disk has more room, or enough time has passed."""
         if self._full and self._free_bytes() > _MORE_ROOM * self._full[1]:
             return True
         return bool(self._failed) and now - self._compared_at > _RETRY_FAILED_S
 
     def _free_bytes(self) -> int:
+        """Return the free space on the copy's disk, or 0 if it is unknown."""
         with disk_errors(self._root):
             return free_bytes(existing_parent(self._root)) or 0
 
     def _note_lack_of_room(self, restored: Restored) -> None:
+        """Remember it if files of a restore did not fit on the disk, together with the space that is free now."""
         if error := lack_of_room(restored, self._root):
             self._full = error, self._free_bytes()
 
     def _is_current(self, catalogue: Catalogue, moment: Moment) -> None:
+        """Mark the copy as up to date, and list in ``problems`` the files that it or the stores lack all the same."""
         incomplete = catalogue.incomplete(moment)
         pending = unstored_lines(each for each in catalogue.unstored(moment) if each.pending)
         self.state = CopyState.CURRENT
         self.problems = [incomplete, *pending[:_NAMED], *self._failed] if incomplete else self._failed
 
     async def _read(self) -> tuple[Catalogue | None, Collection[bytes] | None]:
-        """The catalogue, None if the set was never stored; and the paths that have changed, None for any."""
+        """Read the set's list of files from the stores, and return it with the paths changed since the last call.
+
+        The list is None if the set was never stored. The paths are None if any path may have changed.
+        """
         if self._place.refusal is not None:
             raise self._place.refusal
         if self._catalogue is not None:
@@ -226,15 +264,23 @@ class FilesCopy:
         return self._catalogue, None
 
     async def _refresh(self, catalogue: Catalogue) -> Collection[bytes] | None:
+        """Read the newest changes into the open list of files, and return the changed paths, or None for any path.
+
+        If an error leaves the list incomplete, it is closed, so that the next update reads all of it.
+        """
         table = catalogue.table
         try:
             return await catalogue.refresh()
         except BaseException:
-            if catalogue.table is not table:  # it was being read again, and is incomplete
+            if catalogue.table is not table:  # the whole list was being read again, and is incomplete
                 await self.close()
             raise
 
     async def _write(self, catalogue: Catalogue, moment: Moment, paths: Collection[bytes]) -> None:
+        """Give these changed paths of the copy their versions at ``moment``, and remove those that were deleted.
+
+        The files are not synced.
+        """
         self._synced_ns()
         self._unsynced, root, wanted = True, self._root, await _versions_at(catalogue, moment, paths)
         chosen, self._links = [each for each in wanted if each.kind], self._links_at(catalogue, moment)
@@ -256,7 +302,10 @@ class FilesCopy:
             self._failed = restored.problems()
 
     async def _compare(self, catalogue: Catalogue, moment: Moment, progress: Progress) -> Restored:
-        """Make the whole copy equal to ``moment``."""
+        """Make the whole copy equal to the stored set at ``moment``, and write it to the disk.
+
+        Only the files that differ are fetched. Returns the result of that restore.
+        """
         root, trusted = self._root, self._synced_ns()
         if self.state is not CopyState.CURRENT and self._error is None:
             self.state = CopyState.COPYING
@@ -289,9 +338,11 @@ class FilesCopy:
         return restored
 
     def _links_at(self, catalogue: Catalogue, moment: Moment) -> frozenset[bytes]:
-        """The links to write through: those that a former primary had. A restored link can lead to live files.
+        """Return the symbolic links in the copy through which files may be written.
 
-        Raises Refused if such a link leads nowhere, because its files would otherwise fill the disk of the set's root.
+        These are only the links that the folder had as a former primary's, because a restored link can lead to live
+        files. Raises Refused if such a link leads nowhere, because its files would otherwise fill the disk of the set's
+        root.
         """
         recorded, root = (self._read_marker() or {}).get("links", {}), self._root
         own = [name for name, target in _link_targets(root, self._place.follow).items() if recorded.get(name) == target]
@@ -304,7 +355,10 @@ class FilesCopy:
         return links
 
     def _own_links(self) -> dict[str, str]:
-        """The followed links in the folder, without those whose target the other site uses too."""
+        """Return the links in the folder that the settings follow, each with its target, to record them in the marker.
+
+        A link is left out if the other site, on the same host, uses its target too.
+        """
         other, found = self._place.neighbour, _link_targets(self._root, self._place.follow)
         shared = {
             each for each in found if other and os.path.realpath(other / each) == os.path.realpath(self._root / each)
@@ -312,6 +366,10 @@ class FilesCopy:
         return {name: target for name, target in found.items() if name not in shared}
 
     def _check_access(self, root: Path, *, first: bool) -> None:
+        """Open the copy's parent folder to the application if possible, and warn if its permissions look wrong.
+
+        The warning that all users can read the copy is given only at the ``first`` comparison.
+        """
         if not _admit_application(root):
             hint = f"give {root.parent} a group that the users of all its sets have, and mode 750"
             event = "the application may be unable to reach the copy"
@@ -329,13 +387,19 @@ class FilesCopy:
         *,
         first: bool = False,
     ) -> None:
-        """``first``: the folder was the application's. A change that only a scan has found may then be a loss.
+        """Prepare the copy for the ``chosen`` versions: delete surplus ``entries``, and set aside unknown files.
 
-        The other site's first scan records a file that its switch could not restore as deleted.
+        A file is deleted, or left to be overwritten, only if the stores have it. Any other file is set aside.
+
+        ``first`` says that the folder may have been the application's. A stored version then counts only if the agent
+        saw the change that replaced it. A change that only a scan has found may be a loss: the other site's first scan
+        records a file that its switch could not restore as deleted.
         """
 
         def history(path: bytes) -> list[Version]:
-            versions = visible(catalogue.versions(path), lines)  # prune deletes those of an abandoned history
+            """Return the stored versions of a path; a local file that equals one of them need not be set aside."""
+            # Versions of an abandoned history do not count as stored, because prune deletes them.
+            versions = visible(catalogue.versions(path), lines)
             return [each for each, following in pairwise(versions) if following.watched] if first else versions
 
         root, lines = self._root, lineage(catalogue.summary.branches, moment)
@@ -346,7 +410,7 @@ class FilesCopy:
             try:
                 await asyncio.shield(removal)
             finally:
-                await asyncio.wait({removal})  # it must not go on while a switch completes the copy
+                await asyncio.wait({removal})  # the removal must not go on while a switch completes the copy
         if surplus.only_here:
             moved = plural(len(surplus.only_here), "file")
             self._report(f"set aside {moved} that the stores may lack", level="warning", folder=str(aside))
@@ -354,12 +418,19 @@ class FilesCopy:
     # --- the marker ---
 
     def claim(self) -> None:
-        """Make the folder a copy, whatever it contains. All of it is read once. Raises BadInput, Unavailable."""
+        """Declare the set's folder to be a standby's copy, whatever it contains, so that updates may change it.
+
+        The next update reads all of it once. Raises BadInput or Unavailable.
+        """
         if self._place.refusal is None and self._read_marker() is None:
             self._write_marker(0, self._own_links())
 
     def _synced_ns(self) -> int:
-        """Claims an empty folder. Raises Refused for any other that is not a copy."""
+        """Make sure that the folder is a copy, and return the time up to which its files are known to be on the disk.
+
+        The time is in nanoseconds, and is 0 for a new copy. An empty folder is made a copy here. Raises Refused for any
+        other folder without a marker.
+        """
         marker, path = self._read_marker(), self._place.path
         if marker is not None:
             return int(marker["synced_ns"])
@@ -375,13 +446,17 @@ class FilesCopy:
         return 0
 
     def _read_marker(self) -> dict[str, Any] | None:
+        """Read the marker that makes the folder a copy; return None if it is missing, invalid, or for another path."""
         with disk_errors(self._marker), suppress(FileNotFoundError, ValueError, KeyError):
             marker = json.loads(self._marker.read_text())
             return marker | {"synced_ns": int(marker["synced_ns"])} if marker["path"] == str(self._place.path) else None
         return None
 
     def _write_marker(self, synced_ns: int, links: Mapping[str, str]) -> None:
-        """``links``: the targets of the links that the folder had when it became a copy."""
+        """Write the marker that makes the folder a copy, with the time up to which its files are on the disk.
+
+        ``links`` has the targets of the links that the folder had when it became a copy.
+        """
         content = json.dumps({"path": str(self._place.path), "synced_ns": synced_ns, "links": links})
         with disk_errors(self._marker):
             mode = 0o700 if self._is_in_own_folder else 0o777  # a private parent folder may protect the original
@@ -389,6 +464,7 @@ class FilesCopy:
             write_durably(self._marker, content)
 
     async def _sync(self) -> None:
+        """Write the copy's files to the disk, and record in the marker up to which time that is certain."""
         until_ns = microseconds(self._clock.now()) * 1000 - _CTIME_LAG_NS
         await sync_files(self._root, self._links)
         self._write_marker(until_ns, (self._read_marker() or {}).get("links", {}))
@@ -397,10 +473,14 @@ class FilesCopy:
     # --- a switch to this site ---
 
     async def complete(self, moment: Moment) -> None:
-        """Compare all of the copy with the end of the fenced log, and write it to the disk. Raises ThreefoldError."""
+        """Complete the copy for a switch: compare all of it with ``moment``, the end of the fenced log, and sync it.
+
+        Files that fail are tried a few times, and then listed in ``problems``. Raises ThreefoldError, for example if
+        the stores do not answer or the disk is full.
+        """
         self._moment = None
         for _ in range(_COMPLETE_ATTEMPTS):
-            catalogue, _ = await self._read()  # raises during an outage, so that its files do not count as lost
+            catalogue, _ = await self._read()  # raises during an outage of the stores, so that no file counts as lost
             if catalogue is None:
                 return
             restored = await self._compare(catalogue, moment, self._progress)
@@ -412,7 +492,10 @@ class FilesCopy:
                 return
 
     async def hand_over(self) -> None:
-        """The folder is no longer a copy. Raises BadInput, Unavailable."""
+        """Give the folder to the application, by removing the marker that allows the standby to change it.
+
+        Raises BadInput or Unavailable.
+        """
         await self.close()
         self.state, self._updated_at = CopyState.COPYING, None
         if os.path.lexists(self._marker):  # noqa: ASYNC240 - one lookup; raises no PermissionError
@@ -421,12 +504,13 @@ class FilesCopy:
                 sync_folder(self._marker.parent)
 
     async def close(self) -> None:
+        """Close the set's list of files. A later update reads it again, and compares the whole copy."""
         self._catalogue = self._moment = None
         await self._opened.aclose()
 
 
 def _link_targets(root: Path, names: Iterable[str]) -> dict[str, str]:
-    """The text of each of these paths that is a link."""
+    """Return the target of each of these paths below ``root`` that is a symbolic link, as the link spells it."""
     found = {}
     for name in names:
         with suppress(OSError):
@@ -435,9 +519,10 @@ def _link_targets(root: Path, names: Iterable[str]) -> dict[str, str]:
 
 
 def _admit_application(path: Path) -> bool:
-    """Open root's private parent folder to the group of the set's owner. False if another group has the folder.
+    """Let the application reach the copy at ``path``, by opening root's private parent folder to the owner's group.
 
-    The folder stays root's, because root writes logs and locks there.
+    Returns False if the folder was given to a group that the owner is not in. The folder stays root's, because root
+    writes logs and locks there.
     """
     with suppress(OSError):
         found, folder = path.lstat(), path.parent.stat()
@@ -455,14 +540,20 @@ def _admit_application(path: Path) -> bool:
 
 
 def _is_open_to_all(path: Path) -> bool:
-    """The standby does not close an existing folder, which could lock the application out after a switch."""
+    """Decide whether all users of this machine can reach the copy at ``path``.
+
+    The standby only warns about that: closing an existing folder could lock the application out after a switch.
+    """
     with suppress(OSError):
         return bool(path.stat().st_mode & 0o005) and bool(path.parent.stat().st_mode & 0o001)
     return False
 
 
 async def _versions_at(catalogue: Catalogue, moment: Moment, paths: Iterable[bytes]) -> list[Version]:
-    """Of these paths and their parents, in tree order. A path that is absent at the moment has a deletion."""
+    """Return the versions that these paths and their parent folders have at ``moment``, in tree order.
+
+    A path that is absent at that moment gets a version that stands for a deletion.
+    """
     found = []
     for number, path in enumerate(with_parents(paths), 1):
         first = next(catalogue.select(moment, under=path), None)

@@ -28,7 +28,7 @@ _OWN_RULES: Final = "# By threefold standby, for its own role from this machine:
 
 
 def allow_login(data_dir: Path, login: str) -> None:
-    """Admit the role of the connection string ``login`` from this machine."""
+    """Put rules at the top of pg_hba.conf that admit the role of the connection string ``login`` from this machine."""
     path, lines = data_dir / "pg_hba.conf", hba_lines(login)
     before = path.read_text(errors="surrogateescape") if path.exists() else ""
     if lines not in before:
@@ -36,17 +36,22 @@ def allow_login(data_dir: Path, login: str) -> None:
 
 
 def has_own_rules(data_dir: Path) -> bool:
+    """Decide whether the standby's pg_hba.conf has the rules that `allow_login` adds."""
     return _OWN_RULES in (data_dir / "pg_hba.conf").read_text(errors="surrogateescape")
 
 
 def update_marker(data_dir: Path, **changed: object) -> None:
+    """Set these fields in the folder's marker file, which also marks the folder as a finished standby."""
     record = {**(read_marker(data_dir) or {}), "standby": True, "finished": True, **changed}
     write_durably(data_dir / MARKER, f"{json.dumps(record, indent=1)}\n")
 
 
 @contextmanager
 def noting_reductions(data_dir: Path) -> Iterator[None]:
-    """Keep in the marker which memory settings the block reduces to fit this machine."""
+    """Record in the marker which memory settings the block reduces to fit this machine, with both values.
+
+    `reduce_again` needs them.
+    """
     before = effective(data_dir)
     yield
     after, known = effective(data_dir), (read_marker(data_dir) or {}).get("reduced", {})
@@ -55,7 +60,11 @@ def noting_reductions(data_dir: Path) -> Iterator[None]:
 
 
 def reduce_again(data_dir: Path) -> None:
-    """Repeat the reductions of values that the primary still has. A running server cannot compute them."""
+    """Reduce the memory settings again after the primary's values were written over them.
+
+    A recorded reduction is repeated only if the primary still has the same value. A new one cannot be computed while
+    the server runs.
+    """
     settings, path = effective(data_dir), data_dir / AUTO_CONF
     reduced = (read_marker(data_dir) or {}).get("reduced", {})
     if again := {name: own for name, (primary, own) in reduced.items() if settings.get(name) == primary}:
@@ -63,7 +72,10 @@ def reduce_again(data_dir: Path) -> None:
 
 
 def missing_wal(data_dir: Path, segment_size: int) -> Lsn | None:
-    """The position at which the next start begins its replay, if its segment was deleted. PostgreSQL would wait."""
+    """Return the position at which the next start begins its replay, if ``pg_wal`` lacks that segment, or else None.
+
+    PostgreSQL would wait for the segment.
+    """
     if (data_dir / "backup_label").exists():
         return None
     redo = int.from_bytes((data_dir / "global" / "pg_control").read_bytes()[_REDO_AT : _REDO_AT + 8], "little")
@@ -72,10 +84,11 @@ def missing_wal(data_dir: Path, segment_size: int) -> Lsn | None:
 
 
 def repeated_copy(data_dir: Path, segment_size: int) -> WholeRecord | None:
-    """A copy of a database that the next start would replay a second time, after the standby ended abruptly.
+    """Find a WAL record that copies a database, and that the next start would replay a second time.
 
-    That replay deletes the database and copies its source again, which a move has removed since (dbcommands.c,
-    dbase_redo). The commit after the copy has advanced the minimum recovery point.
+    This happens after the standby ended abruptly. The second replay deletes the database and copies its source again,
+    which a move has removed since (dbcommands.c, dbase_redo). The first replay is recognised by the minimum recovery
+    point, which the commit after the copy has advanced. Returns None if there is no such record.
     """
     if (data_dir / "backup_label").exists():
         return None
@@ -86,7 +99,7 @@ def repeated_copy(data_dir: Path, segment_size: int) -> WholeRecord | None:
 
 
 def port_of_running(server: Server) -> int | None:
-    """The port of the running server, from postmaster.pid."""
+    """Read the port of the running server from its postmaster.pid; return None if no server runs."""
     if server.pid is None:
         return None
     with suppress(ValueError):  # a server that is starting has not written its port yet

@@ -22,13 +22,15 @@ from threefold.postgres.wal.timeline import parse_history
 
 
 class LogFeeder:
+    """Supplies a standby with WAL from the stores, while it cannot stream from the primary, and for a switch."""
+
     def __init__(self, runner: StandbyRunner, deps: CopyDeps) -> None:
         self._runner = runner
         self._deps = deps
         self._data_dir = runner.data_dir
         self._fed: tuple[int | None, ...] = ()  # the state of the server and of the log at the last `feed`
         self._fed_at = 0.0
-        self._last_record_end: Lsn | None = None  # of the log at the last `feed`
+        self._last_record_end: Lsn | None = None  # the end of the log's last complete record at the last `feed`
 
     async def feed(self) -> FeedResult:
         """Copy the WAL that streaming did not deliver from the log into pg_wal; then follow the primary again.
@@ -43,7 +45,8 @@ class LogFeeder:
         state = (self._runner.server.pid, position.replayed, log.extent.part, log.extent.timeline, log.extent.end)
         if state == self._fed:
             await self._require_replayed(log, position.replayed)
-            return FeedResult(log.extent.end, 0)  # a switch that is ordered now would wait for the repetition
+            # Nothing has changed since the last feed. Repeating it would only delay a switch that is ordered meanwhile.
+            return FeedResult(log.extent.end, 0)
         await self._runner.stop_receiving()
         try:
             written = await self.write_wal(log, log.extent.end)
@@ -53,7 +56,10 @@ class LogFeeder:
         return FeedResult(log.extent.end, written)
 
     async def _require_replayed(self, log: OpenLog, replayed: Lsn) -> None:
-        """Raises NotReplaying if PostgreSQL still waits for WAL that the last `feed` has written."""
+        """Raise NotReplaying if PostgreSQL has not replayed the WAL that the last `feed` wrote, after enough time.
+
+        An incomplete record at the log's end does not count.
+        """
         if replayed >= log.extent.end or self._deps.clock.monotonic() - self._fed_at < STALL_S:
             return
         if self._last_record_end is None:
@@ -66,9 +72,11 @@ class LogFeeder:
             )
 
     async def write_wal(self, log: OpenLog, end: Lsn) -> int:
-        """Write the log below ``end`` into pg_wal, a limited distance ahead of the replay.
+        """Write the log up to ``end`` into the standby's pg_wal, and return the number of new bytes.
 
-        Returns the bytes written.
+        It writes only a limited distance ahead of the replay, and then waits for it. The walreceiver must have ended.
+        Raises ForeignCopy, and records that in the marker, if the standby has another history. Raises NotFound if the
+        log no longer has the WAL that the standby needs next.
         """
         files = pg_wal_of(self._runner.server, log)
         pg_wal, size = files.folder, files.size
@@ -79,7 +87,7 @@ class LogFeeder:
             await asyncio.to_thread(put_histories, pg_wal, log.extent.history_files, self._runner.server.account)
             replayed = (await self._runner.ensure_replaying()).replayed
             if new_part and replayed > log.extent.end:
-                # Its last changes are not in this part of the log, so they may be changes that the primary has lost.
+                # The standby's last changes are not in this part of the log, so the primary may have lost them.
                 raise ForeignCopy(f"the standby is at {replayed} in an earlier part of the log; this one ends at {end}")
             start = segment_start(segment_no(max(min(replayed, end) - 1, 0), size), size)
             if replayed < log.extent.start:
@@ -106,6 +114,10 @@ class LogFeeder:
         return written
 
     async def _write_piece(self, log: OpenLog, files: PgWal, tablespaces: NewTablespaces, start: Lsn, stop: Lsn) -> int:
+        """Copy the log from ``start`` to ``stop`` into pg_wal, and return the number of new bytes.
+
+        The server is stopped before a new CREATE TABLESPACE is written, so that it cannot replay the primary's path.
+        """
         writer = WalWriter(files, replayed=(await self._runner.ensure_replaying()).replayed, end=stop)
         try:
             with disk_errors(files.folder):
@@ -121,6 +133,7 @@ class LogFeeder:
 
 
 def pg_wal_of(server: Server, log: OpenLog) -> PgWal:
+    """Return a reader for the server's segment files that finds them by the timelines of this log."""
     extent = log.extent
     history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
     return PgWal(server.data_dir / "pg_wal", extent.segment_size, history, server.account)

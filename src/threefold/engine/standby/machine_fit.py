@@ -37,27 +37,36 @@ REBUILDS: Final = "queries on the standby can miss rows, and a switch takes long
 
 
 def first_needs(*records: ServerRecord | None) -> dict[str, Any]:
-    """The marker's entry for a standby that was just restored. `MachineFit.assess` completes it."""
+    """Return the marker's ``machine`` entry for a newly restored standby: what these records of the primary need.
+
+    `MachineFit.assess` later adds the result of the comparison.
+    """
     return {"records": [to_json(_needs(each)) for each in records if each and each.databases]}
 
 
 def machine_faults(data_dir: Path) -> list[str]:
-    """What this machine lacks to replace the primary's, each with its remedy."""
+    """Read from the marker what the standby's machine lacks to replace the primary's, each with its remedy."""
     return list(_entry(data_dir).get("faults", ()))
 
 
 class MachineFit:
+    """Tracks whether the standby's machine suits the primary's databases, and promotes it safely if in doubt."""
+
     def __init__(self, data_dir: Path, progress: Progress) -> None:
         self._data_dir = data_dir
         self._progress = progress
-        # What this process has compared. Packages can change between two agents.
+        # What this process has compared. It is not in the marker, because packages can change before the next agent.
         self._assessed: tuple[list[ServerRecord], list[DatabaseNeeds]] | None = None
-        self._newer: ServerRecord | None = None  # until the marker has it
+        self._newer: ServerRecord | None = None  # a newer record of the primary, kept until the marker has it
         self._saw_databases = False  # the last comparison has read the standby's list of databases
         self._refusal: NotOpened | None = None
 
     async def assess(self, runner: StandbyRunner, newer: ServerRecord | None = None) -> None:
-        """Compare this machine with the primary's. ``newer``: a record that the standby has not seen yet."""
+        """Compare this machine with what the primary's databases need, and save the result in the marker.
+
+        ``newer`` is a record of the primary that the standby has not seen yet. The comparison is skipped if this
+        process has made it with the same needs.
+        """
         self._newer, records = newer or self._newer, self._records()
         if self._newer and self._newer.databases and _needs(self._newer) not in records[-1:]:
             records = [*records[:1], _needs(self._newer)]
@@ -73,6 +82,11 @@ class MachineFit:
     async def _compare(
         self, runner: StandbyRunner, records: list[ServerRecord], unrecorded: list[DatabaseNeeds]
     ) -> None:
+        """Find what this machine lacks or sorts differently, and write that and the ``records`` into the marker.
+
+        ``unrecorded`` has the databases whose locale no record covers; with any, the promotion has to check the
+        indexes.
+        """
         now = replace(records[-1], databases=(*records[-1].databases, *unrecorded))
         check = MachineCheck(runner.server.binaries, NoProgress(), records=records[-1:])
         faults = [str(each) for each in await check.lacks(now) if each.effect is not Effect.WORKS]
@@ -95,12 +109,14 @@ class MachineFit:
 
     @property
     def is_unfinished(self) -> bool:
+        """Tell whether a promotion with a check of the indexes has begun and not ended, and has to be continued."""
         return is_reserved(self._data_dir)
 
     async def promote(self, runner: StandbyRunner) -> list[str]:
-        """Promote the standby where no client reaches it, rebuild its indexes, and start it. Returns what was done.
+        """Promote the standby where no client reaches it, rebuild its indexes for this machine, and start it.
 
-        Another call continues after a crash. Raises NotOpened until the administrator allows the faults.
+        Returns sentences that say what was rebuilt, and what is still wrong. Another call continues after a crash.
+        Raises NotOpened, if rows contradict this machine's sort order, until the administrator allows these faults.
         """
         server, allowed = runner.server, self._data_dir / OPEN_ANYWAY
         if self._refusal and not allowed.exists():
@@ -121,25 +137,30 @@ class MachineFit:
             except NotOpened as error:
                 self._refusal = error
                 raise
-        await runner.stop()  # so that it does not take this end of the server for a crash
+        await runner.stop()  # so that the runner does not take this end of the server for a crash
         await runner.launch(write=False)
         allowed.unlink(missing_ok=True)
         self._refusal = None
         return indexes.outcome()
 
     def forget(self) -> None:
-        """Call this after a promotion: the indexes then belong to this machine."""
+        """Clear the comparison from the marker.
+
+        Call this after a promotion: the indexes then belong to this machine.
+        """
         with disk_errors(self._data_dir):
             update_marker(self._data_dir, machine={})
 
     def _records(self) -> list[ServerRecord]:
+        """Read the first and the newest record of the primary's needs from the marker."""
         return [from_json(each) for each in _entry(self._data_dir).get("records", ())]
 
 
 async def _unrecorded(runner: StandbyRunner, record: ServerRecord) -> list[DatabaseNeeds] | None:
-    """List the databases with a locale that the record lacks; None if the standby does not answer.
+    """Ask the standby for the databases that use a locale which the primary's record lacks.
 
-    Only a restart or a reload of the primary makes a new record.
+    Such databases exist because only a restart or a reload of the primary makes a new record. Returns None if the
+    standby does not answer.
     """
     if runner.server.pid is None:
         return None
@@ -156,10 +177,14 @@ async def _unrecorded(runner: StandbyRunner, record: ServerRecord) -> list[Datab
 
 
 def _needs(record: ServerRecord) -> ServerRecord:
-    """Only the needs, without the settings, which can contain passwords."""
+    """Reduce a record of the primary to what it needs of a machine, so that the marker can keep it.
+
+    The settings are left out, because they can contain passwords.
+    """
     databases = tuple(replace(each, char_indexes=()) for each in record.databases)
     return ServerRecord(databases=databases, installation=record.installation, processor=record.processor)
 
 
 def _entry(data_dir: Path) -> dict[str, Any]:
+    """Read the ``machine`` entry of the standby's marker, which has the state of the comparison."""
     return dict((read_marker(data_dir) or {}).get("machine", {}))

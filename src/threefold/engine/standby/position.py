@@ -38,14 +38,14 @@ SELECT NOT pg_is_in_recovery(),
 
 @dataclass(frozen=True, slots=True)
 class StandbyPosition:
-    """The position of a standby.
+    """How far a standby has received and replayed the WAL, and what it is doing.
 
-    ``received``: None if it has received nothing since PostgreSQL started.
-    ``replay_age_s``: the maximum age of the data that it serves; None: unknown.
-    ``primary``: it was promoted; ``replayed`` is then its write position.
-    ``paused``: it does not replay, because a limit such as max_connections is lower than the primary's, or after
-    pg_wal_replay_pause().
-    ``wait_event``: that of the startup process; "": it works; None: unknown.
+    - ``received`` is None if it has received nothing since PostgreSQL started.
+    - ``replay_age_s`` is the maximum age of the data that it serves, or None if that is unknown.
+    - ``primary`` says that it was promoted; ``replayed`` is then its write position.
+    - ``paused`` says that it does not replay, because a limit such as max_connections is lower than the primary's, or
+      after pg_wal_replay_pause().
+    - ``wait_event`` is that of the startup process: "" while it works, and None if it is unknown.
     """
 
     received: Lsn | None
@@ -59,6 +59,7 @@ class StandbyPosition:
 
     @property
     def waits_for_wal(self) -> bool:
+        """Tell whether the standby is idle because it has replayed all the WAL that it has."""
         return self.wait_event in _WAITS_FOR_WAL
 
 
@@ -72,9 +73,9 @@ class StandbyQueries:
         self._caught_up_at: float | None = None
 
     async def position(self) -> StandbyPosition:
-        """The current position.
+        """Ask the standby how far it has received and replayed the WAL.
 
-        Raises Unavailable while the standby accepts no connections, BadInput without permission.
+        Raises Unavailable while the standby accepts no connections, and BadInput if the role lacks the permission.
         """
         ((*row, wait_event),) = await self.rows(_POSITION)
         primary, received, replayed, paused, last_commit_s_ago, timeline, writing, receives, status, tli, newest = row
@@ -85,7 +86,8 @@ class StandbyQueries:
             )
         now = self._clock.monotonic()
         at = Lsn.parse(replayed) if replayed else Lsn(0)
-        streaming = status == "streaming" and newest is not None  # also the status before the primary has answered
+        # The status is "streaming" even before the primary has answered, so its position has to be known too.
+        streaming = status == "streaming" and newest is not None
         if primary or (streaming and newest and at >= Lsn.parse(newest)):
             self._caught_up_at = now
         caught_up_ago = None if self._caught_up_at is None else now - self._caught_up_at
@@ -103,7 +105,10 @@ class StandbyQueries:
         )
 
     async def receiving(self, *, reconnect: bool) -> bool:
-        """Whether a walreceiver runs or may still be started. A new connection has the newest settings."""
+        """Ask the standby whether a walreceiver runs, or may still be started because primary_conninfo is set.
+
+        ``reconnect`` asks on a new connection, which has the newest settings.
+        """
         if reconnect:
             await self.close()
         rows = await self.rows(
@@ -113,7 +118,10 @@ class StandbyQueries:
         return bool(rows[0][0])
 
     async def rows(self, query: str) -> list[tuple[Any, ...]]:
-        """Run a query. Raises Unavailable, BadInput."""
+        """Run a query on the standby with a timeout, and return its rows; connect first if needed.
+
+        Raises Unavailable if the standby does not answer, and BadInput if it refuses the role or the query.
+        """
         connection = self._connection
         try:
             if connection is None or connection.closed:
@@ -144,6 +152,7 @@ _GRANT_HINT: Final = "on the primary: GRANT pg_monitor TO the role of [system] d
 
 
 def _connection_error(message: str) -> ThreefoldError:
+    """Turn a failed connection's message into BadInput if the login was rejected, and else into Unavailable."""
     if "authentication failed" in message or "no pg_hba.conf entry" in message or "does not exist" in message:
         return BadInput(
             f"the standby rejected the connection: {message}",

@@ -36,6 +36,8 @@ _TIMELINE_LOOKUP_TIMEOUT_S: Final = 60.0
 
 
 class Promotion:
+    """Makes a standby the primary in a switch: `complete` replays the rest of the log, and `promote` opens it."""
+
     def __init__(self, runner: StandbyRunner, deps: CopyDeps, feeder: LogFeeder, settings: SettingsFollower) -> None:
         self._runner = runner
         self._deps = deps
@@ -47,13 +49,15 @@ class Promotion:
 
     @property
     def differences(self) -> list[str]:
+        """Return the sentences that say how this server differs from the primary that it replaces."""
         return self._runner.differences
 
     async def complete(self, end: Lsn, timeline: int, fenced: Extent | None = None) -> None:
         """Stop following the primary, and replay every complete record of the log below ``end``.
 
-        ``end`` is the position at which a take-over has sealed the log. ``fenced``: the log as that take-over left it;
-        None: it is read from the stores. Raises as `LogFeeder.feed` does.
+        ``end`` is the position at which a take-over has sealed the log, on ``timeline``. ``fenced`` is the log as that
+        take-over left it; with None, it is read from the stores. The primary's newest settings are adopted too. Raises
+        the same errors as `LogFeeder.feed`.
         """
         followed = self._runner.forget_primary()
         began, log = await asyncio.gather(self._runner.ensure_replaying(), self._deps.log(fenced))
@@ -77,9 +81,10 @@ class Promotion:
         self._reached = replace(newest_moment(log.extent), end=end, committed=end)
 
     async def moment(self) -> Moment:
-        """The moment that `complete` has reached, for the choice of the files. Raises Unavailable.
+        """Return the moment that `complete` has reached, by which the versions of the application's files are chosen.
 
-        A standby that was restarted may have replayed no commit. Its last one is then before its checkpoint.
+        A standby that was restarted may have replayed no commit. Its last one is then before its checkpoint, whose time
+        is used. Raises Unavailable.
         """
         ((committed_at,),) = await self._runner.queries.rows(
             "SELECT coalesce(pg_last_xact_replay_timestamp(), checkpoint_time) FROM pg_control_checkpoint()"
@@ -87,24 +92,31 @@ class Promotion:
         return replace(self._reached, committed_at=committed_at)
 
     async def confirming_standbys(self) -> set[str]:
-        """The standbys of the promoted server that have confirmed a position. Raises Unavailable."""
+        """Return the names of the standbys that stream from the promoted server and have confirmed a position.
+
+        Raises Unavailable.
+        """
         rows = await self._runner.queries.rows(
             "SELECT application_name FROM pg_stat_replication WHERE state = 'streaming' AND flush_lsn IS NOT NULL"
         )
         return {name for (name,) in rows}
 
     def require(self, standby_names: str) -> None:
-        """Set synchronous_standby_names on the promoted server. ALTER SYSTEM would need a superuser."""
+        """Make commits on the promoted server wait for these standbys, by setting synchronous_standby_names.
+
+        The file is written directly, because ALTER SYSTEM would need a superuser.
+        """
         path, setting = self._data_dir / AUTO_CONF, {"synchronous_standby_names": standby_names}
         with disk_errors(self._data_dir):
             write_durably(path, overrides.appended(path.read_text(errors="surrogateescape"), setting))
         self._runner.server.reload()
 
     async def promote(self, *, settings: Mapping[str, str]) -> Promoted:
-        """Promote the standby. ``settings`` are in force from the first write on.
+        """Promote the standby to a primary, and return its new timeline and the position at which that begins.
 
-        After an interrupted call, a second one returns the result of the promotion. Raises Unavailable, with
-        PostgreSQL's message.
+        ``settings`` are in force from the first write on. If this machine may sort differently, the indexes are checked
+        before a client can connect. After an interrupted call, a second one returns the result of the promotion. Raises
+        Unavailable, with PostgreSQL's message.
         """
         server, machine = self._runner.server, self._follower.machine
         primary_limits, rebuilt = read_limits(self._data_dir), []

@@ -18,10 +18,11 @@ _RECORD_BYTES = 64 * 1024  # a checkpoint record has about 120 bytes
 
 
 async def why_rebuild_needed(control: Control, log: OpenLog, pg_wal: Path, owner: Account) -> str:
-    """The reason why the former primary has to be rebuilt; "" if it does not.
+    """Return the reason why a former primary has to be rebuilt to become a standby, or "" if it can follow as it is.
 
-    After a clean shutdown, the last record of a primary is that of the shutdown checkpoint. It can follow a new primary
-    that forked off there or later. A new primary that forked off earlier lacks some of its WAL.
+    It needs no rebuild if the log has all of its WAL. After a clean shutdown, the last record of a primary is that of
+    the shutdown checkpoint. It can follow a new primary that forked off there or later. A new primary that forked off
+    earlier lacks some of its WAL.
     """
     if not control.shut_down:
         return f"it was not shut down cleanly: the state in its control file is {control.state!r}"

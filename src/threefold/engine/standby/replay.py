@@ -25,7 +25,10 @@ class ReplayFails(Damaged):
 
 
 class ReplayWatch:
-    """The progress of one standby. Times are monotonic."""
+    """Follows the positions and the crashes of one standby, to notice a replay that is stuck or keeps failing.
+
+    All times are from a monotonic clock.
+    """
 
     def __init__(self) -> None:
         self._at = self._furthest = Lsn(0)
@@ -34,9 +37,14 @@ class ReplayWatch:
         self._failure = ""
 
     def started(self, now: float) -> None:
+        """Record that PostgreSQL has just started, so that the time before does not count as a stalled replay."""
         self._moved_at = self._idle_at = now
 
     def observe(self, position: StandbyPosition, now: float) -> None:
+        """Record a position of the standby: whether its replay has moved, or is idle.
+
+        New progress, or waiting for WAL, also resets the count of PostgreSQL's failures.
+        """
         if position.replayed != self._at:
             self._at, self._moved_at, self._idle_at = position.replayed, now, now
         if position.waits_for_wal or position.wait_event is None:
@@ -45,17 +53,21 @@ class ReplayWatch:
             self._failures, self._furthest = 0, max(position.replayed, self._furthest)
 
     def unmoved_s(self, now: float) -> float:
+        """Return the seconds since the replay's position last changed, or since PostgreSQL started."""
         return now - self._moved_at
 
     def ended(self, error: ThreefoldError) -> ThreefoldError:
-        """Count an end of PostgreSQL. Returns ``error``, or ReplayFails if the replay has failed too often."""
+        """Count an unexpected end of PostgreSQL, and return the error that the caller should raise for it.
+
+        That is ``error``, or ReplayFails if the replay has failed too often without progress.
+        """
         self._failures, self._failure = self._failures + 1, error.message
         if isinstance(error, Damaged) and self._failures >= _MAX_FAILURES:
             return ReplayFails(error.message, hint="`threefold snapshot` gives the next rebuild a later start")
         return error
 
     def fault(self, position: StandbyPosition, now: float) -> str:
-        """Why the standby does not replay; "" if it does, or has nothing to replay."""
+        """Return the reason why the standby does not replay, or "" if it does, or has nothing to replay."""
         if self._failures > 1:
             return f"PostgreSQL has ended {self._failures} times without progress: {self._failure}"
         if now - self._idle_at <= STALL_S:
@@ -65,4 +77,7 @@ class ReplayWatch:
 
 
 class RepeatsCopy(ReplayFails):
-    """A start would destroy a database. A standby that does not stream is never in this state after its rebuild."""
+    """A start of the standby would replay the copy of a database a second time, which destroys that database.
+
+    A standby that does not stream is never in this state after its rebuild.
+    """

@@ -46,9 +46,10 @@ _FALLBACK: Final = "Patroni tries the next of its create_replica_methods"
 
 
 async def make_replica(deps: CopyDeps, into: Path, *, source: str, wal_dir: Path | None = None) -> Plan:
-    """Write the folder. ``source``: the connection string of the server that Patroni would copy.
+    """Create the data folder of a new Patroni replica from the newest snapshot and the log, and return the plan.
 
-    Raises Refused where that server does not continue the log; NotFound, Unavailable, Damaged, BadInput.
+    ``source`` is the connection string of the server that Patroni would copy. Raises Refused if that server does not
+    continue the log, and NotFound, Unavailable, Damaged or BadInput.
     """
     progress = deps.progress
     vault = Vault(deps.stores, deps.keyring, deps.clock, note=progress.note)
@@ -80,10 +81,13 @@ async def make_replica(deps: CopyDeps, into: Path, *, source: str, wal_dir: Path
 
 
 async def _check_machine(deps: CopyDeps, major: int, record: ServerRecord | None) -> None:
-    """Refuse a node that sorts differently. Patroni promotes it without us, so nothing would rebuild its indexes."""
+    """Raise Refused if this node sorts text differently than the server in ``record``.
+
+    Patroni promotes the node without Threefold, so nothing would rebuild its indexes.
+    """
     try:
         check = MachineCheck(deps.find_binaries(major), deps.progress, tolerates=True)
-    except (NotFound, BadInput) as error:  # Patroni may have programs that we do not find
+    except (NotFound, BadInput) as error:  # Patroni may have programs that Threefold does not find
         deps.progress.note(f"this node's locales and extensions are not checked: {error.message}")
         return
     await check.add(record)
@@ -96,6 +100,7 @@ async def _check_machine(deps: CopyDeps, major: int, record: ServerRecord | None
 
 
 async def _place_log(deps: CopyDeps, log: OpenLog, plan: Plan, destination: Destination) -> None:
+    """Write the log into the replica's pg_wal, link the tablespaces that it creates, and prepare the replay."""
     async with BackgroundWal(log, plan, destination.into) as wal:
         found = await wal.finish(deps.progress)
     created = created_tablespaces(between(found, plan.snapshot.start, plan.end))
@@ -104,6 +109,7 @@ async def _place_log(deps: CopyDeps, log: OpenLog, plan: Plan, destination: Dest
 
 
 async def _write_settings(deps: CopyDeps, vault: Vault, manifest: Manifest, log: OpenLog, into: Path) -> None:
+    """Give the replica's files the primary's newest settings and rules, and delete Patroni's cached configuration."""
     history, end = _history(log), log.extent.end
     server = await record_at(vault, manifest, deps.progress, history=history, target=Latest(), end=end)
     write_files(into, deps.progress, server)
@@ -111,17 +117,20 @@ async def _write_settings(deps: CopyDeps, vault: Vault, manifest: Manifest, log:
 
 
 def _same_paths(tablespaces: Iterable[Tablespace]) -> dict[int, Path]:
+    """Map the OID of each tablespace to the path that it has on the primary, which a replica uses too."""
     return {each.oid: Path(each.location) for each in tablespaces}
 
 
 def _history(log: OpenLog) -> History:
+    """Return the history of the log's newest timeline."""
     return parse_history(log.extent.timeline, log.extent.history_files.get(log.extent.timeline))
 
 
 async def _continued_log(deps: CopyDeps, source: str) -> OpenLog:
-    """Open the log. Raises Refused unless ``source`` continues it.
+    """Open the log, and check that a replica made from it could go on streaming from the server ``source``.
 
-    The log is read first, so a primary that writes it has flushed all of it.
+    Raises Refused unless that server continues the log. The log is read first, so a primary that writes it has flushed
+    all of it.
     """
     log = await deps.log()
     extent = log.extent
@@ -147,7 +156,10 @@ async def _continued_log(deps: CopyDeps, source: str) -> OpenLog:
 
 
 async def _difference(log: OpenLog, source: str, clock: Clock) -> NewPart | None:
-    """Compare the end of the log with the server's WAL. The replica starts to stream in that segment."""
+    """Compare the last pages of the log with the WAL of the server ``source``, where the replica starts to stream.
+
+    Returns None if they are equal, or else the obstacle: the server's WAL differs, or was removed.
+    """
     extent, size = log.extent, log.extent.segment_size
     segment = segment_start(segment_no(extent.end - 1, size), size)
     begin = Lsn(max(extent.end - _COMPARED_BYTES, segment, extent.start, begins_at(_history(log))))

@@ -41,7 +41,10 @@ _RESUME_INTERVAL_S: Final = 5.0
 
 @dataclass(frozen=True, slots=True)
 class _Start:
-    """The control file's limits, and the time of postmaster.opts, before a start of PostgreSQL."""
+    """What the folder was like just before a start of PostgreSQL, to explain it later if the server ends.
+
+    It has the control file's limits, and the time at which postmaster.opts was written.
+    """
 
     limits: Mapping[str, str]
     options_written_ns: int
@@ -81,13 +84,16 @@ class StandbyRunner:
         self._started: _Start | None = None  # None: this process has stopped the server, or has not started it
         self._watch = ReplayWatch()
         self._resumed_at = clock.monotonic()
-        self.differences: list[str] = []  # from the primary, as sentences
+        self.differences: list[str] = []  # how the standby differs from the primary, as sentences
         self.last_position: StandbyPosition | None = None
 
     @property
     def server(self) -> Server:
-        """Raises NotFound before there is a data folder."""
-        major = major_of(self.data_dir)  # an upgrade changes it
+        """Return the `Server` object for the standby's folder, with the programs of the folder's major version.
+
+        Raises NotFound before there is a data folder.
+        """
+        major = major_of(self.data_dir)  # an upgrade changes the major version
         if self._server is None or major not in {None, self._server.binaries.major}:
             if major is None:
                 raise NotFound(f"{self.data_dir} has no PostgreSQL data folder", hint="prepare it first")
@@ -105,10 +111,11 @@ class StandbyRunner:
     # --- running ---
 
     async def start(self, follow: str | None) -> None:
-        """Run as a hot standby that follows ``follow``; None: no primary. A server that runs already is reused.
+        """Run the server as a hot standby, and wait until it accepts read-only connections.
 
-        Returns when the standby accepts read-only connections. Raises Refused for a folder without a standby. Raises
-        Damaged, BadInput or Unavailable, with PostgreSQL's message, where the server ends instead.
+        ``follow`` is the connection string of the primary, or None for no primary. A server that runs already is
+        reused. Raises Refused for a folder without a standby. Raises Damaged, BadInput or Unavailable, with
+        PostgreSQL's message, if the server ends instead.
         """
         if not (self.data_dir / "standby.signal").exists():
             raise Refused(
@@ -128,7 +135,10 @@ class StandbyRunner:
             await wait_until_open(self.server, self._clock, _OPEN_TIMEOUT_S, POLL_S)
 
     async def follow(self, conninfo: str | None) -> None:
-        """Follow another primary. None: follow no primary, which ends the walreceiver."""
+        """Make the standby stream from the primary at ``conninfo``.
+
+        With None, it follows none, and its walreceiver ends.
+        """
         self._follow = conninfo
         self._receiver_off = False
         await self._write_settings()
@@ -136,31 +146,38 @@ class StandbyRunner:
             self.server.reload()
 
     async def follow_again(self) -> None:
-        """Undo `stop_receiving`, if there is a primary to follow."""
+        """Let the standby stream again after `stop_receiving`, if there is a primary to follow."""
         if self._follow:
             await self.follow(self._follow)
 
     def forget_primary(self) -> bool:
-        """Follow no primary from the next start or `stop_receiving` on. Returns whether one was followed."""
+        """Forget the primary, so that the standby follows none from the next start or `stop_receiving` on.
+
+        Returns whether it has followed one.
+        """
         followed, self._follow = self._follow is not None, None
         return followed
 
     async def detach(self) -> None:
-        """End the streaming for good, unless `stop_receiving` has ended it."""
+        """End the streaming from the primary for good, before a promotion, unless `stop_receiving` has ended it."""
         if not self._receiver_off:
             self._follow = None
             await self.stop_receiving(cancel_queries=True)
 
     async def position(self) -> StandbyPosition:
-        """The standby's position. Raises Unavailable where it does not run or does not accept connections yet."""
+        """Ask the standby for its position, and record that for the detection of a stuck replay.
+
+        Raises Unavailable if it does not run, or does not accept connections yet.
+        """
         position = self.last_position = await self.queries.position()
         self._watch.observe(position, self._clock.monotonic())
         return position
 
     async def keep_replaying(self, position: StandbyPosition) -> None:
-        """Repair a replay that has stopped at ``position``. Raises NotReplaying where that is not possible.
+        """Check that the standby at ``position`` still replays, and continue a replay that is paused or suspended.
 
-        A pause by an administrator is kept while the primary streams. Afterwards, the standby may have to take over.
+        Raises NotReplaying if that is not possible. A pause by an administrator is kept while the primary streams.
+        Afterwards it is ended, because the standby may have to take over.
         """
         if position.paused:
             if position.streaming and not await self._limits_too_low():
@@ -208,11 +225,16 @@ class StandbyRunner:
         return position
 
     async def _limits_too_low(self) -> bool:
+        """Decide whether the standby runs with a lower limit, such as max_connections, than the primary has."""
         running = dict(await self.queries.rows("SELECT name, setting FROM pg_settings WHERE name LIKE 'max%'"))
         return bool(local_settings.limits(running, read_limits(self.data_dir)))
 
     async def launch(self, *, write: bool = True) -> None:
-        """Start the server. If it ends at WAL that needs a change of the folder, make that and start it again."""
+        """Start PostgreSQL on the standby's folder, and wait until it accepts connections.
+
+        If it ends at WAL that needs a change of the folder, a new tablespace or a higher limit, that change is made and
+        it is started again. With ``write``, the standby's settings are written before each start.
+        """
         attempted = False
         while True:
             with disk_errors(self.data_dir):
@@ -240,7 +262,11 @@ class StandbyRunner:
                 return
 
     async def _prepare_wal(self) -> bool:
-        """Returns whether the WAL had a new tablespace. The marker keeps the position of the last one."""
+        """Make the WAL in ``pg_wal`` safe to replay before a start; return whether a tablespace needed a change.
+
+        The marker keeps the position of the last CREATE TABLESPACE. Raises ReplayFails if the WAL for the start is
+        missing, or if its replay would destroy a database.
+        """
         size = (await read_control(self.server.binaries, self.data_dir)).segment_size
         if redo := missing_wal(self.data_dir, size):
             raise ReplayFails(f"the standby's pg_wal lacks the WAL from {redo} on", hint="the agent rebuilds it")
@@ -256,22 +282,33 @@ class StandbyRunner:
 
     @property
     def tablespace_at(self) -> int:
+        """Return the LSN of the last CREATE TABLESPACE that was prepared for this standby, or 0."""
         return int((read_marker(self.data_dir) or {}).get("tablespace_at", 0))
 
     async def dropped_tablespaces(self) -> dict[int, Path]:
-        """The links that the catalog lacks, and whose folders have no files."""
+        """Find the tablespaces that are dropped but still have a link, and return their folders by OID.
+
+        These are the links that the standby's catalog lacks, and whose folders have no files.
+        """
         empty = without_files(self.data_dir)
         known = {oid for (oid,) in await self.queries.rows("SELECT oid FROM pg_tablespace")} if empty else set()
         return {oid: folder for oid, folder in empty.items() if oid not in known}
 
     def forget_replay(self, *, new_files: bool = False) -> None:
-        """For a folder that was rebuilt or promoted. ``new_files`` may be those of another major version."""
+        """Discard what was observed of the replay and its failures, after the folder was rebuilt or changed its role.
+
+        ``new_files`` also discards the `Server` object, because the files may be those of another major version.
+        """
         if new_files:
             self._server = None
         self._started, self._watch, self.last_position = None, ReplayWatch(), None
 
     def _why_ended(self, start: _Start) -> ThreefoldError:
-        """PostgreSQL writes postmaster.opts when it has its port and memory. An earlier end is not the replay's."""
+        """Return the error that explains why PostgreSQL has ended since this start.
+
+        PostgreSQL writes postmaster.opts when it has its port and memory. An end before that is no fault of the replay,
+        and gives BadInput instead of Damaged.
+        """
         error = recovery_error(self.server)
         if isinstance(error, Damaged) and self._options_written_ns() == start.options_written_ns:
             error = BadInput(f"PostgreSQL does not start on {self.data_dir}: {self.server.log_tail()}")
@@ -279,11 +316,15 @@ class StandbyRunner:
         return error
 
     def _options_written_ns(self) -> int:
+        """Return the time at which PostgreSQL last wrote postmaster.opts, in nanoseconds, or 0 without that file."""
         options = self.data_dir / "postmaster.opts"
         return options.stat().st_mtime_ns if options.exists() else 0
 
     def _resume_suspended(self) -> None:
-        """Continue the server's processes that a signal has suspended. Those under a debugger have another state."""
+        """Continue the server's processes that a signal has suspended.
+
+        Processes under a debugger have another state, and are left alone.
+        """
         self._resumed_at, pid = self._clock.monotonic(), self.server.pid
         with suppress(psutil.Error):
             for child in psutil.Process(pid).children() if pid else ():
@@ -292,10 +333,14 @@ class StandbyRunner:
                     child.resume()
 
     def not_replaying(self, why: str) -> NotReplaying:
+        """Build the error for a replay that has stopped, with a hint that names the standby's log."""
         return NotReplaying(why, hint=f"see the standby's log: {self.server.log_file}")
 
     async def wait_until_replayed(self, target: Lsn) -> None:
-        """Raises NotReplaying with the reason; the caller may wait again."""
+        """Wait until the standby has replayed the WAL up to ``target``, and restart it if it ends or pauses.
+
+        Raises NotReplaying, with the reason, if the replay stalls; the caller may wait again.
+        """
         began = self._clock.monotonic()
         while (position := await self.ensure_replaying()).replayed < target:
             await self.keep_replaying(position)
@@ -309,7 +354,9 @@ class StandbyRunner:
     async def stop_receiving(self, *, cancel_queries: bool = False, followed: bool = True) -> None:
         """End the walreceiver, and keep PostgreSQL from starting another one.
 
-        ``followed``: False if an earlier reload has removed the primary; the check then needs no new connection.
+        ``cancel_queries`` also makes PostgreSQL cancel queries that delay the replay. ``followed`` is False if an
+        earlier reload has removed the primary; the check then needs no new connection. Raises Unavailable if the
+        walreceiver does not stop.
         """
         if self._receiver_off and not cancel_queries:
             return
@@ -331,6 +378,10 @@ class StandbyRunner:
     # --- settings ---
 
     async def _write_settings(self) -> None:
+        """Write the standby's overrides, with the primary to follow and its limits, and make pg_tblspc read-only.
+
+        Raises BadInput if one of the standby's own settings is lower than the primary's limit.
+        """
         control = await read_control(self.server.binaries, self.data_dir)
         passfile = self.data_dir.with_name(f"{self.data_dir.name}.pgpass")
         follow = ""
@@ -350,9 +401,14 @@ class StandbyRunner:
         self._write_own(standby_overrides(control.limits, control.segment_size, follow=follow))
 
     def _write_own(self, settings: Mapping[str, str]) -> None:
+        """Write these overrides, with the synchronous_standby_names that a promotion will probably need."""
         self.write_overrides({**settings, "synchronous_standby_names": self.place.standby_names})
 
     def write_overrides(self, settings: Mapping[str, str]) -> None:
+        """Replace the standby's block of overrides in postgresql.auto.conf by ``settings``.
+
+        The standby's address and the paths for this machine are added. The caller reloads the server.
+        """
         path = self.data_dir / AUTO_CONF
         before = path.read_text(errors="surrogateescape") if path.exists() else ""
         address = {name: value for name, value in self.server.addresses.items() if name != SOCKETS}

@@ -49,10 +49,10 @@ _RETRY_WAITING: Final = "100ms"  # while the next WAL is written into pg_wal
 def standby_overrides(
     limits: Mapping[str, str], segment_size: int, *, follow: str, timeline: str = LATEST, cancel_queries: bool = False
 ) -> dict[str, str]:
-    """The settings of a standby. ``follow``: primary_conninfo; "": no primary.
+    """Return the settings that a warm standby lays over those of the primary.
 
-    ``cancel_queries``: cancel queries that delay the replay. ``limits``: the primary's; PostgreSQL stops replaying with
-    lower ones.
+    ``follow`` is its primary_conninfo, or "" for no primary. ``cancel_queries`` cancels queries that delay the replay.
+    ``limits`` has the primary's values of limits such as max_connections; PostgreSQL stops replaying with lower ones.
 
     synchronous_standby_names is set from the start, although only a primary uses it. If it were changed at the
     promotion, it would take effect a moment later, and a commit could return before the stores have it. Archiving is
@@ -81,28 +81,37 @@ def standby_overrides(
 
 
 def kept_when_promoted(settings: Mapping[str, str], wanted: Mapping[str, str]) -> dict[str, str]:
-    """The overrides that remain after the promotion; ``wanted`` takes precedence."""
+    """Return the standby's overrides that remain after its promotion, with the ``wanted`` settings laid over them."""
     kept = {name: value for name, value in settings.items() if name not in _STANDBY_ONLY}
     return {**kept, "recovery_end_command": "", **wanted}
 
 
 def with_larger_wal_keep_size(settings: Mapping[str, str], primary: Mapping[str, str]) -> dict[str, str]:
-    """The overrides, but with the primary's wal_keep_size if that is larger: its other standbys may rely on it."""
+    """Return the standby's overrides with the primary's wal_keep_size, if that is larger than their own.
+
+    The primary's other standbys may rely on that value.
+    """
     sizes = [each["wal_keep_size"] for each in (settings, primary) if "wal_keep_size" in each]
     return {**settings, "wal_keep_size": max(sizes, key=_megabytes)}
 
 
 def _megabytes(size: str) -> float:
+    """Convert a size setting such as "2GB" to megabytes, which is also the unit of a bare number; 0 if invalid."""
     found = re.fullmatch(r"\s*(\d+(?:\.\d*)?)\s*([kMGT]?B|)\s*", size)
     return float(found[1]) * _MEGABYTES[found[2]] if found else 0.0
 
 
 def max_ahead_bytes(segment_size: int) -> int:
-    """The maximum distance, in whole segments, between the WAL that is written into pg_wal and the replay. Bytes."""
+    """Return how many bytes of the log may be written into a standby's pg_wal ahead of its replay.
+
+    The result is a multiple of the segment size.
+    """
     return max(_MIN_AHEAD_BYTES, 4 * segment_size)
 
 
 class FolderAction(Enum):
+    """What `Standby.prepare` does with a data folder: keep it, restore into it, or replace its database."""
+
     KEEP = "kept"
     RESTORE = "restored"
     REBUILD = "rebuilt"
@@ -110,9 +119,10 @@ class FolderAction(Enum):
 
 @dataclass(frozen=True, slots=True)
 class FolderState:
-    """The state of the data folder.
+    """What a site's data folder contains, from which `choose_action` decides how to make it a standby.
 
-    ``marker``: the content of the marker file; ``signal``: standby.signal exists; ``running``: the server's process id.
+    ``marker`` is the content of the marker file. ``postgres`` says that it is a data folder of PostgreSQL, and
+    ``signal`` that standby.signal exists. ``running`` is the process id of its server, if one runs.
     """
 
     path: Path
@@ -124,12 +134,16 @@ class FolderState:
 
     @property
     def ours(self) -> bool:
-        """Whether this is a complete standby that `Standby` has created, also from a former primary."""
+        """Tell whether the folder has a complete standby that `Standby` has created, also from a former primary."""
         return self.signal and self.marker is not None and bool(self.marker.get("standby"))
 
 
 def choose_action(found: FolderState, *, rebuild: bool) -> FolderAction:
-    """Choose the action for an existing folder. Raises Refused where it would delete data without permission."""
+    """Decide whether a data folder is kept, restored or rebuilt in order to have a standby.
+
+    ``rebuild`` asks for the existing database to be replaced, which is required for one that is no standby of
+    Threefold. Raises Refused if the action would delete data without permission.
+    """
     if found.empty or (found.marker is not None and found.marker.get("finished") is False):
         return FolderAction.RESTORE
     if not found.postgres:
@@ -153,10 +167,11 @@ def choose_action(found: FolderState, *, rebuild: bool) -> FolderAction:
 
 
 def whole_until(data: bytes | memoryview, *, start: Lsn, at: Lsn, segment_size: int) -> Lsn:
-    """The end of the last complete record in ``data``, a standby's WAL from ``start`` on. It has replayed up to ``at``.
+    """Return the end of the last complete record in ``data``, which is a standby's WAL from ``start`` on.
 
-    A recycled segment file may have an old, complete record exactly where the next one would begin. Its link to the
-    previous record shows that it does not belong there.
+    The standby has replayed up to ``at``, and the result is never before it. A recycled segment file may have an old,
+    complete record exactly where the next one would begin. Its link to the previous record shows that it does not
+    belong there.
     """
     page = max(Lsn(max(at - 1, 0) // PAGE_BYTES * PAGE_BYTES), start)
     view = memoryview(data)
@@ -174,7 +189,10 @@ def whole_until(data: bytes | memoryview, *, start: Lsn, at: Lsn, segment_size: 
 
 
 def first_difference(one: bytes | memoryview, two: bytes | memoryview) -> int | None:
-    """The offset of the first difference; the shorter length where one is a prefix of the other; None: equal."""
+    """Return the offset of the first byte at which two byte strings differ, or None if they are equal.
+
+    If one is a prefix of the other, the result is the shorter length.
+    """
     one, two = bytes(one), bytes(two)  # bytes are compared with memcmp, memoryviews item by item
     if one == two:
         return None
@@ -191,9 +209,10 @@ def first_difference(one: bytes | memoryview, two: bytes | memoryview) -> int | 
 
 
 def age(*, caught_up_s_ago: float | None, last_commit_s_ago: float | None) -> float | None:
-    """The maximum age of the data on the standby, in seconds; None: unknown.
+    """Return how old the data on a standby is at most, in seconds, or None if that is unknown.
 
-    It is the time since the replay had last caught up with the primary, or since the last replayed commit.
+    This is the shorter of two times: since the replay had last caught up with the primary, and since the last replayed
+    commit.
     """
     known = [each for each in (caught_up_s_ago, last_commit_s_ago) if each is not None]
     return max(min(known), 0.0) if known else None

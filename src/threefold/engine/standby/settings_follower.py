@@ -28,10 +28,13 @@ from threefold.storage.vault.server_record import ServerRecord
 
 _SETTINGS_TIMEOUT_S: Final = 5.0
 
-NewerSettings = ServerRecord | ThreefoldError | None  # the error: unknown; None: the standby has the newest
+# The primary's newer settings, or the error from reading them, or None if the standby has the newest ones.
+NewerSettings = ServerRecord | ThreefoldError | None
 
 
 class SettingsFollower:
+    """Reads the primary's newer settings from the stores, and puts them in force on the standby."""
+
     def __init__(self, runner: StandbyRunner, deps: CopyDeps) -> None:
         self._runner = runner
         self._deps = deps
@@ -39,7 +42,7 @@ class SettingsFollower:
         self.machine = MachineFit(runner.data_dir, deps.progress)
 
     async def adapt(self) -> None:
-        """Adapt the files of the stopped standby to this machine."""
+        """Adapt the settings files of the stopped standby to this machine, and let Threefold's role log in there."""
         with disk_errors(self._data_dir):
             with keeping_notes(self._data_dir, self._deps.progress) as notes, noting_reductions(self._data_dir):
                 await adapt_standby_files(self._data_dir, self._runner.server, notes, self._runner.settings)
@@ -48,7 +51,11 @@ class SettingsFollower:
         await self.machine.assess(self._runner)
 
     async def read_newer(self, log: OpenLog | None = None, fenced: Extent | None = None) -> NewerSettings:
-        """Read the primary's settings, with ``fenced`` only from the stores that answered then. Needs no lock."""
+        """Read the primary's settings from the stores, if they are newer than those of the standby.
+
+        Returns None if the standby has the newest ones, and the error if they cannot be read. With ``fenced``, only the
+        stores that answered at that take-over are read. This may run while another coroutine works on the standby.
+        """
         deps = self._deps
         try:
             async with asyncio.timeout(_SETTINGS_TIMEOUT_S):
@@ -62,12 +69,14 @@ class SettingsFollower:
 
     @property
     def _settings_document(self) -> str:
+        """Return the name of the stored document of settings that the standby has adopted last, or ""."""
         return str((read_marker(self._data_dir) or {}).get("settings", ""))
 
     async def adopt(self, record: NewerSettings) -> bool:
-        """Put the primary's newer settings in force. Returns whether the server was restarted.
+        """Put the primary's newer settings in force on the standby, and return whether that needed a restart.
 
-        An error is listed among the `differences`: outdated settings must not prevent a switch.
+        ``record`` is the result of `read_newer`. An error is only listed among the `differences`: outdated settings
+        must not prevent a switch.
         """
         with suppress(ThreefoldError):  # a promotion compares again, and checks the indexes if that fails too
             await self.machine.assess(self._runner, record if isinstance(record, ServerRecord) else None)
@@ -91,7 +100,7 @@ class SettingsFollower:
         return restart
 
     async def _carry_over(self, record: ServerRecord) -> set[str]:
-        """Returns the names of the settings that have changed."""
+        """Write the record's settings and rules into the standby's files, reload, and return the changed names."""
         before, in_force = primary_settings(self._data_dir), effective(self._data_dir)
         with disk_errors(self._data_dir):
             try:
@@ -103,6 +112,6 @@ class SettingsFollower:
             changed = {name for name, _ in in_force.items() ^ effective(self._data_dir).items()}
             update_marker(self._data_dir, settings=record.document, recorded=True)
             if own_paths_changed(self._data_dir, before):
-                changed.add(SOCKETS)  # they are chosen at a start
+                changed.add(SOCKETS)  # this forces a restart, at which the paths are chosen again
         self._runner.server.reload()
         return changed

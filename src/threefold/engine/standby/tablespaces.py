@@ -31,18 +31,24 @@ _PATH_AT: Final = 4  # in the main data, after the OID
 
 
 def own_folder(data_dir: Path) -> Path:
-    """The parent of the folders that are created for tablespaces."""
+    """Return the folder next to the data folder in which the standby creates the folders for its tablespaces."""
     return data_dir.with_name(f"{data_dir.name}-tablespaces")
 
 
 def _new_folder(data_dir: Path, oid: int) -> Path:
-    """A folder with files may belong to another server, such as an earlier standby whose data folder was renamed."""
+    """Choose an absent or empty folder for a tablespace: ``<oid>`` in `own_folder`, or else ``<oid>-2``, and so on.
+
+    A folder with files may belong to another server, such as an earlier standby whose data folder was renamed.
+    """
     folders = (own_folder(data_dir) / (f"{oid}-{number}" if number > 1 else str(oid)) for number in count(1))
     return next(each for each in folders if not each.exists() or (each.is_dir() and not any(each.iterdir())))
 
 
 def folders_for(data_dir: Path, oids: Collection[int]) -> dict[int, Path]:
-    """The folders for a snapshot's tablespaces. Those of the existing database are used again where that is safe."""
+    """Choose a folder for each tablespace of the snapshot that is restored into ``data_dir``, by OID.
+
+    A folder of the existing database is used again if it is writable, and no running server uses it.
+    """
     existing = links(data_dir)
     taken = _of_running_servers() if existing else set()
     usable = {
@@ -54,24 +60,30 @@ def folders_for(data_dir: Path, oids: Collection[int]) -> dict[int, Path]:
 
 
 def delete_unused(data_dir: Path, used: Collection[Path]) -> None:
-    """Before a rebuild, delete the standby's own folders that the snapshot does not need."""
+    """Before a rebuild, delete the tablespace folders that the standby has created and the snapshot does not need."""
     unused = {folder for folder in links(data_dir).values() if folder.parent == own_folder(data_dir)} - set(used)
     for folder in unused - _of_running_servers() if unused else ():
         shutil.rmtree(folder, ignore_errors=True)
 
 
 def _of_running_servers() -> set[Path]:
-    """The tablespaces of the servers on this machine."""
+    """Return the tablespace folders of all PostgreSQL servers that are running on this machine."""
     return {folder.resolve() for data_dir in running_folders() for folder in links(data_dir).values()}
 
 
 def without_files(data_dir: Path) -> dict[int, Path]:
-    """The `links` of tablespaces that are dropped, not created yet, or on a disk that is not mounted."""
+    """Return the linked tablespace folders that have no files of PostgreSQL, by OID.
+
+    Such a tablespace is dropped, not created yet, or on a disk that is not mounted.
+    """
     return {oid: folder for oid, folder in links(data_dir).items() if not any(folder.glob("PG_*"))}
 
 
 def remove_links(data_dir: Path, oids: Collection[int]) -> None:
-    """Remove the links of dropped tablespaces, which the replay could not remove."""
+    """Remove the links of these dropped tablespaces, which the replay could not remove from the read-only folder.
+
+    An empty folder that the standby has created for one is removed too. ``pg_tblspc`` is writable afterwards.
+    """
     set_writable(data_dir, writable=True)
     for oid, folder in links(data_dir).items():
         if oid in oids:
@@ -82,10 +94,11 @@ def remove_links(data_dir: Path, oids: Collection[int]) -> None:
 
 
 def place_tablespaces(data_dir: Path, segment_size: int, owner: Account) -> tuple[Lsn, bool]:
-    """Prepare the WAL in ``pg_wal`` for a replay. No server may run.
+    """Give each tablespace that the WAL in ``pg_wal`` creates a folder of the standby, and rewrite its record.
 
-    Returns the start of the last CREATE TABLESPACE, or 0, and whether anything was changed. A record that drops a
-    tablespace needs a link, too: a snapshot that was taken meanwhile may lack the folder that earlier records use.
+    No server may run. Returns the start of the last CREATE TABLESPACE, or 0, and whether anything was changed. A record
+    that drops a tablespace needs a link, too: a snapshot that was taken meanwhile may lack the folder that earlier
+    records use.
     """
     newest, changed = Lsn(0), False
     set_writable(data_dir, writable=True)
@@ -101,7 +114,10 @@ def place_tablespaces(data_dir: Path, segment_size: int, owner: Account) -> tupl
 
 
 def records_in(pg_wal: Path, size: int, types: Collection[RecordType]) -> Iterator[tuple[WholeRecord, dict[int, Path]]]:
-    """Each record of these types, with the files of its segment and the next one, by number."""
+    """Search all segment files in ``pg_wal`` for WAL records of these types.
+
+    Each record is yielded with the files that may hold its bytes: those of its segment and of the next one, by number.
+    """
     names = {parse_segment_name(path.name, size): path for path in sorted(pg_wal.glob("[0-9A-F]" * 24))}
     newest = {number: path for (_, number), path in names.items()}
     for (timeline, number), path in names.items():
@@ -117,13 +133,14 @@ def records_in(pg_wal: Path, size: int, types: Collection[RecordType]) -> Iterat
 
 
 def _read(path: Path, offset: int, length: int) -> bytes:
+    """Read up to ``length`` bytes of a file, from ``offset`` on."""
     with path.open("rb") as file:
         file.seek(offset)
         return file.read(length)
 
 
 def _link(data_dir: Path, oid: int, owner: Account) -> bool:
-    """Give the tablespace a new folder unless it has one."""
+    """Create a folder for a tablespace and its link in ``pg_tblspc``; return False if the link exists already."""
     link, parent = data_dir / "pg_tblspc" / str(oid), own_folder(data_dir)
     if os.path.lexists(link):
         return False
@@ -141,6 +158,10 @@ def _link(data_dir: Path, oid: int, owner: Account) -> bool:
 
 
 def _rewrite(create: WholeRecord, files: dict[int, Path], size: int) -> bool:
+    """Empty the path of a CREATE TABLESPACE record in its segment files, so that the replay uses the standby's link.
+
+    Returns False if the record is rewritten already, or has no path.
+    """
     if is_rewritten(create) or not location(create):
         return False
     for at, data in patches(create.record, _other_form(create), size):
@@ -151,19 +172,22 @@ def _rewrite(create: WholeRecord, files: dict[int, Path], size: int) -> bool:
 
 
 def is_rewritten(create: WholeRecord) -> bool:
+    """Decide whether a CREATE TABLESPACE record was rewritten, which a zero as the first byte of its path shows."""
     return bool(location(create)) and create.data[_PATH_AT] == 0
 
 
 def _other_form(create: WholeRecord) -> bytes:
-    """The original of a rewritten record, and the reverse."""
+    """Return the bytes of a CREATE TABLESPACE record as rewritten if it is the original, and the reverse."""
     data = create.data
     return create.with_data(data[:_PATH_AT] + (b"/" if is_rewritten(create) else b"\0") + data[_PATH_AT + 1 :])
 
 
 def with_forms(data: bytes, at: int, creates: Collection[WholeRecord], size: int, *, original: bool = False) -> bytes:
-    """``data``, the WAL from ``at`` on, with each of these records in the given form instead of the other one.
+    """Return WAL in which each of these CREATE TABLESPACE records has the same form as in ``creates``.
 
-    ``original``: in the primary's form instead. ``data`` may have only a part of a record.
+    Such a record has two forms: the primary's original, and the rewritten one. With ``original``, each gets the
+    primary's form instead. ``data`` is the WAL from ``at`` on, and may have only a part of a record. Bytes that match
+    neither form stay as they are.
     """
     result = bytearray(data)
     for create in filter(location, creates):
@@ -178,7 +202,7 @@ def with_forms(data: bytes, at: int, creates: Collection[WholeRecord], size: int
 
 
 class NewTablespaces:
-    """Finds CREATE TABLESPACE after ``after`` in consecutive parts of the log."""
+    """Watches consecutive pieces of the log for a CREATE TABLESPACE that begins after the position ``after``."""
 
     def __init__(self, after: int, segment_size: int) -> None:
         self._after = after
@@ -186,6 +210,7 @@ class NewTablespaces:
         self._tail = b""
 
     def completed_by(self, at: int, data: bytes) -> bool:
+        """Take the next piece of the log, at the LSN ``at``; return whether it completes a new CREATE TABLESPACE."""
         if at + len(data) + PAGE_BYTES < self._after:
             return False
         wal = (self._tail or bytes(at % PAGE_BYTES)) + data

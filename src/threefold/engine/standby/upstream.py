@@ -42,12 +42,18 @@ _OWN_OPTIONS = r"-c default_transaction_isolation=read\ committed -c statement_t
 
 
 def application_name(site: str) -> str:
-    """The standby's application_name. It must differ from the one that commits wait for."""
+    """Return the application_name with which a site's standby streams from the primary.
+
+    It must differ from the name that commits wait for.
+    """
     return f"threefold_standby_{site}"
 
 
 def primary_conninfo(conninfo: str, *, site: str, passfile: Path, owner: Account) -> str:
-    """The connection string for the walreceiver. Writes the password to ``passfile``. Raises BadInput."""
+    """Build the primary_conninfo with which the standby streams from the primary at ``conninfo``.
+
+    The password is not in the result: it is written to ``passfile``, for the user ``owner``. Raises BadInput.
+    """
     given = _parts(checked_conninfo(conninfo))
     password = given.get("password")
     more = {"application_name": application_name(site)}
@@ -59,7 +65,7 @@ def primary_conninfo(conninfo: str, *, site: str, passfile: Path, owner: Account
 
 
 def own_conninfo(login: str, *, host: str, port: int) -> str:
-    """The connection string of the standby itself, with the role and password of ``login``."""
+    """Build the connection string with which this process queries the standby, as the role of ``login``."""
     given = {
         name: value for name, value in _parts(checked_conninfo(login)).items() if name not in _NOT_FOR_OWN_CONNECTION
     }
@@ -70,9 +76,10 @@ def own_conninfo(login: str, *, host: str, port: int) -> str:
 
 
 def hba_lines(login: str) -> str:
-    """Rules that allow the role of ``login`` to connect from this machine, which the primary's rules may not include.
+    """Return the lines of pg_hba.conf that let the role of the connection string ``login`` connect from this machine.
 
-    Empty for a role without a password. The method ``md5`` accepts SCRAM passwords, too.
+    The primary's rules may not allow that. Returns "" for a role without a password. The method ``md5`` accepts SCRAM
+    passwords, too.
     """
     given = _parts(checked_conninfo(login))
     if "password" not in given or "user" not in given:
@@ -81,9 +88,11 @@ def hba_lines(login: str) -> str:
 
 
 def _parts(conninfo: str) -> dict[str, str]:
+    """Split a connection string into its parameters."""
     return {name: str(value) for name, value in conninfo_to_dict(conninfo).items() if value is not None}
 
 
 def _write_passfile(path: Path, password: str, owner: Account) -> None:
+    """Write a libpq password file that gives this password for every server, for the user ``owner``."""
     escaped = password.replace("\\", "\\\\").replace(":", "\\:")
     replace_file(path, f"*:*:*:*:{escaped}\n", owner=Owner(owner.uid, owner.gid) if os.geteuid() == 0 else None)

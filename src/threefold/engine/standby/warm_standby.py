@@ -36,9 +36,10 @@ from threefold.postgres.server.process import Server
 
 
 class Standby:
-    """Prepares one data folder, and has the parts that work on it.
+    """One site's warm standby: it prepares the data folder, and has the parts that run, feed and promote its server.
 
-    Only one coroutine at a time may use them, but `runner.position` and `settings.read_newer` may run concurrently.
+    Only one coroutine at a time may use these parts, but `runner.position` and `settings.read_newer` may run
+    concurrently.
     """
 
     def __init__(self, place: StandbyPlace, deps: CopyDeps) -> None:
@@ -51,14 +52,14 @@ class Standby:
 
     @property
     def server(self) -> Server:
-        """Raises NotFound before there is a data folder."""
+        """Return the `Server` object for the standby's folder. Raises NotFound before there is a data folder."""
         return self.runner.server
 
     async def prepare(self, *, rebuild: bool = False) -> Prepared:
         """Make sure that the folder has a standby: keep the existing one, restore it from the stores, or rebuild it.
 
-        ``rebuild``: replace this site's former primary, and fetch only the chunks that differ. Raises Refused for a
-        database that was not released for this, for another system's, and for one whose server is running.
+        ``rebuild`` allows this site's former primary to be replaced; only the chunks that differ are fetched. Raises
+        Refused for a database without that permission, for another system's, and for one whose server is running.
         """
         found = self._inspect()
         match choose_action(found, rebuild=rebuild):
@@ -115,9 +116,10 @@ class Standby:
         return Prepared("kept")
 
     async def tidy(self, newer: NewerSettings) -> None:
-        """Adopt the primary's newer settings, and give up the folders of dropped tablespaces. May restart the server.
+        """Adopt the primary's newer settings, and remove the links of dropped tablespaces; this may restart the server.
 
-        The primary may use such a folder again, if it is not one that was created for this standby.
+        Only links to folders that were not created for this standby are removed, because the primary may use such a
+        folder again. ``newer`` is the result of `SettingsFollower.read_newer`.
         """
         dropped = await self.runner.dropped_tablespaces()
         if foreign := [oid for oid, folder in dropped.items() if folder.parent != own_folder(self.data_dir)]:
@@ -128,6 +130,7 @@ class Standby:
         await self.settings.adopt(newer)
 
     def _inspect(self) -> FolderState:
+        """Look at what the data folder contains and whether a server runs on it, to decide what to do with it."""
         folder = self.data_dir
         exists = folder.is_dir()
         postgres = major_of(folder) is not None and (folder / "global").is_dir()
