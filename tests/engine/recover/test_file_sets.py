@@ -19,8 +19,9 @@ from tests.support.storage.written_versions import BEGAN, FOLDER, MTIME_NS, Cont
 from threefold.cli.recover.files import FilesOutcome
 from threefold.engine.eject.file_sets import export_sets
 from threefold.engine.eject.readme import _files_section
-from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet, Reuse, only_files_remain, recover_files
+from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet, Reuse, only_files_remain
 from threefold.engine.recover.files.files_moment import moment_json
+from threefold.engine.recover.files.set_restore import recover_files
 from threefold.engine.recover.folder.destination import MARKER, Destination
 from threefold.engine.recover.plan.targets import Immediate, Latest
 from threefold.engine.recover.verification.verify import VerifyReport

@@ -19,9 +19,10 @@ from tests.support.storage.written_versions import FOLDER, MTIME_NS, Content, Li
 from threefold.engine.files import later_outline, later_placing, later_restore, restore_disk
 from threefold.engine.files.later_record import restore_left
 from threefold.engine.health.files_beacon import RestoreLeft
-from threefold.engine.recover.files import file_sets
-from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet, Reuse, only_files_remain, recover_files
+from threefold.engine.recover.files import set_restore
+from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet, Reuse, only_files_remain
 from threefold.engine.recover.files.files_moment import moment_json
+from threefold.engine.recover.files.set_restore import recover_files
 from threefold.engine.recover.folder.destination import MARKER
 from threefold.engine.recover.plan.targets import Latest
 from threefold.kernel.progress import NoProgress
@@ -111,9 +112,9 @@ async def test_the_start_waits_for_small_sets_and_for_no_list_of_a_large_one(
 ) -> None:
     if has_manifest:
         await compact(recovery.docs.stores)
-    events, open_catalogue = list[object](), file_sets.open_catalogue
+    events, open_catalogue = list[object](), set_restore.open_catalogue
     monkeypatch.setattr(
-        file_sets, "open_catalogue", lambda stores: events.append(stores.name) or open_catalogue(stores)
+        set_restore, "open_catalogue", lambda stores: events.append(stores.name) or open_catalogue(stores)
     )
 
     def at_start() -> None:

@@ -20,7 +20,8 @@ from threefold.cli.shared.words import moment
 from threefold.engine.files.hold import Hold, hold_file, read_hold, restored_to, write_hold
 from threefold.engine.files.restore_result import unstored_lines
 from threefold.engine.health.commit_rules import wanted_standby_names
-from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet, recover_files
+from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet
+from threefold.engine.recover.files.set_restore import recover_files
 from threefold.engine.recover.folder.destination import shown_path
 from threefold.engine.recover.run import only_store
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError

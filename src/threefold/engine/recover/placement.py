@@ -300,7 +300,7 @@ class Placement:
     def pending_files(self, request: RecoveryRequest, plan: Plan, stop: StopPoint) -> dict[str, Any]:
         """Return the marker's entry that says for which moment the application's files are still to be restored.
 
-        files/file_sets.py reads this entry.
+        files/set_restore.py reads this entry.
         """
         return {"target": str(request.target), "moment": moment_json(self.moment(plan, stop)), "reuse": request.reuse}
 

@@ -76,7 +76,7 @@ class RecoveryRequest:
     # A check that is called after the restore, and again before a client can reach the server. If it raises an error,
     # the folder stays unfinished.
     last_check: Callable[[], Awaitable[None]] | None = None
-    files: bool = False  # the caller restores the files next: the marker keeps their moment (files/file_sets.py)
+    files: bool = False  # the caller restores the files next: the marker keeps their moment (files/set_restore.py)
     before_successor: Callable[[int], None] = lambda _: None  # gets the replayed timeline before a successor can start
 
 

@@ -1,1 +1,6 @@
-"""Restores the application's files for the moment of the recovered database."""
+"""Restores the application's files for the moment of the recovered database.
+
+`files_moment.py` describes that moment when the database is recovered. `file_sets.py` has the request for the files and
+the outcome of each set, and `set_restore.py` chooses a path for each set and restores it. With ``--files-later``,
+`later_sets.py` restores the large sets after the application has started.
+"""
