@@ -8,7 +8,8 @@ from tests.support.storage.files import memory_set, store_folder, write_files
 from threefold.engine.files.folder import Folder, followed_folders
 from threefold.engine.files.restore import restore_files
 from threefold.engine.files.source import excluding
-from threefold.engine.standby.files_copy import CopyPlace, FilesCopy
+from threefold.engine.standby.files_copy import FilesCopy
+from threefold.engine.standby.files_place import CopyPlace
 from threefold.kernel.errors import Refused
 from threefold.kernel.progress import NoProgress
 from threefold.kernel.report import discard_event

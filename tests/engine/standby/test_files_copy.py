@@ -19,7 +19,8 @@ from threefold.engine.files.restore import restore_files
 from threefold.engine.files.restore_writer import Writer
 from threefold.engine.files.source import excluding
 from threefold.engine.standby import files_copy
-from threefold.engine.standby.files_copy import CopyPlace, CopyState, FilesCopy
+from threefold.engine.standby.files_copy import CopyState, FilesCopy
+from threefold.engine.standby.files_place import CopyPlace
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.progress import NoProgress
 from threefold.storage.files.catalogue import Catalogue

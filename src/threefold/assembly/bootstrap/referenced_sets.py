@@ -12,7 +12,7 @@ from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.engine.files.in_place import live_root
 from threefold.engine.files.referenced_set import ReferencedSet
-from threefold.engine.standby.files_copy import marker_of
+from threefold.engine.standby.files_place import marker_of
 from threefold.kernel.errors import NotFound
 from threefold.storage.files.set_stores import SetStores, stored_sets
 from threefold.storage.files.version import Kind, Version, shown

@@ -20,7 +20,8 @@ from threefold.engine.files.source import excluding
 from threefold.engine.health.files_beacon import find_agent
 from threefold.engine.protect.agent_process import AgentProgram
 from threefold.engine.recover.plan.log import open_log_quickly
-from threefold.engine.standby.files_copy import CopyPlace, FilesCopy, newest_moment
+from threefold.engine.standby.files_copy import FilesCopy, newest_moment
+from threefold.engine.standby.files_place import CopyPlace
 from threefold.kernel.errors import BadInput
 from threefold.kernel.progress import Progress
 from threefold.kernel.report import Report

@@ -10,10 +10,8 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import pwd
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
 from itertools import pairwise
@@ -31,7 +29,6 @@ from threefold.engine.files.restore_room import free_bytes
 from threefold.engine.files.sweep import (
     ENTRIES_AT_ONCE,
     Entry,
-    Excluded,
     entries_at,
     entries_below,
     find_surplus,
@@ -40,6 +37,7 @@ from threefold.engine.files.sweep import (
 from threefold.engine.files.tree import with_parents
 from threefold.engine.recover.folder.destination import disk_errors, existing_parent, write_durably
 from threefold.engine.recover.plan.log import LogExtent
+from threefold.engine.standby.files_place import CopyPlace, admit_application, is_open_to_all, link_targets, marker_of
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError, Unavailable
 from threefold.kernel.folders import sync_folder
 from threefold.kernel.progress import NoProgress, Progress
@@ -68,31 +66,6 @@ class CopyState(StrEnum):
     CURRENT = "current"
     BLOCKED = "blocked"
     NOT_STORED = "not stored"
-
-
-@dataclass(frozen=True, slots=True)
-class CopyPlace:
-    """Says where a standby keeps its copy of one set of files, which is at ``path``.
-
-    ``folder`` has the marker, and the files that were set aside. ``refusal`` is the error that says why ``path`` cannot
-    be a copy. ``follow`` is the set's setting, which names the links to follow. ``neighbour`` is the set's path at the
-    other site, if that is on this host.
-    """
-
-    path: Path
-    folder: Path
-    excluded: Excluded
-    refusal: ThreefoldError | None = None
-    follow: Sequence[str] = ()
-    neighbour: Path | None = None
-
-
-def marker_of(folder: Path, name: str) -> Path:
-    """Return the path of the marker file that exists while a site's folder of the set ``name`` is a standby's copy.
-
-    ``folder`` is the one of `CopyPlace`.
-    """
-    return folder / f"{name}.copy"
 
 
 def newest_moment(extent: LogExtent) -> Moment:
@@ -345,7 +318,7 @@ class FilesCopy:
         root.
         """
         recorded, root = (self._read_marker() or {}).get("links", {}), self._root
-        own = [name for name, target in _link_targets(root, self._place.follow).items() if recorded.get(name) == target]
+        own = [name for name, target in link_targets(root, self._place.follow).items() if recorded.get(name) == target]
         links = stored_as_folders(catalogue, moment, [os.fsencode(each) for each in own])
         if unusable := links - followed_folders(root, own):
             raise Refused(
@@ -359,7 +332,7 @@ class FilesCopy:
 
         A link is left out if the other site, on the same host, uses its target too.
         """
-        other, found = self._place.neighbour, _link_targets(self._root, self._place.follow)
+        other, found = self._place.neighbour, link_targets(self._root, self._place.follow)
         shared = {
             each for each in found if other and os.path.realpath(other / each) == os.path.realpath(self._root / each)
         }
@@ -370,11 +343,11 @@ class FilesCopy:
 
         The warning that all users can read the copy is given only at the ``first`` comparison.
         """
-        if not _admit_application(root):
+        if not admit_application(root):
             hint = f"give {root.parent} a group that the users of all its sets have, and mode 750"
             event = "the application may be unable to reach the copy"
             self._report(event, level="warning", folder=str(root), hint=hint)
-        elif first and _is_open_to_all(root):
+        elif first and is_open_to_all(root):
             hint = f"give {root.parent} the application's group and mode 750"
             self._report("other users may be able to read the copy", level="warning", folder=str(root), hint=hint)
 
@@ -507,46 +480,6 @@ class FilesCopy:
         """Close the set's list of files. A later update reads it again, and compares the whole copy."""
         self._catalogue = self._moment = None
         await self._opened.aclose()
-
-
-def _link_targets(root: Path, names: Iterable[str]) -> dict[str, str]:
-    """Return the target of each of these paths below ``root`` that is a symbolic link, as the link spells it."""
-    found = {}
-    for name in names:
-        with suppress(OSError):
-            found[name] = str((root / name).readlink())
-    return found
-
-
-def _admit_application(path: Path) -> bool:
-    """Let the application reach the copy at ``path``, by opening root's private parent folder to the owner's group.
-
-    Returns False if the folder was given to a group that the owner is not in. The folder stays root's, because root
-    writes logs and locks there.
-    """
-    with suppress(OSError):
-        found, folder = path.lstat(), path.parent.stat()
-        owner = None
-        with suppress(KeyError):
-            owner = pwd.getpwuid(found.st_uid) if found.st_uid else None
-        group = owner.pw_gid if owner else found.st_gid
-        if folder.st_uid or folder.st_mode & 0o001 or not (found.st_uid or group):
-            return True
-        if folder.st_mode & 0o777 != 0o700:
-            return folder.st_gid in (os.getgrouplist(owner.pw_name, group) if owner else [group])
-        os.chown(path.parent, -1, group)
-        path.parent.chmod(0o750)
-    return True
-
-
-def _is_open_to_all(path: Path) -> bool:
-    """Decide whether all users of this machine can reach the copy at ``path``.
-
-    The standby only warns about that: closing an existing folder could lock the application out after a switch.
-    """
-    with suppress(OSError):
-        return bool(path.stat().st_mode & 0o005) and bool(path.parent.stat().st_mode & 0o001)
-    return False
 
 
 async def _versions_at(catalogue: Catalogue, moment: Moment, paths: Iterable[bytes]) -> list[Version]:
