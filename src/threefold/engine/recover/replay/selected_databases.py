@@ -13,6 +13,7 @@ import asyncio
 import os
 import re
 import shlex
+import subprocess
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -20,10 +21,10 @@ from typing import Any, Final
 
 from threefold.engine.recover.folder.destination import disk_errors
 from threefold.engine.recover.replay.invalid_pages import REPLAY_SETTINGS, InvalidPages
-from threefold.engine.recover.replay.new_identity import give_new_identifier
+from threefold.engine.recover.replay.replay_control import with_identifier
 from threefold.engine.recover.snapshot.snapshot_part import SnapshotCatalogs, SnapshotPart, database_of, number_of
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.progress import Progress
 from threefold.postgres.server.process import Server
 from threefold.postgres.server.single_user import SingleUser
@@ -105,7 +106,7 @@ class SelectedDatabases:
             await asyncio.to_thread(self._invalid_pages.check, lambda database, _: database not in kept)
             _discard_prepared(folder, others)
             await single.run("template1", [line.format(oid=each["oid"]) for each in others for line in _DROP])
-            await asyncio.to_thread(give_new_identifier, server, clock)
+            await asyncio.to_thread(_give_new_identifier, server, clock)
         server.settings = {name: value for name, value in server.settings.items() if name not in REPLAY_SETTINGS}
         self.dropped = [each["name"] for each in others]
         progress.note(f"databases that are left out: {', '.join(map(shlex.quote, self.dropped)) or 'none'}")
@@ -166,3 +167,21 @@ def _discard_prepared(folder: Path, databases: Sequence[_Database]) -> None:
     for xid in (xid for each in databases for xid in each["prepared"]):
         for file in folder.glob(f"pg_twophase/*{xid:08X}"):
             file.unlink()
+
+
+def _give_new_identifier(server: Server, clock: Clock) -> None:
+    """Give a stopped server a new system identifier, by the steps of PostgreSQL's pg_createsubscriber.
+
+    The server must be shut down cleanly, because its WAL has the old identifier, and is removed. Raises Unavailable if
+    pg_resetwal fails, and OSError.
+    """
+    command = (server.binaries.program("pg_resetwal"), "-D", server.data_dir)
+    identifier = int(clock.now().timestamp()) << 32 | int(clock.new_id()[:8], 16)
+    with (server.data_dir / "global" / "pg_control").open("r+b") as file:
+        os.pwrite(file.fileno(), with_identifier(file.read(), identifier), 0)
+        os.fsync(file.fileno())
+    done = subprocess.run(command, capture_output=True, text=True, check=False, cwd="/", **server.account.popen())
+    if done.returncode:
+        raise Unavailable(
+            f"pg_resetwal failed: {' '.join(done.stderr.split())}", hint=f"delete {server.data_dir}, and recover again"
+        )
