@@ -112,7 +112,7 @@ async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:
     manifest = await vault.restorable(snapshot.id)
     await MachineCheck(binaries, progress, tolerates=True).add(manifest.server)
     if rebuild:
-        await _same_system(deps, into, log.extent)
+        await _require_same_system(deps, into, log.extent)
     folders = folders_for(into, [each.oid for each in snapshot.tablespaces])
     destination = Destination.of(into, snapshot.tablespaces, folders)
     was_primary = rebuild and not (into / "standby.signal").exists()
@@ -194,7 +194,7 @@ async def newest_record(deps: CopyDeps) -> ServerRecord | None:
     return (await vault.restorable(summaries[-1].id)).server if summaries else None
 
 
-async def _same_system(deps: CopyDeps, into: Path, extent: LogExtent) -> None:
+async def _require_same_system(deps: CopyDeps, into: Path, extent: LogExtent) -> None:
     """Raise Refused unless the database in ``into`` is the one that the log belongs to.
 
     The same database from before an upgrade of PostgreSQL counts too.

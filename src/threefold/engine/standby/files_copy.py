@@ -156,13 +156,13 @@ class FilesCopy:
             try:
                 await self.update()
             except ThreefoldError as error:
-                self._not_updated(error)
+                self._record_failure(error)
             except Exception as error:  # noqa: BLE001 - the database's standby goes on, and the status has the reason
-                self._not_updated(Refused(f"{type(error).__name__}: {error}"))
+                self._record_failure(Refused(f"{type(error).__name__}: {error}"))
                 await self.close()
             await self._clock.sleep(_FOLLOW_INTERVAL_S)
 
-    def _not_updated(self, error: ThreefoldError) -> None:
+    def _record_failure(self, error: ThreefoldError) -> None:
         """Record and report that an update has failed, and mark the copy as blocked.
 
         A short outage of the stores leaves the state as it is.
@@ -195,7 +195,7 @@ class FilesCopy:
             if self._full:  # the files that fit are up to date, and the next update continues from here
                 self.problems = self._failed
                 raise self._full[0].with_traceback(None)
-            self._is_current(catalogue, moment)
+            self._mark_current(catalogue, moment)
         self._updated_at, self._error = began, None
 
     def _is_retry_due(self, now: float) -> bool:
@@ -214,7 +214,7 @@ class FilesCopy:
         if error := lack_of_room(restored, self._root):
             self._full = error, self._free_bytes()
 
-    def _is_current(self, catalogue: Catalogue, moment: Moment) -> None:
+    def _mark_current(self, catalogue: Catalogue, moment: Moment) -> None:
         """Mark the copy as up to date, and list in ``problems`` the files that it or the stores lack all the same."""
         incomplete = catalogue.incomplete(moment)
         pending = unstored_lines(each for each in catalogue.unstored(moment) if each.pending)
@@ -460,7 +460,7 @@ class FilesCopy:
             if self._full:  # a switch must not go on without files that the stores have
                 raise self._full[0]
             self.notes, self._updated_at = [*restored.notes(), *gap_notes(catalogue, moment)], self._clock.monotonic()
-            self._is_current(catalogue, moment)
+            self._mark_current(catalogue, moment)
             if restored.complete:
                 return
 

@@ -135,7 +135,9 @@ class Connections:
                 f"this is a copy, because {self.decision.reason}: it does not connect to other servers by itself. With "
                 "--production it takes the old server's place"
             )
-        self._disabled(*(replace(each, enable="", advice=advice) if advice else each for each in switched_off(before)))
+        self._record_disabled(
+            *(replace(each, enable="", advice=advice) if advice else each for each in switched_off(before))
+        )
         if not started:
             self._workers_stay_off()
         kept = libraries_kept(before.get(PRELOADED, ""))
@@ -158,7 +160,7 @@ class Connections:
             self._workers_stay_off()
             await server.start()
             return
-        self._disabled(*disabled)
+        self._record_disabled(*disabled)
         self.named += named
         for each in named:
             self.progress.note(each.sentence)
@@ -182,7 +184,7 @@ class Connections:
         self.disabled.append(OutboundConnection("subscription", "*", enable=_ENABLE))
         self.progress.note(f"logical subscriptions stay disabled by {_WORKERS} = 0. To use them: {_ENABLE}")
 
-    def _disabled(self, *found: OutboundConnection) -> None:
+    def _record_disabled(self, *found: OutboundConnection) -> None:
         """Record these connections as disabled for the result, and tell the user about each."""
         self.disabled += found
         for each in found:

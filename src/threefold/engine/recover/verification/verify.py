@@ -111,7 +111,7 @@ async def verify_stored(vault: Vault, log: OpenLog | ThreefoldError, progress: P
         report.snapshots += 1
         if summary.damaged_pages:
             report.damaged_pages[original(summary.id)] = summary.damaged_pages
-        _copies(report, snapshot_key(summary.id), vault.stores, catalogue.found_on[summary.id])
+        _report_missing_copies(report, snapshot_key(summary.id), vault.stores, catalogue.found_on[summary.id])
         try:
             manifest = await vault.restorable(summary.id)
         except (Damaged, NotFound, Unavailable) as error:
@@ -121,7 +121,7 @@ async def verify_stored(vault: Vault, log: OpenLog | ThreefoldError, progress: P
             continue
         for pack in manifest.packs():
             used_by.setdefault(pack, []).append(summary.id)
-        _by_pack(manifest, places)
+        _add_chunks_by_pack(manifest, places)
         progress.advance(1)
     await _verify_presence(vault, report, places, used_by)
     if deep:
@@ -143,7 +143,7 @@ async def _verify_presence(
     report.packs = len(places)
     reaches = ends(place for chunks in places.values() for place in chunks.values())
     for pack, presence in (await vault.presence(reaches)).items():
-        _copies(report, pack_key(pack), vault.stores, presence.on, unknown=presence.unknown)
+        _report_missing_copies(report, pack_key(pack), vault.stores, presence.on, unknown=presence.unknown)
         if not presence.on and not presence.unknown:
             report.problems.append(_lost(pack, "it is on no store", used_by[pack]))
 
@@ -162,7 +162,7 @@ async def _verify_chunks(
     progress.step("verify-packs", "reading every copy of every pack", total=len(places), unit="packs")
     room = asyncio.Semaphore(_PACKS_AT_ONCE)
 
-    async def one(pack: str, chunks: Mapping[bytes, ChunkLocation]) -> None:
+    async def check_pack(pack: str, chunks: Mapping[bytes, ChunkLocation]) -> None:
         """Verify all stores' copies of one pack, and add the result to the report."""
         async with room:
             bad_everywhere, copies = set(chunks), 0
@@ -188,7 +188,7 @@ async def _verify_chunks(
                 report.problems.append(_lost(pack, what, used_by[pack]))
             progress.advance(1)
 
-    await asyncio.gather(*(one(pack, chunks) for pack, chunks in places.items()))
+    await asyncio.gather(*(check_pack(pack, chunks) for pack, chunks in places.items()))
 
 
 async def _verify_log(
@@ -248,7 +248,7 @@ async def _verify_part(
     report.wal_bytes_read += read
 
 
-def _copies(
+def _report_missing_copies(
     report: VerifyReport, key: str, stores: Iterable[str], on: frozenset[str], *, unknown: frozenset[str] = frozenset()
 ) -> None:
     """Report a problem for each store that lacks the object ``key``, or that did not answer.
@@ -276,7 +276,7 @@ def _lost(pack: str, what: str, snapshots: Sequence[str]) -> VerifyProblem:
     )
 
 
-def _by_pack(manifest: Manifest, places: dict[str, dict[bytes, ChunkLocation]]) -> None:
+def _add_chunks_by_pack(manifest: Manifest, places: dict[str, dict[bytes, ChunkLocation]]) -> None:
     """Add the chunks of a snapshot to ``places``, which has the needed chunks of each pack."""
     for name, place in zip(manifest.names, manifest.places, strict=True):
         places.setdefault(place.pack, {})[name] = place
