@@ -12,6 +12,7 @@ The package `failover` decides about it: `failover/agent.py` and `failover/site_
    the segment files.
 4. `promotion.py` replays the log to its end, and makes the standby the primary.
 5. `tablespaces.py` keeps the tablespaces in the standby's own folders.
+6. `rejoin.py` decides whether a former primary can become a standby without a rebuild.
 
 `settings_follower.py` adopts the primary's newer settings, and `differences.py` lists what still differs.
 `machine_fit.py` compares the two machines, and rebuilds indexes at the promotion if they sort differently.

@@ -485,7 +485,7 @@ class FilesCopy:
 async def _versions_at(catalogue: Catalogue, moment: Moment, paths: Iterable[bytes]) -> list[Version]:
     """Return the versions that these paths and their parent folders have at ``moment``, in tree order.
 
-    A path that is absent at that moment gets a version that stands for a deletion.
+    A path that is absent at that moment gets a version that means a deletion.
     """
     found = []
     for number, path in enumerate(with_parents(paths), 1):

@@ -159,7 +159,7 @@ class StandbyRunner:
         return followed
 
     async def detach(self) -> None:
-        """End the streaming from the primary for good, before a promotion, unless `stop_receiving` has ended it."""
+        """End the streaming from the primary permanently, before a promotion, unless `stop_receiving` has ended it."""
         if not self._receiver_off:
             self._follow = None
             await self.stop_receiving(cancel_queries=True)

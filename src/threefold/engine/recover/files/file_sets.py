@@ -130,7 +130,7 @@ class RecoveredSet:
 def only_files_remain(data_dir: Path, target: Target, *, reuse: bool = False) -> bool:
     """Decide whether the folder's database is already recovered to this target, and only its files are unfinished.
 
-    With ``reuse``, only a recovery that had --reuse too counts. The database of any other is to be replaced.
+    With ``reuse``, only a recovery that had --reuse too counts. The database of any other gets replaced.
     """
     with suppress(OSError):
         pending = (read_marker(data_dir) or {}).get("files") or {}

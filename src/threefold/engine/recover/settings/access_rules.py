@@ -222,7 +222,7 @@ def _as_shown(rule: HbaRule) -> set[str]:
 
 
 def _of_ldap_url(url: str) -> dict[str, str]:
-    """Split an ldapurl, scheme://host:port/basedn?attribute?scope?filter, into the options that it stands for."""
+    """Split an ldapurl, scheme://host:port/basedn?attribute?scope?filter, into the equivalent single options."""
     scheme, _, rest = url.partition("://")
     address, _, rest = rest.partition("/")
     host, _, port = address.partition(":")

@@ -97,7 +97,7 @@ class _Check:
     """Checks the stores' copies of the objects of one set of files, and collects what is wrong.
 
     ``bad_copies`` has the affected keys for each store and kind of problem. ``lost`` has, for each lost object, the
-    names of its chunks that no store has intact; None stands for all of them.
+    names of its chunks that no store has intact; None means all of them.
     """
 
     def __init__(self, catalogue: Catalogue, found: VerifiedSet) -> None:
