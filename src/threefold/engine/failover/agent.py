@@ -29,7 +29,7 @@ from threefold.kernel.errors import ThreefoldError
 _JOURNAL_IDLE_INTERVAL_S: Final = 0.5
 _JOURNAL_INTERVAL_S: Final = 0.1
 _JOURNAL_CALM_INTERVAL_S: Final = 4.0
-_CALM_PROBES: Final = 15  # between two full reads
+_CALM_PROBES: Final = 15  # the most cheap checks for an order between two full reads of the journal
 _BEACON_INTERVAL_S: Final = 1.0
 
 
@@ -37,7 +37,11 @@ class Agent:
     """The agent of one site. `run` works until it is cancelled."""
 
     def __init__(self, deps: AgentDeps, *, goes_on: bool = False) -> None:
-        """``goes_on``: an earlier agent of this process already worked, so `Refused` is retried instead of fatal."""
+        """Build the parts of the agent.
+
+        ``goes_on`` says that an earlier agent of this process has already worked. A `Refused` error is then retried,
+        and does not end the agent.
+        """
         self._deps = deps
         self.monitor = deps.watch
         self._run_id = deps.clock.new_id()
@@ -49,6 +53,10 @@ class Agent:
         self._role = SiteRole(deps, self._journal, hold, self._redundancy.agent_alive, goes_on=goes_on)
 
     async def run(self) -> None:
+        """Run the agent's four loops until the task is cancelled or one of them fails.
+
+        The last beacon has the role "stopped". PostgreSQL and the files agents keep running.
+        """
         await self._redundancy.restore()
         try:
             # The task group is the inner context: the watch must keep running until all loops have ended.
@@ -65,6 +73,11 @@ class Agent:
             await asyncio.shield(self._publish())
 
     async def _reads(self) -> None:
+        """Keep the agent's view of the journal current, and poll faster while a switch is likely or under way.
+
+        While the active site is suspect and the standby streams, this loop also reads the log into the cache, so that a
+        switch has less to read.
+        """
         deps = self._deps
         read_ahead = ReadAhead(deps.stores, deps.keyring, deps.clock, deps.standby_manager.cache)
         try:
@@ -82,7 +95,11 @@ class Agent:
             await read_ahead.stop()
 
     async def _while_no_order(self) -> None:
-        """While all works, only an operator orders a switch. Asking for an order is cheaper than a full read."""
+        """Postpone the next full read of the journal while the agent is calm and no new order appears.
+
+        While everything works, only an operator orders a switch, and asking for an order is cheaper than a full read.
+        Returns after `_CALM_PROBES` such questions at the latest.
+        """
         for _ in range(_CALM_PROBES):
             if self._is_calm:
                 await self.monitor.while_calm(_JOURNAL_CALM_INTERVAL_S)
@@ -91,20 +108,28 @@ class Agent:
 
     @property
     def _is_calm(self) -> bool:
+        """Tell whether the agent may send fewer requests: all is healthy, and no switch is in progress."""
         return self.monitor.is_calm and self.between_switches and self._evaluator.state is SystemState.PROTECTED
 
     @property
     def between_switches(self) -> bool:
-        """No known switch is in progress, so restarting the agent now delays none."""
+        """Tell whether no known switch is in progress, so that a restart of the agent would delay none."""
         newest = self._journal.newest
         return newest is None or newest.concluded
 
     @property
     def had_copy(self) -> bool:
-        """The data directory was turned into a standby of the log once: the permission to rebuild it is used up."""
+        """Tell whether this agent has turned the data directory into a standby of the log at least once.
+
+        The operator's permission to rebuild the directory is then used up.
+        """
         return self._deps.standby_manager.had_copy
 
     async def _publishes(self) -> None:
+        """Update the missing redundancy and write the agent's beacon every second, until cancelled.
+
+        A calm agent writes the beacon only every `CALM_INTERVAL_S`, or when its role, readiness or deficiency changes.
+        """
         published, due = None, 0.0
         while True:
             await self._redundancy.update()
@@ -116,10 +141,11 @@ class Agent:
             await self._deps.clock.sleep(_BEACON_INTERVAL_S)
 
     async def _publish(self) -> None:
+        """Write the agent's current status to its beacon in every store."""
         await write_agent(self._deps.stores, self.status(), self._deps.keyring, self._deps.clock)
 
     def not_ready(self) -> str:
-        """Why this site is neither active nor ready to take over; empty if it is."""
+        """Return why this site is neither active nor ready to take over, or "" if it is one of the two."""
         copy, role = self._deps.standby_manager.copy, self._role.name
         if self._journal.switches is None:
             return "cannot read the journal of switches"
@@ -128,6 +154,7 @@ class Agent:
         return f"the standby is not ready: {copy.why or role}"
 
     def status(self) -> AgentStatus:
+        """Compose the status for the next beacon. Each call raises ``beat``, which shows that the agent is alive."""
         deps, evaluator, active = self._deps, self._evaluator, self._journal.active
         self._beat += 1
         newest = self._journal.newest

@@ -35,7 +35,7 @@ class AgentStatus:
     host: str
     machine: str  # the machine on which `pid` is valid
     pid: int
-    state: str  # of the system (states.py)
+    state: str  # the state of the system (states.py)
     role: str  # active, standby, preparing, switching, stopped
     active: str = ""
     switch: int = 0
@@ -58,15 +58,17 @@ class AgentStatus:
 
 
 def key_of(site: str) -> str:
+    """Return the object key of the beacon of the agent at ``site``."""
     return f"{PREFIX}{site}"
 
 
 def encode(status: AgentStatus, keyring: Keyring, nonce: bytes) -> bytes:
+    """Encrypt an agent's status as the body of its beacon, bound to the beacon's object key."""
     return _FORMAT.seal(asdict(status), key_of(status.site), keyring, nonce)
 
 
 def decode(body: bytes, site: str, keyring: Keyring) -> AgentStatus:
-    """Raises Damaged."""
+    """Decrypt the beacon of the agent at ``site``. Raises Damaged if the body is not a valid beacon of that site."""
     return _FORMAT.open(body, key_of(site), keyring, lambda record: AgentStatus(**record))
 
 
@@ -76,7 +78,11 @@ async def write_agent(stores: Mapping[str, ObjectStore], status: AgentStatus, ke
 
 
 async def read_agent(stores: Mapping[str, ObjectStore], site: str, keyring: Keyring) -> AgentStatus | None:
-    """The newest status that any store returns, by the agent's own wall-clock time; None if no store has one."""
+    """Read the last status that the agent at ``site`` has published, whether or not it is still alive.
+
+    If the stores differ, the newest status by the agent's own wall clock is returned. Returns None if no store returns
+    one.
+    """
     status, _ = await _find_agent(stores, site, keyring)
     return status
 
@@ -84,13 +90,16 @@ async def read_agent(stores: Mapping[str, ObjectStore], site: str, keyring: Keyr
 async def _find_agent(
     stores: Mapping[str, ObjectStore], site: str, keyring: Keyring
 ) -> tuple[AgentStatus | None, bool]:
-    """Read as `read_agent` does, and return also whether two stores certainly have no beacon."""
+    """Return the newest status of the agent at ``site``, and whether two stores certainly have no beacon of it."""
     copies = await read_beacon(stores, key_of(site), lambda body: decode(body, site, keyring))
     return copies.newest(lambda status: (status.at, status.beat)), copies.absent >= QUORUM
 
 
 class BeaconWatch:
-    """Whether another process's beacon changes, measured by the local clock. A single reading proves nothing."""
+    """Decides whether another process is alive, by whether its beacon changes. Time is measured by the local clock.
+
+    A single reading proves nothing, because the beacon may be old.
+    """
 
     def __init__(self, clock: Clock, silence: float = SILENCE_S) -> None:
         self._clock = clock
@@ -100,30 +109,37 @@ class BeaconWatch:
         self._began = clock.monotonic()
 
     def observe(self, *mark: object) -> None:
-        """Record one reading. ``mark``: the values that change with every beacon."""
+        """Record one reading of the beacon, and note the time if it differs from the previous reading.
+
+        ``mark`` is the values that change with every beacon, such as an agent's run and beat.
+        """
         if self._seen is not None and mark != self._seen:
             self._changed_at = self._clock.monotonic()
         self._seen = mark
 
     @property
     def watched_long_enough(self) -> bool:
-        """Whether a living process would have been detected by now."""
+        """Tell whether the watch has lasted long enough to have seen the beacon of a living process change."""
         return self._clock.monotonic() - self._began > self._silence / 2
 
     @property
     def alive(self) -> bool:
+        """Tell whether the watched process counts as alive, because its beacon has changed recently."""
         return self.changed_within(self._silence)
 
     def changed_within(self, seconds: float) -> bool:
+        """Tell whether a change of the beacon was observed in the last ``seconds``."""
         return self._changed_at is not None and self._clock.monotonic() - self._changed_at < seconds
 
 
 async def wait_for_agent(
     stores: Mapping[str, ObjectStore], site: str, keyring: Keyring, clock: Clock, timeout_s: float = 2.5 * PERIOD_S
 ) -> AgentStatus | None:
-    """The agent's status if its beacon changes within ``timeout_s`` seconds of its first reading; None otherwise.
+    """Wait for proof that the agent at ``site`` is alive, and return its status, or None without proof.
 
-    A read that the stores do not answer in time is repeated: it does not show that there is no agent.
+    The proof is a change of its beacon within ``timeout_s`` seconds of the first reading. An agent that may be calm,
+    and so writes less often, gets two seconds more. A read that the stores do not answer in time is repeated: it does
+    not show that there is no agent.
     """
     pulse, until, has_seen = BeaconWatch(clock), clock.monotonic() + timeout_s, False
     while True:

@@ -1,4 +1,4 @@
-"""What the parts of a site's agent work with."""
+"""The dependencies that the parts of a site's agent share, and a log that leaves out repeated messages."""
 
 from __future__ import annotations
 
@@ -49,20 +49,21 @@ class AgentDeps:
 
 
 class OnceLog:
-    """Logs what a loop meets in every round only when it changes."""
+    """A log for loops that meet the same problem in every round. It writes a message only when the message changes."""
 
     def __init__(self, report: Report) -> None:
         self._report = report
         self._last_logged: dict[str, str] = {}
 
     def __call__(self, about: str, sentence: str, hint: str = "", *, waits: bool = False) -> None:
-        """Log ``sentence`` unless it is the last one logged for ``about``.
+        """Log ``sentence`` as a warning, unless it is the last message that was logged on the topic ``about``.
 
-        ``waits``: the agent waits for something expected, such as the first snapshot, so the level is info.
+        With ``waits``, the level is info: the agent waits for something expected, such as the first snapshot.
         """
         if self._last_logged.get(about) != sentence:
             self._last_logged[about] = sentence
             self._report(sentence, level="info" if waits else "warning", **({"hint": hint} if hint else {}))
 
     def forget(self, about: str) -> None:
+        """Clear the last message on the topic ``about``, so that the problem is logged again if it returns."""
         self._last_logged.pop(about, None)

@@ -29,7 +29,10 @@ _ASK_INTERVAL_S: Final = 2.0
 
 
 class ClusterWatch:
-    """For one period in which the site of ``dsn`` is active."""
+    """Watches whether a cluster manager, such as Patroni, may still repair the active site.
+
+    An instance serves one period in which the site of ``dsn`` is active.
+    """
 
     def __init__(self, dsn: str, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> None:
         self._dsn = dsn
@@ -43,13 +46,17 @@ class ClusterWatch:
         self._asked_at = 0.0
 
     def prepare(self) -> None:
-        """Start to read the stored settings, unless that was done recently."""
+        """Start reading the cluster's manager from the stores in the background, unless that was done recently."""
         now = self._clock.monotonic()
         if self._reading is None or (self._reading.done() and now - self._read_at > _REREAD_S):
             self._reading, self._read_at = asyncio.create_task(self._read()), now
 
     async def seen(self, failed_s: float) -> ClusterSeen | None:
-        """None: a plain server. ``failed_s``: how long the failure has lasted."""
+        """Return what the policy needs to know about the failed site's cluster, or None if it is a plain server.
+
+        ``failed_s`` is how long the failure has lasted. If the stored settings name a manager, the nodes are asked only
+        after its grace period. If they name none, the hosts of a DSN with several hosts are asked at once.
+        """
         self.prepare()
         if self._reading is not None and not self._is_known:
             await asyncio.wait({self._reading}, timeout=_READ_WAIT_S)
@@ -67,6 +74,7 @@ class ClusterWatch:
             await cancel_and_wait(self._reading)
 
     async def _read(self) -> None:
+        """Learn the cluster's manager from the newest stored settings. A failed read keeps what was known."""
         with suppress(ThreefoldError):
             name = max(filter(DocumentName.parse, await self._documents.names()), default=None)
             self._manager = recorded_manager(from_document(name, await self._documents.read(name))) if name else None

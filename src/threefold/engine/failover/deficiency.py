@@ -33,10 +33,10 @@ class MissingPart:
 
 @dataclass(frozen=True, slots=True)
 class Deficiency:
-    """What is missing now, and the totals since the first run.
+    """The redundancy that is missing now, and the totals since the agent's first run.
 
-    ``lasting``: for how many seconds each item has been missing. ``count`` and ``total_s``: the number and the total
-    length of all deficient periods, the current one included.
+    ``lasting`` says for how many seconds each kind of redundancy has been missing, and ``texts`` describes each.
+    ``count`` and ``total_s`` are the number and the total length of all deficient periods, the current one included.
     """
 
     lasting: Mapping[str, float] = field(default_factory=dict)
@@ -47,15 +47,21 @@ class Deficiency:
 
     @property
     def deficient(self) -> bool:
+        """Tell whether any redundancy is missing now."""
         return bool(self.lasting)
 
     def lacks(self) -> tuple[MissingPart, ...]:
+        """Return each redundancy that is missing now, with its description and for how long it has been missing."""
         return tuple(
             MissingPart(what, self.texts.get(what, what), since) for what, since in sorted(self.lasting.items())
         )
 
     def observe(self, passed_s: float, missing: Mapping[str, str]) -> Deficiency:
-        """The deficiency ``passed_s`` seconds later. ``missing``: kind -> description, "" for the default one."""
+        """Return the deficiency as it is ``passed_s`` seconds later, when ``missing`` is what the system lacks.
+
+        ``missing`` maps each kind to its description; "" selects the default description. The time that has passed
+        counts as deficient if the system was deficient at its start.
+        """
         passed = max(0.0, passed_s)
         lasting = {what: self.lasting[what] + passed if what in self.lasting else 0.0 for what in missing}
         texts = {what: text or _KINDS.get(what, what) for what, text in missing.items()}
@@ -70,7 +76,7 @@ class Deficiency:
         )
 
     def record(self) -> dict[str, Any]:
-        """For the agent's beacon."""
+        """Return the deficiency as plain data for the agent's beacon."""
         lacks = [{"what": each.what, "text": each.text, "since_s": round(each.since_s, 1)} for each in self.lacks()]
         return {
             "lacks": lacks,
@@ -81,7 +87,10 @@ class Deficiency:
 
     @classmethod
     def from_record(cls, record: Mapping[str, Any], *, away_s: float) -> Deficiency:
-        """Restore the deficiency from a beacon written ``away_s`` ago; the gap counts as deficient if it was then."""
+        """Restore the deficiency from a beacon that was written ``away_s`` seconds ago, for a restarted agent.
+
+        The gap counts as deficient if the system was deficient when the beacon was written.
+        """
         lacks = record.get("lacks", ())
         reported = cls(
             lasting={str(each["what"]): float(each["since_s"]) for each in lacks},
@@ -96,7 +105,10 @@ class Deficiency:
 def missing_redundancy(
     *, stores_voting: int | None, standby_ready: bool, standby_why: str, protected: bool, protected_why: str
 ) -> dict[str, str]:
-    """What is missing now, as kind -> description. ``stores_voting``: None if it is unknown."""
+    """Return the redundancy that is missing now, as a description for each kind: stores, standby, unprotected.
+
+    ``stores_voting`` is None if the number is unknown. The stores then do not count as missing.
+    """
     missing: dict[str, str] = {}
     if stores_voting is not None and stores_voting < STORES:
         missing["stores"] = f"{stores_voting} of three stores vote"

@@ -11,7 +11,11 @@ _FAILURES: Final = {DiagnosisKind.SERVICE_DISRUPTION, DiagnosisKind.NETWORK_FAIL
 
 
 def failure_times(known: dict[str, Any], verdict: Diagnosis, now: datetime) -> dict[str, Any]:
-    """The facts for an order; empty without a failure. ``known``: the result for the previous diagnosis."""
+    """Return when the active site's failure began and when it was first diagnosed, as facts for an order.
+
+    ``known`` is this function's result for the previous diagnosis, and is kept while the failure lasts. The result is
+    empty if ``verdict`` is no failure.
+    """
     if verdict.kind not in _FAILURES:
         return {}
     began = now - timedelta(seconds=max(verdict.lasted_s, verdict.silent_s))

@@ -14,7 +14,10 @@ _JOURNAL_MAX_AGE_S: Final = 3.0
 
 
 class JournalView:
-    """``switches`` and ``active`` are None while they are unknown."""
+    """The agent's last reading of the journal of switches, which all of its loops share.
+
+    ``switches`` and ``active`` are None while they are unknown. ``changed`` is set when a read finds other content.
+    """
 
     def __init__(self, deps: AgentDeps) -> None:
         self._deps = deps
@@ -26,16 +29,24 @@ class JournalView:
 
     @property
     def newest(self) -> Switch | None:
+        """Return the newest switch, or None if there is none or the journal is unknown."""
         return self.switches.newest if self.switches else None
 
     async def seems_unchanged(self) -> bool:
-        """As `SwitchJournal.seems_newest`."""
+        """Ask two stores whether a new switch was ordered, and return True if neither has an order.
+
+        The view then counts as freshly read. The answer may only postpone a full read (`SwitchJournal.seems_newest`).
+        """
         if self.switches is None or not await self._deps.journal.seems_newest(self.newest.number if self.newest else 0):
             return False
         self.read_at = self._deps.clock.monotonic()
         return True
 
     async def read(self) -> None:
+        """Read the journal from the stores, update the view, and set ``changed`` if the switches differ.
+
+        If the stores do not answer, the view is kept until it is `_JOURNAL_MAX_AGE_S` old, and then becomes unknown.
+        """
         now = self._deps.clock.monotonic
         try:
             switches = await self._deps.journal.read()

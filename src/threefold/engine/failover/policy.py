@@ -6,13 +6,14 @@ An agent orders a switch unless one of these rules applies, checked in this orde
 2. A switch is in progress: it is continued, and no other is ordered.
 3. This site is the active site.
 4. The diagnosis does not give up the active site: it may be slow or hang for a while.
-5. The policy is ``confirm`` or ``manual``: an operator decides.
-6. The standby of this site cannot reach the log's end: a switch would only interrupt the service.
-7. The switch would flap. An unplanned switch is not reversed automatically, and a site that failed before it was
-   protected again is not replaced automatically. The cause of the first failure may still exist: an operator decides.
-8. An operator has stopped PostgreSQL for an upgrade (upgrade_hold.py). This also replaces the request to confirm.
-9. The active site is a cluster of Patroni or CloudNativePG, which has `CLUSTER_GRACE_S` to replace its leader. After
+5. The caller names a reason to pause, for example that an operator has stopped PostgreSQL for an upgrade
+   (upgrade_hold.py). This also replaces the request to confirm.
+6. The active site is a cluster of Patroni or CloudNativePG, which has `CLUSTER_GRACE_S` to replace its leader. After
    that, an operator decides while any of its nodes answers. A switch is for the loss of the whole cluster.
+7. The policy is ``confirm`` or ``manual``: an operator decides.
+8. The standby of this site cannot reach the log's end: a switch would only interrupt the service.
+9. The switch would flap. An unplanned switch is not reversed automatically, and a site that failed before it was
+   protected again is not replaced automatically. The cause of the first failure may still exist: an operator decides.
 """
 
 from __future__ import annotations
@@ -33,12 +34,17 @@ class DiagnosisSummary(Protocol):
     """The parts of a diagnosis (detector.py) that the policy reads."""
 
     @property
-    def sentence(self) -> str: ...
+    def sentence(self) -> str:
+        """Return the diagnosis as one sentence for the operator."""
+
     @property
-    def give_up(self) -> bool: ...
+    def give_up(self) -> bool:
+        """Tell whether the active site's failure has lasted longer than the [failover] settings allow."""
 
 
 class Action(StrEnum):
+    """What an agent does about a diagnosis: nothing, ask the operator, or order a switch."""
+
     NOTHING = "nothing"
     ASK = "ask"  # report to the operator, and wait
     ORDER = "order"
@@ -55,7 +61,10 @@ class StandbyReadiness:
 
 @dataclass(frozen=True, slots=True)
 class ClusterSeen:
-    """The cluster at the active site. ``alive``: the nodes that answer; they are asked after the grace period."""
+    """The cluster that manages the failed site, and for how long the failure has lasted.
+
+    ``alive`` names the nodes that still answer. The policy considers them only after the grace period.
+    """
 
     name: str
     failed_s: float
@@ -64,6 +73,8 @@ class ClusterSeen:
 
 @dataclass(frozen=True, slots=True)
 class Advice:
+    """The policy's decision, and its reason as a sentence for the operator."""
+
     action: Action
     sentence: str
 
@@ -79,7 +90,11 @@ def advise(  # noqa: PLR0911 - the first rule that applies decides
     hold: str = "",
     cluster: ClusterSeen | None = None,
 ) -> Advice:
-    """What the agent at ``site`` does. ``switches`` and ``active``: None while the journal cannot be read."""
+    """Decide whether the agent at ``site`` orders a switch to its site, asks the operator, or does nothing.
+
+    ``switches`` and ``active`` are None while the journal cannot be read. ``copy`` is the readiness of this site's
+    standby. ``hold`` is a reason to pause the automatic fail-over, or "". ``cluster`` is None for a plain server.
+    """
     if switches is None or active is None:
         return _no_action("fewer than two stores answer: this agent may be cut off, and does nothing")
     if active.under_way and active.switch is not None:
@@ -104,7 +119,10 @@ def advise(  # noqa: PLR0911 - the first rule that applies decides
 
 
 def _left_to_cluster(cluster: ClusterSeen, diagnosis: str) -> Advice | None:
-    """Rule 9. None: the whole cluster is lost."""
+    """Advise against a switch while the site's own cluster may still repair the failure (rule 6).
+
+    Returns None if the grace period is over and no node answers, so that the whole cluster is lost.
+    """
     if cluster.failed_s < CLUSTER_GRACE_S:
         return _no_action(f"{diagnosis}; the {cluster.name} has {CLUSTER_GRACE_S:g} s to promote a node")
     if cluster.alive:
@@ -114,7 +132,10 @@ def _left_to_cluster(cluster: ClusterSeen, diagnosis: str) -> Advice | None:
 
 
 def _flapping(switches: Switches, site: str) -> str:
-    """Why the active site may not be replaced automatically (rule 7); "" if it may."""
+    """Return why an automatic switch to ``site`` could start a series of switches (rule 9), or "" if not.
+
+    For example, after an unplanned switch from A to B, the agent at A does not switch back by itself when B fails.
+    """
     won = next((each for each in reversed(switches.all) if each.took_over), None)
     if won is None:
         return ""
@@ -126,4 +147,5 @@ def _flapping(switches: Switches, site: str) -> str:
 
 
 def _no_action(sentence: str) -> Advice:
+    """Return the advice to do nothing, with ``sentence`` as its reason."""
     return Advice(Action.NOTHING, sentence)

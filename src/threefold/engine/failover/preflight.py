@@ -22,13 +22,13 @@ _MIN_SITE_GONE_S: Final = 5.0
 
 @dataclass(frozen=True, slots=True)
 class FailoverReadiness:
-    """The settings, and the agents and sentinels that are alive."""
+    """What the checks of a fail-over examine: the settings, and the agents and sentinels that are alive."""
 
     policy: FailoverPolicy
     standby: Literal["warm", "cold"]
-    recovery: str  # the site's name
+    recovery: str  # the name of the recovery site
     primary_host: str
-    recovery_host: str  # where its PostgreSQL listens
+    recovery_host: str  # where the recovery site's PostgreSQL listens
     data_dir_set: bool
     process_gone_s: float
     site_gone_s: float
@@ -37,10 +37,11 @@ class FailoverReadiness:
     sentinels: tuple[str, ...]  # the sentinels that are alive
     strict: bool
     without_quorum: str
-    machine_faults: tuple[str, ...] = ()  # of the standby (standby/machine_fit.py)
+    machine_faults: tuple[str, ...] = ()  # how the standby's machine does not fit (standby/machine_fit.py)
 
 
 def check_readiness(facts: FailoverReadiness) -> list[PreflightFinding]:
+    """Return the findings on whether a fail-over would work: standby, address, monitors, limits, durability."""
     return [
         *_check_standby(facts),
         *(
@@ -55,7 +56,10 @@ def check_readiness(facts: FailoverReadiness) -> list[PreflightFinding]:
 
 
 def check_cluster_site(manager: Manager, policy: FailoverPolicy, *, data_dir_set: bool) -> Iterator[PreflightFinding]:
-    """``data_dir_set``: in [system]."""
+    """Yield the findings for a primary's site that a cluster manager, such as Patroni, controls.
+
+    ``data_dir_set`` says that [system] has a ``data_dir``, which an agent would stop and rebuild.
+    """
     if data_dir_set:
         detail = f"an agent at this site would stop and rebuild a data directory that {manager.tool} manages"
         yield PreflightFinding("data_dir", Level.WARNING, detail, "remove data_dir from [system]")
@@ -65,6 +69,7 @@ def check_cluster_site(manager: Manager, policy: FailoverPolicy, *, data_dir_set
 
 
 def _check_standby(facts: FailoverReadiness) -> Iterator[PreflightFinding]:
+    """Yield a finding on whether the recovery site has the data directory and the standby that it needs."""
     name, warm = "recovery site", facts.standby == "warm"
     if not facts.data_dir_set:
         detail = f"{facts.recovery} has no data directory for PostgreSQL: a switch needs an operator to name one"
@@ -85,6 +90,7 @@ def _check_standby(facts: FailoverReadiness) -> Iterator[PreflightFinding]:
 
 
 def _check_address(facts: FailoverReadiness) -> Iterator[PreflightFinding]:
+    """Warn if the recovery site listens only on a loopback address, which clients could not reach after a switch."""
     if _is_loopback(facts.recovery_host) and not _is_loopback(facts.primary_host):
         detail = f"after a switch only {facts.recovery} itself could reach its PostgreSQL on {facts.recovery_host}"
         yield PreflightFinding(
@@ -93,6 +99,7 @@ def _check_address(facts: FailoverReadiness) -> Iterator[PreflightFinding]:
 
 
 def _check_monitors(facts: FailoverReadiness) -> Iterator[PreflightFinding]:
+    """Name the sentinels that watch the primary, or warn if automatic fail-over relies on a single monitor."""
     if facts.policy == "manual" or _is_loopback(facts.primary_host):
         return
     if facts.sentinels:
@@ -105,6 +112,7 @@ def _check_monitors(facts: FailoverReadiness) -> Iterator[PreflightFinding]:
 
 
 def _check_timeouts(facts: FailoverReadiness) -> Iterator[PreflightFinding]:
+    """Warn of time limits so short that a restart or a brief network failure would cause an automatic switch."""
     if facts.policy != "automatic":
         return
     if facts.process_gone_s < _RESTART_S:
@@ -116,6 +124,7 @@ def _check_timeouts(facts: FailoverReadiness) -> Iterator[PreflightFinding]:
 
 
 def _check_durability(facts: FailoverReadiness) -> Iterator[PreflightFinding]:
+    """Warn of [failover] settings that confirm commits which a disaster could lose."""
     if not facts.strict:
         detail = "after a switch commits are confirmed before they are protected: a second disaster would lose them"
         yield PreflightFinding("strict", Level.WARNING, detail, "strict = true in [failover]")
@@ -125,6 +134,7 @@ def _check_durability(facts: FailoverReadiness) -> Iterator[PreflightFinding]:
 
 
 def _is_loopback(host: str) -> bool:
+    """Tell whether only this machine can reach ``host``: a loopback address, localhost, or a Unix socket."""
     try:
         return ip_address(host).is_loopback
     except ValueError:

@@ -19,6 +19,8 @@ _VOTING: Final = frozenset({"voting", "behind"})
 
 
 class RedundancyWatch:
+    """Keeps ``deficiency`` current for the agent's beacon, and knows which agents of other sites are alive."""
+
     def __init__(self, deps: AgentDeps, journal: JournalView, evaluator: SiteEvaluator) -> None:
         self._deps = deps
         self._journal = journal
@@ -30,17 +32,27 @@ class RedundancyWatch:
         self.deficiency = Deficiency()
 
     def agent_alive(self, site: str) -> bool:
+        """Tell whether the beacon of the agent at another ``site`` was seen to change recently.
+
+        `update` does not read these beacons while another site is active.
+        """
         return site in self._pulses and self._pulses[site].alive
 
     async def restore(self) -> None:
-        """Continue the deficiency of the previous run. The gap is the difference of two wall-clock times."""
+        """Continue the deficiency and its totals from the beacon that the previous run of this agent has left.
+
+        The gap between the runs is the difference of two wall-clock times.
+        """
         before = await read_agent(self._deps.stores, self._deps.place.site, self._deps.keyring)
         if before is not None and before.deficiency:
             away = (self._deps.clock.now() - datetime.fromisoformat(before.at)).total_seconds()
             self.deficiency = Deficiency.from_record(before.deficiency, away_s=away)
 
     async def update(self) -> None:
-        """Update the deficiency: what is missing now, and for how long."""
+        """Find out from the beacons which redundancy is missing now, and add the elapsed time to the deficiency.
+
+        Logs when the system becomes deficient or redundant again.
+        """
         now = self._deps.clock.monotonic()
         watch = self._deps.watch
         leader = watch.leader if watch.is_calm else await read_leader(self._deps.stores, self._deps.keyring)
@@ -70,7 +82,10 @@ class RedundancyWatch:
             self._deps.report("deficient" if not before else "redundant again", level="warning", lacks=lacks)
 
     async def _standby_ready(self) -> tuple[bool, str]:
-        """Whether a standby is ready: this site's, or, if this site is active, another agent's. With the reason."""
+        """Return whether a standby is ready to take over, and the reason if none is.
+
+        While another site is active, this site's standby counts. Otherwise the beacons of the other agents are read.
+        """
         active = self._journal.active
         if active is not None and active.site != self._deps.place.site:
             copy = self._deps.standby_manager.copy

@@ -24,12 +24,18 @@ _FAILURES: Final = frozenset({VerdictKind.SERVICE_DISRUPTION, VerdictKind.SITE_F
 
 
 async def _cluster_for(cluster: ClusterWatch, verdict: Diagnosis) -> ClusterSeen | None:
+    """Return the state of the active site's cluster once ``verdict`` gives the site up, and otherwise None.
+
+    The stored settings are read from the first sign of a failure, so that the answer is there when it is needed.
+    """
     if verdict.kind in _FAILURES:
         cluster.prepare()
     return await cluster.seen(verdict.lasted_s) if verdict.give_up else None
 
 
 class SiteEvaluator:
+    """The agent's loop that keeps the diagnosis, the policy's advice and the system's state current."""
+
     def __init__(self, deps: AgentDeps, journal: JournalView, hold: UpgradeHold) -> None:
         self._deps = deps
         self._journal = journal
@@ -41,7 +47,11 @@ class SiteEvaluator:
         self.state = SystemState.PROTECTED
 
     async def run(self) -> None:
-        """Create one `SiteDiagnoser` for each period in which another site is active."""
+        """Diagnose the active site five times a second, and order a switch if the policy advises one.
+
+        Runs until it is cancelled. Each period in which another site is active gets its own `SiteDiagnoser`. While this
+        site is active, nothing is diagnosed.
+        """
         while True:
             active = self._journal.active
             if active is None or active.site == self._deps.place.site:
@@ -67,7 +77,11 @@ class SiteEvaluator:
                     await self._deps.clock.sleep(_EVALUATION_INTERVAL_S)
 
     async def _hold_for(self, verdict: Diagnosis) -> str:
-        """Why the agent must not react to this diagnosis. The stores are asked only if it would react."""
+        """Return why the agent must not react to this diagnosis, or "" if it may.
+
+        The reason is an upgrade or, with the automatic policy, a switch that needs consent. The stores are asked only
+        if the agent would react.
+        """
         asked = self.advice.action is Action.ASK and self._deps.policy != "automatic"
         if asked or not verdict.give_up:
             return ""
@@ -77,13 +91,21 @@ class SiteEvaluator:
         return upgrade or limit
 
     async def _needs_consent(self) -> str:
-        """Another host's settings may have a limit on the wait. The primary could then go on beside its successor."""
+        """Return why a switch needs an operator's consent to a loss of commits, or "" if it needs none.
+
+        The stores are asked whether the wait of commits has a limit (``max_wait``), because the settings of another
+        host may have one. The old primary could then go on confirming commits beside its successor.
+        """
         declared = await list_declarations(self._deps.stores, self._deps.keyring)
         if not (declared := await declared.completed()).complete:
             return "too few stores answer to know whether the wait has a limit"
         return "the wait has a limit, so a switch needs `threefold failover --accept-loss`" * declared.limited
 
     def _advise(self, hold: str = "", cluster: ClusterSeen | None = None) -> None:
+        """Apply the policy to the current diagnosis, store its advice, and update the system's state.
+
+        A new request to the operator is logged as an error. ``hold`` and ``cluster`` are passed on to `advise`.
+        """
         verdict = self.verdict or Diagnosis(VerdictKind.UNKNOWN, "no other site is active", (), 0.0)
         self._failure = failure_times(self._failure, verdict, self._deps.clock.now())
         before = self.advice
@@ -102,6 +124,10 @@ class SiteEvaluator:
         self._update_state(verdict)
 
     def _update_state(self, verdict: Diagnosis) -> None:
+        """Derive the system's state from the journal and from ``verdict``, and log a change of it.
+
+        The diagnosis counts only between switches, where it decides between protected, suspect and cut-off.
+        """
         if self._journal.switches is None and self._journal.read_at is None:
             return  # the journal has not been read yet
         base = state_after(self._journal.switches.all) if self._journal.switches is not None else self.state
@@ -115,6 +141,10 @@ class SiteEvaluator:
             self.state = base
 
     async def _order(self, verdict: Diagnosis) -> None:
+        """Order a switch to this site in the journal, with the diagnosis as its reason.
+
+        A failure is logged, and the next evaluation tries again.
+        """
         try:
             switch = await self._deps.journal.order(
                 to=self._deps.place.site, reason=verdict.sentence, evidence=verdict.evidence, **self._failure

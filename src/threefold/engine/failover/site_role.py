@@ -28,6 +28,11 @@ _SHUTDOWN_LOGGED_TIMEOUT_S: Final = 10.0
 
 
 class SiteRole:
+    """The agent's loop that acts on this site's PostgreSQL as the journal of switches requires.
+
+    ``name`` is the current role for the beacon: preparing, standby, switching, active or stopped.
+    """
+
     def __init__(
         self,
         deps: AgentDeps,
@@ -37,6 +42,11 @@ class SiteRole:
         *,
         goes_on: bool,
     ) -> None:
+        """Set up the loop, which begins in the role "preparing".
+
+        ``agent_alive`` tells whether the agent of a site is alive. ``goes_on`` says that an earlier agent of this
+        process has already worked, so that a `Refused` error does not end `run`.
+        """
         self._deps = deps
         self._journal = journal
         self._hold = hold
@@ -48,6 +58,11 @@ class SiteRole:
         self.name = "preparing"  # the role in the beacon
 
     async def run(self) -> None:
+        """Act on the journal five times a second, and at once when it changes, until cancelled.
+
+        An error is published, logged and retried. Only `Refused` before the first successful round is raised: the data
+        directory then holds a database on which the operator must decide.
+        """
         while True:
             pause = _ACT_INTERVAL_S
             self._journal.changed.clear()  # before acting: an order that arrives meanwhile must end the pause
@@ -68,6 +83,7 @@ class SiteRole:
                     await self._journal.changed.wait()
 
     async def _act(self) -> None:
+        """Do one round of the site's duty: continue a switch to it, keep it active, or maintain its standby."""
         active, site = self._journal.active, self._deps.place.site
         if active is None:
             return  # fewer than two stores answer: leave the standby as it is
@@ -80,7 +96,7 @@ class SiteRole:
             await self._act_as_standby(active)
 
     def _switch_to_this_site(self) -> Switch | None:
-        """The unfinished switch to this site, or None."""
+        """Return the unfinished switch to this site, or None if there is none or a later switch has taken over."""
         switches = self._journal.switches
         for switch in reversed(switches.all if switches else ()):
             if switch.target == self._deps.place.site and not switch.concluded:
@@ -90,6 +106,10 @@ class SiteRole:
         return None
 
     async def _switch(self, switch: Switch) -> None:
+        """Carry out a switch to this site from its last decided step, until it is protected or abandoned.
+
+        Raises Refused if the switch promotes a data folder that is not this machine's.
+        """
         self.name = "switching"
         hands = replace(self._deps.hands, held_up=self._deps.standby_manager.held_up)
         try:
@@ -107,7 +127,11 @@ class SiteRole:
         await self._journal.read()
 
     async def _check_folder(self, switch: Switch) -> bool:
-        """Whether there is a data folder. Raises Refused if it is not the one that serves since ``switch``."""
+        """Check that this site's data folder is the one that has served since ``switch``, and return True if so.
+
+        Returns False if there is no data folder, or if it does not fit the log during an upgrade. For any other folder
+        that does not fit, it stops the files agents and raises Refused. A running server is checked only once.
+        """
         manager = self._deps.standby_manager
         if (server := manager.server) is None or not (server.data_dir / "PG_VERSION").exists():
             return False
@@ -126,6 +150,10 @@ class SiteRole:
         return True
 
     async def _compare_with_log(self, data_dir: Path, switch: Switch) -> None:
+        """Raise Refused unless ``data_dir`` fits the log's database system and the timeline of the active site.
+
+        If the log cannot be read, a folder passes if ``switch`` names it or it has passed before.
+        """
         try:
             log = await read_extent(self._deps.stores, self._deps.keyring, self._deps.clock)
         except ThreefoldError:
@@ -137,10 +165,16 @@ class SiteRole:
         require_current(data_dir, switch.target, system=log.system_identifier, timeline=max(log.timeline, promoted))
 
     def _switch_numbered(self, number: int) -> Switch | None:
+        """Return the switch with this number from the last reading of the journal, or None if it has none."""
         switches = self._journal.switches
         return next((each for each in (switches.all if switches else ()) if each.number == number), None)
 
     async def _act_as_active(self, active: Active) -> None:
+        """Do one round of the active site's duty: keep PostgreSQL running, or stop it for a planned switch.
+
+        Once PostgreSQL has stopped for a planned switch, the agent abandons that switch if the target's agent is
+        silent.
+        """
         away, site = active.switch, self._deps.place.site
         stops_here = away is not None and away.source == site and away.planned and bool(away.order.facts.get("agent"))
         if away is not None and stops_here and away.under_way and away.step(StepKind.STOPPED) is not None:
@@ -171,7 +205,11 @@ class SiteRole:
             self._log_once("active", "this site is active, but its PostgreSQL is not running")
 
     async def _obstacle(self, active: Active) -> str:
-        """Why the agent leaves the data folder alone for now; "" if it need not. Raises Refused."""
+        """Return why the agent of the active site must leave its data folder alone for now, or "" if it need not.
+
+        The reason is an upgrade or a missing folder. Only a site that a switch has made active is checked. Raises
+        Refused if the folder is not the database that serves the site.
+        """
         if (switch := self._switch_numbered(active.made_active)) is None:
             return ""
         server = self._deps.standby_manager.server
@@ -188,13 +226,17 @@ class SiteRole:
             files.start_agents()
 
     def _target_timed_out(self, away: Switch) -> bool:
-        """Whether the target's agent died after this site stopped for a planned switch: then no site serves."""
+        """Tell whether the target's agent has died after this site stopped for the planned switch ``away``.
+
+        No site serves then. The answer is False until `STOP_TIMEOUT_S` after the first call.
+        """
         now = self._deps.clock.monotonic()
         if self._stopped_at is None:
             self._stopped_at = now
         return now - self._stopped_at > procedure.STOP_TIMEOUT_S and not self._agent_alive(away.target)
 
     async def _stop_for(self, away: Switch) -> None:
+        """Shut this site's primary down for the planned switch ``away``, and propose the step ``stopped``."""
         self._deps.report("stopping for a planned switch", switch=away.number, to=away.target)
         checkpoint = await self._deps.standby_manager.stop_source()
         await self._wait_until_logged(checkpoint)
@@ -202,7 +244,10 @@ class SiteRole:
         await self._journal.read()
 
     async def _wait_until_logged(self, checkpoint: Lsn) -> None:
-        """Wait until the log contains the shutdown checkpoint: without it this data directory must be rebuilt."""
+        """Wait until the log contains the shutdown checkpoint: without it this data directory must be rebuilt.
+
+        After `_SHUTDOWN_LOGGED_TIMEOUT_S` it logs a warning and returns.
+        """
         until = self._deps.clock.monotonic() + _SHUTDOWN_LOGGED_TIMEOUT_S
         while self._deps.clock.monotonic() < until:
             try:
@@ -215,6 +260,10 @@ class SiteRole:
         self._deps.report("the log lacks the end of the source's WAL", level="warning", checkpoint=str(checkpoint))
 
     async def _act_as_standby(self, active: Active) -> None:
+        """Do one round of an inactive site's duty: keep a standby that follows the active site.
+
+        A former primary that was stopped for a planned switch is first turned into a standby.
+        """
         self.name = "standby" if self._deps.standby_manager.copy.ready else "preparing"
         won = active.switch if active.switch is not None and active.switch.took_over else None
         if won is not None and won.source == self._deps.place.site and won.step(StepKind.STOPPED) is not None:

@@ -98,7 +98,7 @@ _EVENT_OF_STEP: Final[Mapping[StepKind, SystemEvent]] = {
 
 
 def next_state(state: SystemState, event: SystemEvent) -> SystemState:
-    """Raises Refused for a pair that is not in the table."""
+    """Return the state that follows ``state`` after ``event``. Raises Refused for a pair that is not in the table."""
     try:
         return TABLE[state, event]
     except KeyError:
@@ -109,11 +109,12 @@ def next_state(state: SystemState, event: SystemEvent) -> SystemState:
 
 
 def is_allowed(state: SystemState, event: SystemEvent) -> bool:
+    """Tell whether the transition table permits ``event`` in ``state``."""
     return (state, event) in TABLE
 
 
 def events_of(switch: Switch, *, known_steps: int = 0) -> list[SystemEvent]:
-    """The events of a switch's steps, without the first ``known_steps``."""
+    """Translate the steps of a switch into events of the transition table, skipping the first ``known_steps``."""
     events = []
     for step in switch.steps[known_steps:]:
         event = _EVENT_OF_STEP[step.kind]
@@ -122,7 +123,7 @@ def events_of(switch: Switch, *, known_steps: int = 0) -> list[SystemEvent]:
 
 
 def state_after(switches: Iterable[Switch]) -> SystemState:
-    """The state that follows from the journal alone."""
+    """Return the system's state that follows from the journal's switches alone, without any diagnosis."""
     state = SystemState.PROTECTED
     won: Switch | None = None
     for switch in switches:

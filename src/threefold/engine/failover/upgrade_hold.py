@@ -15,7 +15,11 @@ _REREAD_S: Final = 2.0
 
 
 class UpgradeHold:
-    """Asked only while PostgreSQL is down, so a healthy system sends no request for it."""
+    """Reads from the stores whether an operator has announced an upgrade of PostgreSQL.
+
+    The agent asks only while PostgreSQL is down or its folder does not fit the log, so a healthy system sends no
+    request for it.
+    """
 
     def __init__(self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> None:
         self._stores = stores
@@ -25,7 +29,11 @@ class UpgradeHold:
         self._read_at = 0.0
 
     async def reason(self) -> str:
-        """Why the agent must not act; "" if it may. That answer is always read anew."""
+        """Return why the agent must not act, or "" if no upgrade is in progress.
+
+        Stores that do not answer are a reason too. The notice of an upgrade is cached for `_REREAD_S`, but the answer
+        that the agent may act is always read anew.
+        """
         if not self._reason or self._clock.monotonic() - self._read_at > _REREAD_S:
             try:
                 notice = await read_notice(self._stores, self._keyring)

@@ -4,7 +4,7 @@ A process that was suspended for 20 s has received nothing for 20 s, although th
 Silence is therefore measured in awake time, so that a pause of the monitor does not look like a failure of the
 primary.
 
-The failure detector calls `at` several times a second. A step of the clock longer than ``STEP_S`` counts as ``STEP_S``.
+The failure detector calls `at` several times a second. A step of the clock counts as `MAX_STEP_S` at most.
 So a garbage collection, a suspended machine, a loop without processor time or a clock that jumps forward adds at most
 half a second of silence. A clock that goes back adds nothing. Awake time never runs faster than the clock: on a
 machine that runs this process only every two seconds, each timeout takes four times as long.
@@ -26,7 +26,10 @@ class AwakeClock:
         self.missed = 0.0  # total seconds in which this process was not running
 
     def at(self, now: float) -> float:
-        """The awake time at ``now``; it never decreases."""
+        """Advance the clock to the monotonic time ``now``, and return the awake time, which never decreases.
+
+        For example, calls at 100.0, 100.2 and 120.2 return 0.0, 0.2 and 0.7.
+        """
         if self._last is None:
             self._last = now
         passed = now - self._last

@@ -17,12 +17,17 @@ _MAX_ANSWER_AGE_S: Final = 0.9  # a query is sent every half second
 
 
 class Calm:
+    """Tracks for how long a monitor has seen everything work without a change."""
+
     def __init__(self) -> None:
         self._results: object = None
         self._since = 0.0
 
     def observe(self, report: MonitorReport, leader: LeaderStatus | None, now: float) -> bool:
-        """Returns whether the monitor is calm. ``report``: its own."""
+        """Record the monitor's own latest ``report``, and return whether the monitor is calm.
+
+        Any fault or changed result starts the wait of `CALM_AFTER_S` again.
+        """
         sites = [(each.host, each.process, each.sql, each.condition, each.timeline) for each in report.sites.values()]
         results = sites, report.draas.epoch
         if results != self._results or leader is None or not _all_work(report, leader):
@@ -31,6 +36,7 @@ class Calm:
 
 
 def _all_work(report: MonitorReport, leader: LeaderStatus) -> bool:
+    """Tell whether the primary, the DRaaS server and all stores work and answer promptly, as a calm requires."""
     primary = report.of(leader.site)
     return (
         {primary.sql, primary.process, report.draas.seen, *report.stores.values()} == {ProbeResult.OK}

@@ -1,6 +1,6 @@
 """Diagnoses the active site from the reports of all monitors: a kind, one sentence and its evidence. Pure.
 
-The detector records the reports and their times; `judgement.judge` applies the rules. It serves liveness only. A wrong
+The detector records the reports and their times; diagnosis_rules.py has the rules. It serves liveness only. A wrong
 diagnosis costs a needless switch, but never data: a switch takes over the epoch of the log, which needs a quorum of
 stores and stops the old leader from acknowledging.
 
@@ -43,6 +43,12 @@ MONITOR_REMOVED_S: Final = 600.0
 
 @dataclass(slots=True)
 class _Monitor:
+    """What the detector remembers of one monitor: its last report, when that came, and how regular its reports are.
+
+    ``alive_at`` and ``host_at`` are when PostgreSQL and its host last answered this monitor. ``refused_since`` is when
+    the host began to refuse its connections.
+    """
+
     report: MonitorReport
     came: float
     reports: PhiAccrualDetector
@@ -53,18 +59,22 @@ class _Monitor:
 
 @dataclass(slots=True)
 class _Stream:
+    """The WAL position that one receiver has from the primary, and when it last advanced."""
+
     position: int
     advanced_at: float | None = None
 
 
 @dataclass(slots=True)
 class _Leader:
+    """The last observation of the DRaaS server, and when its beacon last changed."""
+
     seen: LeaderObservation = field(default_factory=LeaderObservation)
     changed_at: float | None = None
 
 
 class SiteDetector:
-    """Diagnoses the PostgreSQL of the site ``watched``. ``own``: the name of the local monitor."""
+    """Diagnoses the PostgreSQL of the site ``watched`` from monitors' reports. ``own`` names the local monitor."""
 
     def __init__(self, timeouts: FailoverTimeouts, *, watched: str, own: str, stores: Iterable[str]) -> None:
         self._timeouts = timeouts
@@ -83,7 +93,10 @@ class SiteDetector:
         self._diagnosed_since: tuple[object, float] = (None, 0.0)
 
     def observe(self, report: MonitorReport, now: float) -> None:
-        """Record a report: the local one several times a second, another monitor's when it is new (reports.Newest)."""
+        """Record a monitor's report, and from it when PostgreSQL and its host last answered that monitor.
+
+        Pass the local report several times a second, and another monitor's only when it is new (`ReportFreshness`).
+        """
         at = self._advance(now)
         mine = report.vantage == self._own
         if mine:
@@ -121,7 +134,10 @@ class SiteDetector:
         stream.position = position
 
     def verdict(self, now: float) -> Diagnosis:
-        """The diagnosis at ``now``. Call it several times a second: time without calls does not count as silence."""
+        """Diagnose the watched site at the time ``now``, from all that was recorded.
+
+        Call it several times a second, because time without calls does not count as silence.
+        """
         at = self._advance(now)
         observation = self._observation(at)
         judgement = diagnose(observation, self._timeouts)
@@ -140,6 +156,10 @@ class SiteDetector:
         )
 
     def _advance(self, now: float) -> float:
+        """Advance the detector's clocks to ``now``, and return the time in which the primary's silence is measured.
+
+        That time passes only while this process runs and two stores answer it.
+        """
         awake = self._awake_clock.at(now)
         # A store that is only late stops this clock too, which at worst delays a diagnosis.
         if sum(not store.late(awake) for store in self._stores.values()) >= QUORUM:
@@ -148,6 +168,7 @@ class SiteDetector:
         return self._quorate
 
     def _record_store_replies(self, report: MonitorReport) -> None:
+        """Record a sign of life for each store that has answered the local monitor since its previous report."""
         for name, store in self._stores.items():
             answers = report.store_answers.get(name, 0)
             if answers > self._store_answers[name]:
@@ -155,6 +176,7 @@ class SiteDetector:
             self._store_answers[name] = answers
 
     def _record_leader(self, seen: LeaderObservation, at: float) -> None:
+        """Record the DRaaS server's state. If it has received more WAL in the same epoch, the primary is alive."""
         known = self._leader.seen
         if (seen.epoch, seen.beat) > (known.epoch, known.beat):
             if known.epoch:
@@ -167,6 +189,7 @@ class SiteDetector:
         self._leader.seen = seen
 
     def _observation(self, at: float) -> Observation:
+        """Combine all that was recorded into the input of the diagnosis rules, with ages as of the time ``at``."""
         own = self._monitors.get(self._own)
         others = {name: each for name, each in self._monitors.items() if name != self._own}
         fresh = {
@@ -200,9 +223,11 @@ class SiteDetector:
         )
 
     def _view(self, vantage: _Monitor, at: float) -> MonitorView:
+        """Return what one monitor last saw of the watched site, with its times turned into ages as of ``at``."""
         report = vantage.report
 
         def since(moment: float | None) -> float | None:
+            """Return the seconds that have passed since ``moment``, or None if it never happened."""
             return at - moment if moment is not None else None
 
         return MonitorView(

@@ -7,6 +7,8 @@ from enum import Enum
 
 
 class DiagnosisKind(Enum):
+    """The conditions that the active site can be found in, from the view of one agent."""
+
     HEALTHY = "healthy"
     SLOW = "slow"  # PostgreSQL is alive, but answers late or not every monitor
     SERVICE_DISRUPTION = "service-disruption"  # its host or its site answers, but PostgreSQL does not serve fully
@@ -19,11 +21,11 @@ class DiagnosisKind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Diagnosis:
-    """The diagnosis at one moment.
+    """The conclusion about the active site at one moment, with a sentence and the evidence for the operator.
 
-    ``since``: when the condition began, on the caller's monotonic clock, corrected for suspended time. ``give_up``: the
-    condition has lasted longer than [failover] allows. The policy then decides whether to order a switch. The safety of
-    a switch depends only on the epoch (quorum-log), never on the diagnosis.
+    ``since`` is when the condition began, on the caller's monotonic clock, corrected for suspended time. ``give_up``
+    says that the condition has lasted longer than [failover] allows. The policy then decides whether to order a switch.
+    The safety of a switch depends only on the epoch of the log, never on the diagnosis.
     """
 
     kind: DiagnosisKind

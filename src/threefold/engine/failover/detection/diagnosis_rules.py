@@ -56,10 +56,10 @@ class FailoverTimeouts:
 
 @dataclass(frozen=True, slots=True)
 class RuleResult:
-    """The result of a rule.
+    """The conclusion of one diagnosis rule.
 
-    ``theme`` distinguishes results of the same kind. ``lasted_s``: how long the condition has lasted, if the scene
-    shows it. ``give_up``: it has lasted longer than the settings allow.
+    ``theme`` distinguishes results of the same kind. ``lasted_s`` is how long the condition has lasted, if the
+    observation shows that. ``give_up`` says that it has lasted longer than the settings allow.
     """
 
     kind: DiagnosisKind
@@ -71,7 +71,10 @@ class RuleResult:
 
 
 def diagnose(observation: Observation, timeouts: FailoverTimeouts) -> RuleResult:
-    """Apply the first rule that matches."""
+    """Diagnose the active site by the first rule that applies to the observation, and add the evidence.
+
+    Whichever rule applies, the site is not given up while it shows a sign of life.
+    """
     found = next(result for rule in _RULES if (result := rule(observation, timeouts)) is not None)
     return RuleResult(
         found.kind,
@@ -84,11 +87,12 @@ def diagnose(observation: Observation, timeouts: FailoverTimeouts) -> RuleResult
 
 
 def _has_sign_of_life(observation: Observation) -> bool:
-    """Whether any monitor shows that the primary lives: then the site is not given up, whichever rule applied."""
+    """Tell whether any monitor shows that the primary is alive, in which case no rule may give the site up."""
     return observation.alive_s <= ALIVE_S or any(view.alive for view in observation.views)
 
 
 def _no_observation(observation: Observation, timeouts: FailoverTimeouts) -> RuleResult | None:
+    """Diagnose "unknown" if the local monitor has no recent report. Returns None if it has one."""
     del timeouts
     if observation.own is None or observation.own.report_s > _OWN_REPORT_MAX_AGE_S:
         return RuleResult(
@@ -98,6 +102,11 @@ def _no_observation(observation: Observation, timeouts: FailoverTimeouts) -> Rul
 
 
 def _no_quorum(observation: Observation, timeouts: FailoverTimeouts) -> RuleResult | None:
+    """Diagnose why fewer than two stores answer this agent: the stores have failed, or the agent is cut off.
+
+    The stores have failed if another monitor misses them too, or if the primary answers this agent. Returns None if two
+    stores answer.
+    """
     del timeouts
     silent = observation.silent_stores
     if len(observation.stores) - len(silent) >= QUORUM:
@@ -112,6 +121,7 @@ def _no_quorum(observation: Observation, timeouts: FailoverTimeouts) -> RuleResu
 
 
 def _misses_quorum(view: MonitorView, observation: Observation) -> bool:
+    """Tell whether another monitor also gets no answer from at least two of the stores that this agent misses."""
     return (
         sum(view.stores.get(name) in {ProbeResult.SILENT, ProbeResult.FAILED} for name in observation.silent_stores)
         >= QUORUM
@@ -119,7 +129,11 @@ def _misses_quorum(view: MonitorView, observation: Observation) -> bool:
 
 
 def _postgres_answers(observation: Observation, timeouts: FailoverTimeouts) -> RuleResult | None:  # noqa: C901, PLR0911 - the first rule that applies decides
-    """PostgreSQL answers the queries of this agent, or refuses them with an error of its own."""
+    """Diagnose a PostgreSQL that answers this agent: healthy, slow, or impaired, for example by a full disk.
+
+    A login that PostgreSQL itself rejects counts as an answer. This rule never gives the site up. Returns None if
+    PostgreSQL does not answer this agent.
+    """
     del timeouts
     own = observation.own
     if own is None or not own.alive or own.seen.process is ProbeResult.REFUSED:
@@ -168,6 +182,10 @@ def _postgres_answers(observation: Observation, timeouts: FailoverTimeouts) -> R
 
 
 def _postgres_not_running(observation: Observation, timeouts: FailoverTimeouts) -> RuleResult | None:
+    """Diagnose a stopped PostgreSQL, whose host refuses connections to its port, or return None.
+
+    The site is given up after ``process_gone``, unless another monitor reaches the postmaster.
+    """
     refused = observation.refused
     if refused is None or refused.refused_s is None:
         return None
@@ -184,7 +202,11 @@ def _postgres_not_running(observation: Observation, timeouts: FailoverTimeouts) 
 
 
 def _others_reach_postgres(observation: Observation, timeouts: FailoverTimeouts) -> RuleResult | None:
-    """Another monitor reaches PostgreSQL, or its WAL arrives: at worst the network of this agent has failed."""
+    """Diagnose a PostgreSQL that does not answer this agent, but answers another monitor or still sends WAL.
+
+    It is slow, or at worst the network of this agent has failed, so the site is never given up. Returns None without
+    such a sign of life.
+    """
     del timeouts
     alive_at_last_report = [view.vantage for view in observation.others if view.alive]
     alive_since = [view.vantage for view in observation.witnesses] + [
@@ -208,6 +230,10 @@ def _others_reach_postgres(observation: Observation, timeouts: FailoverTimeouts)
 
 
 def _host_answers(observation: Observation, timeouts: FailoverTimeouts) -> RuleResult | None:
+    """Diagnose a host that answers while its PostgreSQL does not: it is late, hangs, starts or is another system.
+
+    The site is given up after ``stall``. Returns None if the host answers no monitor.
+    """
     if not observation.host_answers:
         return None
     site = observation.watched
@@ -230,6 +256,11 @@ def _host_answers(observation: Observation, timeouts: FailoverTimeouts) -> RuleR
 
 
 def _host_is_silent(observation: Observation, timeouts: FailoverTimeouts) -> RuleResult | None:
+    """Diagnose a primary's host that answers no monitor: the host alone has failed, or the whole site.
+
+    Only the host has failed if a monitor at its site still reports. In both cases the site is given up after
+    ``site_gone``. Returns None if no monitor finds the host silent.
+    """
     if not any(view.host_silent for view in observation.views):
         return None
     site = observation.watched
@@ -251,10 +282,12 @@ def _host_is_silent(observation: Observation, timeouts: FailoverTimeouts) -> Rul
 
 
 def _reported_by(view: MonitorView, observation: Observation) -> str:
+    """Return the words that name the monitor behind a finding, such as "reported by this agent"."""
     return "reported by this agent" if view is observation.own else f"reported by {view.vantage}"
 
 
 def _unknown_state(observation: Observation, timeouts: FailoverTimeouts) -> RuleResult:
+    """Diagnose "unknown". This is the last rule, for an observation that fits no other."""
     del timeouts
     why = f": {observation.own.seen.detail}" if observation.own is not None and observation.own.seen.detail else ""
     return RuleResult(

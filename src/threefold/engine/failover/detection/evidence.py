@@ -23,7 +23,7 @@ _MIN_SUSPENDED_S = 1.0
 
 
 def evidence_of(observation: Observation) -> tuple[str, ...]:
-    """The lines of evidence; at least one."""
+    """Describe an observation in lines for the operator: each monitor's view, the WAL, the leader, the stores."""
     lines = [_describe_own_view(observation.own)]
     lines += [_describe_other_view(view) for view in observation.others]
     lines += [f"{name} has not been heard for {seconds(age)}" for name, age in observation.unheard.items()]
@@ -48,15 +48,18 @@ def evidence_of(observation: Observation) -> tuple[str, ...]:
 
 
 def _describe_own_view(view: MonitorView | None) -> str:
+    """Return the line of evidence on what this agent's own monitor sees of the primary."""
     return "this agent has no observation yet" if view is None else f"this agent: {_describe_view(view)}"
 
 
 def _describe_other_view(view: MonitorView) -> str:
+    """Return the line of evidence on what another monitor has seen, with its name and the age of its report."""
     where = f" at {view.site}" if view.site else ""
     return f"{view.vantage}{where}, {seconds(view.report_s)} ago: {_describe_view(view)}"
 
 
 def _describe_view(view: MonitorView) -> str:
+    """List one monitor's probe results in words, such as "host answers, process answers, SQL answers in 2 ms"."""
     seen = view.seen
     parts = [f"host {_host(seen)}", f"process {_process(seen)}", f"SQL {_sql(view)}"]
     if seen.write is not ProbeResult.UNKNOWN:
@@ -71,6 +74,7 @@ def _describe_view(view: MonitorView) -> str:
 
 
 def _host(seen: PostgresObservation) -> str:
+    """Describe in a word or two whether the primary's host answers, for a line of evidence."""
     return {
         ProbeResult.OK: "answers",
         ProbeResult.SILENT: "silent",
@@ -81,6 +85,7 @@ def _host(seen: PostgresObservation) -> str:
 
 
 def _process(seen: PostgresObservation) -> str:
+    """Describe in a few words whether the postmaster answers new connections, for a line of evidence."""
     return {
         ProbeResult.OK: "answers",
         ProbeResult.REFUSED: "gone (connection refused)",
@@ -91,6 +96,7 @@ def _process(seen: PostgresObservation) -> str:
 
 
 def _sql(view: MonitorView) -> str:
+    """Describe the result of the monitor's query, with its duration or the age of the last answer, as evidence."""
     ago = f", last answer {seconds(view.sql_s)} ago" if view.sql_s is not None else ", never answered"
     match view.seen.sql:
         case ProbeResult.OK:
@@ -107,6 +113,7 @@ def _sql(view: MonitorView) -> str:
 
 
 def _write(seen: PostgresObservation) -> str:
+    """Describe the result of the monitor's test commit, or what that commit waits for, for a line of evidence."""
     waits = {
         WriteWait.STORES: "waits for the stores",
         WriteWait.DISK: "waits for the disk",
@@ -119,6 +126,7 @@ def _write(seen: PostgresObservation) -> str:
 
 
 def _draas(observation: Observation) -> str:
+    """Return the line of evidence on the state of the DRaaS server, and on when its beacon last changed."""
     changed = f", its beacon changed {seconds(observation.draas_s)} ago" if observation.draas_s is not None else ""
     states = {
         ProbeResult.OK: f"is {observation.draas.state}",
@@ -129,6 +137,7 @@ def _draas(observation: Observation) -> str:
 
 
 def _stores(observation: Observation) -> str:
+    """Return the line of evidence on which stores answer this agent, and which are silent."""
     answering = [name for name, answers in observation.stores.items() if answers]
     silent = observation.silent_stores
     if not silent:
@@ -137,10 +146,11 @@ def _stores(observation: Observation) -> str:
 
 
 def names(which: Iterable[str]) -> str:
-    """``S1, S2 and S3``."""
+    """Join names for a sentence, as in "S1, S2 and S3"."""
     found = list(which)
     return " and ".join([", ".join(found[:-1]), found[-1]] if len(found) > 1 else found)
 
 
 def seconds(age: float) -> str:
+    """Format a duration for a sentence, as in "2.5 s"."""
     return f"{age:.1f} s"

@@ -11,10 +11,9 @@ from threefold.engine.failover.detection.monitor_report import ProbeResult
 
 
 class LastReply:
-    """The replies for one aspect.
+    """Keeps the last reply to one kind of probe, and reports silence when that reply is too old.
 
-    ``timeout_s``: a successful reply is valid for this long; afterwards the aspect is silent. ``no_s``: the same for a
-    refusal or an error; the default is ``timeout_s``.
+    A successful reply is valid for ``timeout_s``. A refusal or an error is valid for ``no_s``, by default just as long.
     """
 
     def __init__(self, timeout_s: float, no_s: float | None = None) -> None:
@@ -27,7 +26,7 @@ class LastReply:
         self._ok_at: float | None = None
 
     def ask(self, at: float) -> None:
-        """A request is sent."""
+        """Record that a request is sent at the time ``at``. Silence is measured from the first one until a reply."""
         if self._first_request_at is None:
             self._first_request_at = at
 
@@ -40,7 +39,10 @@ class LastReply:
             self._ok_at = at
 
     def result(self, at: float) -> ProbeResult:
-        """The last reply while it is valid, then silent; unknown before the first reply is due."""
+        """Return the probe's result at the time ``at``: the last reply while it is valid, or else silent.
+
+        The result is unknown before the first request, and while a reply is missing but not yet overdue.
+        """
         if self._first_request_at is None:
             return ProbeResult.UNKNOWN
         valid_for = self._timeout if self._reply is ProbeResult.OK else self._failure_timeout
@@ -50,5 +52,5 @@ class LastReply:
         return ProbeResult.SILENT if at - waiting_since > self._timeout else ProbeResult.UNKNOWN
 
     def ok_age(self, at: float) -> float | None:
-        """Seconds since the last successful reply; None: there was none."""
+        """Return the seconds from the last successful reply to ``at``, or None if there was none."""
         return at - self._ok_at if self._ok_at is not None else None

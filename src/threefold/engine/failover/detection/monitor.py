@@ -68,10 +68,10 @@ class MonitoredSite:
 
 
 class Monitor:
-    """Monitors while its context is open: ``async with Watch(...) as watch``.
+    """Probes the sites and the stores while its context is open: ``async with Monitor(...) as watch``.
 
-    ``publishes``: write the report into the stores every ``period_s``. ``reads_reports``: read the reports of other
-    monitors, which a `SiteDiagnoser` needs. Without ``gate``, the monitor is never calm (calm.py).
+    With ``publishes``, it writes its report into the stores every ``period_s``. With ``reads_reports``, it reads the
+    reports of other monitors, which a `SiteDiagnoser` needs. Without ``gate``, the monitor is never calm (calm.py).
     """
 
     def __init__(  # noqa: PLR0913 - options with defaults, given by name
@@ -129,7 +129,7 @@ class Monitor:
             await cancel_and_wait(self._work)
 
     async def run(self) -> None:
-        """Monitor until it is cancelled."""
+        """Probe the sites and the stores, and publish the report if that was asked for, until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._clock_loop())
             group.create_task(self._stores.run())
@@ -141,7 +141,10 @@ class Monitor:
                 group.create_task(self._publish(store))
 
     def report(self) -> MonitorReport:
-        """The current report. Raises BadInput if the local key file is outdated."""
+        """Return this monitor's current report, with the next beat number.
+
+        Raises BadInput if the local key file is outdated, and the error that has ended the monitor, if one has.
+        """
         self._stores.check()
         if self._work is not None and self._work.done():
             self._work.result()  # raises the exception that ended the monitor: the report would never change again
@@ -149,6 +152,7 @@ class Monitor:
         return self._observations()
 
     def _observations(self) -> MonitorReport:
+        """Collect the current results of all probes into a report, without raising the beat number."""
         return MonitorReport(
             vantage=self.vantage.name,
             site=self.vantage.site,
@@ -164,17 +168,20 @@ class Monitor:
 
     @property
     def is_calm(self) -> bool:
+        """Tell whether everything has worked for long enough that the monitor sends fewer requests (calm.py)."""
         return not self._stores.doubt.is_set()
 
     async def while_calm(self, seconds: float) -> None:
-        """Wait until the calm ends, for ``seconds`` at most."""
+        """Sleep for ``seconds``, but return as soon as the monitor is not calm."""
         await self._stores.while_calm(seconds)
 
     @property
     def leader(self) -> LeaderStatus | None:
+        """Return the newest beacon of the leading DRaaS server that was read, or None if there was none."""
         return self._stores.leader
 
     def draas(self) -> LeaderObservation:
+        """Return the state of the DRaaS server, including whether its beacon still changes."""
         return self._stores.draas()
 
     def report_leader_to(self, feed: LeaderFeed) -> None:
@@ -186,18 +193,25 @@ class Monitor:
         self._listeners.append(listener)
 
     def unlisten(self, listener: Callable[[MonitorReport], None]) -> None:
+        """Stop calling a ``listener`` that was registered with `listen`."""
         self._listeners = [each for each in self._listeners if each != listener]
 
     def _forward_report(self, report: MonitorReport) -> None:
+        """Pass a new report from the stores on to the listeners, unless it is this monitor's own."""
         if report.vantage != self.vantage.name:
             for listener in self._listeners:
                 listener(report)
 
     def _at(self) -> float:
+        """Return the current awake time, which leaves out the periods in which this process was suspended."""
         return self._awake_clock.at(self.clock.monotonic())
 
     async def _clock_loop(self) -> None:
-        """Advance the awake clock, which counts only short steps, and pass the system identifier to the probes."""
+        """Advance the awake clock and decide whether the monitor is calm, four times a second, until cancelled.
+
+        The awake clock counts only short steps, so it needs these calls. The loop also tells the probes which system
+        identifier the leader protects.
+        """
         calm = Calm()
         while True:
             at = self._at()
@@ -209,12 +223,16 @@ class Monitor:
             await self.clock.sleep(_CLOCK_INTERVAL_S)
 
     async def _follow_gate(self, gate: FeatureGate) -> None:
+        """Check every ten minutes whether all processes know the feature of idle beacons, which a calm requires."""
         while True:
             self._may_be_calm = not await gate(Feature.IDLE_BEACONS)
             await self.clock.sleep(_GATE_INTERVAL_S)
 
     def _may_write(self, site: str) -> Callable[[ServerState], bool]:
+        """Return the test that decides whether a test commit may be made on a server of ``site``."""
+
         def may(state: ServerState) -> bool:
+            """Allow a test commit only on the primary that a live DRaaS server protects: the same site and timeline."""
             leader, seen = self._stores.leader, self._stores.draas()
             return (
                 leader is not None
@@ -271,18 +289,24 @@ class SiteDiagnoser:
         self._detector.stream("the local standby", position, self._now())
 
     def verdict(self) -> Diagnosis:
-        """The newest diagnosis; it is updated five times a second."""
+        """Return the newest diagnosis, which is updated five times a second.
+
+        Raises the error that ended the updates.
+        """
         if self._work is not None and self._work.done():
             self._work.result()
         return self._verdict
 
     def _observe(self, report: MonitorReport) -> None:
+        """Pass a new report of another monitor on to the detector."""
         self._detector.observe(report, self._now())
 
     def _now(self) -> float:
+        """Return the current time of the monotonic clock, as the detector takes it."""
         return self._watch.clock.monotonic()
 
     async def _judge(self) -> None:
+        """Give the detector the local report and store its diagnosis, five times a second, until cancelled."""
         while True:
             self._detector.observe(self._watch.report(), self._now())
             self._verdict = self._detector.verdict(self._now())

@@ -6,8 +6,7 @@ the stores, because every site can reach them even if it cannot reach the other 
 
 A report is fresh if it *changes*, by the reader's clock (invariant 2). It contains durations ("answered 0.3 s before
 this was written") and no timestamps, so the clocks of the sites need not agree. Two rules in `ReportFreshness` decide
-whether a
-change proves that the monitor is alive:
+whether a change proves that the monitor is alive:
 
 - The first report read from a store proves nothing: it may be old.
 - ``run`` identifies one process. Within a run only a higher ``beat`` is new; an unknown run is new as well. So a store
@@ -28,8 +27,9 @@ from threefold.kernel.sealed_document import DocumentFormat
 PREFIX: Final = "beacons/sentinel-"
 _FORMAT: Final = DocumentFormat("beacon", marked=True)
 REPORT_INTERVAL_S: Final = 1.0
-CALM_INTERVAL_S: Final = 3.0  # for a report and for an agent's beacon (calm.py)
-_CALM: Final = "+"  # stored as a key of ``store_ms``, because earlier builds reject an unknown field
+CALM_INTERVAL_S: Final = 3.0  # between two reports, or two beacons of an agent, while the monitor is calm (calm.py)
+# Marks the report of a calm monitor. It is stored as a key of ``store_ms``: earlier builds reject an unknown field.
+_CALM: Final = "+"
 _MAX_KNOWN_RUNS: Final = 32
 
 
@@ -104,7 +104,10 @@ class LeaderObservation:
 
 @dataclass(frozen=True, slots=True)
 class MonitorReport:
-    """All observations of one monitor. ``sites``: by site name. ``site``: the site of the monitor itself."""
+    """All that one monitor has observed of the sites, the DRaaS server and the stores.
+
+    ``vantage`` is the monitor's name, and ``site`` is where it runs. ``sites`` has the observations by site name.
+    """
 
     vantage: str
     site: str
@@ -118,11 +121,12 @@ class MonitorReport:
     calm: bool = False  # the next report follows after `CALM_INTERVAL_S`, or as soon as a probe changes
 
     def of(self, site: str) -> PostgresObservation:
-        """The observation of that site's PostgreSQL."""
+        """Return what the monitor has observed of the PostgreSQL at ``site``, or `NOT_OBSERVED`."""
         return self.sites.get(site, NOT_OBSERVED)
 
 
 def key_of(vantage: str) -> str:
+    """Return the object key under which the monitor named ``vantage`` publishes its report."""
     return f"{PREFIX}{vantage}"
 
 
@@ -135,11 +139,12 @@ def encode(report: MonitorReport, keyring: Keyring, nonce: bytes) -> bytes:
 
 
 def decode(body: bytes, key: str, keyring: Keyring) -> MonitorReport:
-    """Raises Damaged."""
+    """Decrypt the monitor's report that is stored under ``key``. Raises Damaged if it is not valid for that key."""
     return _FORMAT.open(body, key, keyring, _report_from)
 
 
 def _report_from(record: dict[str, Any]) -> MonitorReport:
+    """Build a monitor's report from its decrypted JSON record, which is modified."""
     record["sites"] = {name: _primary(seen) for name, seen in record["sites"].items()}
     draas = record["draas"]
     record["draas"] = LeaderObservation(**{**draas, "seen": ProbeResult(draas["seen"])})
@@ -148,6 +153,7 @@ def _report_from(record: dict[str, Any]) -> MonitorReport:
 
 
 def _primary(record: Mapping[str, Any]) -> PostgresObservation:
+    """Build the observation of one site's PostgreSQL from its part of a report's JSON record."""
     probe_results = {name: ProbeResult(record[name]) for name in ("host", "process", "sql", "write")}
     return PostgresObservation(
         **{
@@ -171,7 +177,10 @@ class ReportFreshness:
         self._known.add((store, vantage))
 
     def take(self, store: str, report: MonitorReport) -> bool:
-        """Whether this report, read from ``store``, proves that its monitor is alive."""
+        """Record a report that was read from ``store``, and return whether it proves that its monitor is alive.
+
+        For example, beat 7 on the first read proves nothing, and neither does beat 6 from another store. Beat 8 does.
+        """
         runs = self._runs.setdefault(report.vantage, {})
         beat = runs.get(report.run)
         first = (store, report.vantage) not in self._known

@@ -54,12 +54,14 @@ _WRITE: Final = "SELECT pg_logical_emit_message(true, 'threefold', '')"
 
 @dataclass(frozen=True, slots=True)
 class ServerState:
+    """What the monitor's query returns: whether the server is a standby, and its timeline."""
+
     standby: bool
     timeline: int
 
 
 class SessionFailed(Exception):
-    """A session could not be opened, or broke. ``condition`` and ``detail``: the reason, if PostgreSQL gave one."""
+    """A monitoring session could not be opened, or broke. ``condition`` and ``detail`` have PostgreSQL's reason."""
 
     def __init__(self, condition: ServerCondition, detail: str) -> None:
         super().__init__(detail)
@@ -68,7 +70,7 @@ class SessionFailed(Exception):
 
 
 class MonitoringSession:
-    """One persistent connection."""
+    """One persistent connection over which a monitor queries a PostgreSQL server or makes test commits."""
 
     def __init__(self, connection: psycopg.AsyncConnection[Any], system_identifier: int | None) -> None:
         self._connection = connection
@@ -76,7 +78,10 @@ class MonitoringSession:
 
     @classmethod
     async def open(cls, dsn: str, probe: PostgresProbe) -> MonitoringSession:
-        """Raises SessionFailed."""
+        """Connect to the server, and read its system identifier if the role may do that.
+
+        Raises SessionFailed if the connection fails. ``probe`` then finds out why the server has refused it.
+        """
         conninfo = checked_conninfo(dsn, application_name=APPLICATION_NAME, connect_timeout="60", **_KEEPALIVES)
         try:
             connection = await psycopg.AsyncConnection.connect(conninfo, autocommit=True, prepare_threshold=None)
@@ -92,10 +97,11 @@ class MonitoringSession:
 
     @property
     def pid(self) -> int:
+        """Return the process id of the session's backend in the server."""
         return self._connection.info.backend_pid
 
     async def state(self) -> ServerState:
-        """Whether the server is a standby, and its timeline. Raises SessionFailed if the connection broke."""
+        """Ask the server whether it is a standby, and for its timeline. Raises SessionFailed if the query fails."""
         try:
             rows = await self._rows(_STATE)
         except (psycopg.Error, OSError) as error:
@@ -103,13 +109,16 @@ class MonitoringSession:
         return ServerState(bool(rows[0][0]), int(rows[0][1]))
 
     async def write(self) -> None:
-        """Commit an empty logical message. Raises psycopg.Error."""
+        """Test that the server can commit, with an empty logical message that changes no table.
+
+        Raises psycopg.Error.
+        """
         await self._rows(_WRITE)
 
     async def wait_of(self, pid: int) -> tuple[str, str]:
-        """The wait event of the backend ``pid``, as (type, event). Raises SessionFailed.
+        """Ask the server what the backend ``pid`` is waiting for, and return the wait event's type and name.
 
-        PostgreSQL shows it only for backends of the same role.
+        PostgreSQL shows this only for backends of the same role. Both are "" if it shows none. Raises SessionFailed.
         """
         try:
             rows = await self._rows(_WAIT_OF, pid)
@@ -118,7 +127,10 @@ class MonitoringSession:
         return (rows[0][0] or "", rows[0][1] or "") if rows else ("", "")
 
     def acknowledged_s(self) -> float | None:
-        """Seconds since the remote kernel acknowledged any data; None if the platform does not show it."""
+        """Return the seconds since the server's kernel last acknowledged data, which shows whether its host runs.
+
+        Returns None on a platform other than Linux, for a Unix socket, and for a connection that has ended.
+        """
         if sys.platform != "linux":
             return None
         try:
@@ -142,11 +154,16 @@ class MonitoringSession:
             await self._connection.close()
 
     async def _rows(self, query: LiteralString, *params: object) -> list[tuple[Any, ...]]:
+        """Run a query on the session's connection, and return all of its rows."""
         cursor = await self._connection.execute(query, params or None)
         return await cursor.fetchall()
 
 
 async def _no_session(error: Exception, probe: PostgresProbe) -> SessionFailed:
+    """Turn a failed connection into a SessionFailed that says why: starting, full, login rejected, or unknown.
+
+    If the server itself has refused, ``probe`` asks it for the SQLSTATE.
+    """
     text = str(error)
     # Only messages of the server begin with a severity. Those of libpq are network errors and contain the host.
     server_message = re.search(r"[A-Z]{4,}: {2}(.+)", text)

@@ -26,7 +26,7 @@ Special cases:
 - *A burst*, such as several reports read together after a delay. Signals less than half a period apart count as one:
   they update the time of the last signal, but not the learned values. Otherwise the detector would learn a period of
   milliseconds.
-- *One long stall* counts as at most ``MISSES_AT_MOST`` lost signals, so that it does not delay the detection of the
+- *One long stall* counts as at most `MAX_MISSES` lost signals, so that it does not delay the detection of the
   next failure. p is at most `MAX_LOSS_RATE`, so that phi always grows.
 - *An irregular source.* Whatever was learned, a wait of `LATE_PERIODS` is late, and a wait of `SILENT_PERIODS` is
   silence, because the caller needs a result in bounded time.
@@ -56,7 +56,7 @@ _MAD_TO_DEVIATION: Final = 1.4826
 
 
 class PhiAccrualDetector:
-    """Detects the silence of one source that sends every ``period_s``; ``at``: the time at which monitoring starts."""
+    """Detects the silence of one source that sends every ``period_s``. Monitoring starts at the time ``at``."""
 
     def __init__(self, period_s: float, at: float = 0.0) -> None:
         self._period = period_s
@@ -67,11 +67,11 @@ class PhiAccrualDetector:
 
     @property
     def last(self) -> float | None:
-        """The time of the last signal; None: there was none."""
+        """Return the time of the last signal, or None if there was none."""
         return self._last if self._has_signal else None
 
     def beat(self, at: float) -> None:
-        """Record a signal."""
+        """Record that a signal arrived at the time ``at``, and learn from the interval since the previous one."""
         interval = at - self._last
         if not self._has_signal:
             self._has_signal, self._last = True, max(at, self._last)
@@ -85,7 +85,10 @@ class PhiAccrualDetector:
         self._learned = None
 
     def phi(self, at: float) -> float:
-        """Phi at this time: 0 while the signal is on time, and never decreasing until the next one."""
+        """Return how unlikely the silence up to ``at`` is: 1 is a chance of one in ten, 4 of one in ten thousand.
+
+        Phi is 0 while the signal is on time, and never decreases until the next signal.
+        """
         waited = at - self._last
         if waited <= self._period:
             return 0.0
@@ -97,13 +100,15 @@ class PhiAccrualDetector:
         return max(phi, min_phi) if waited >= LATE_PERIODS * self._period else phi
 
     def late(self, at: float) -> bool:
+        """Tell whether the next signal is overdue at the time ``at``, although it may only have been lost."""
         return self.phi(at) >= LATE
 
     def silent(self, at: float) -> bool:
+        """Tell whether at the time ``at`` the signal has been missing for too long to be explained by losses."""
         return self.phi(at) >= SILENT
 
     def _learn(self) -> tuple[float, float, float]:
-        """(usual interval, spread, loss rate)."""
+        """Estimate the source's usual interval, the spread around it, and its loss rate from the recent intervals."""
         floor = self._period / 4
         if not self._intervals:
             return self._period, floor, _PRIOR_MISSING / _PRIOR_DUE

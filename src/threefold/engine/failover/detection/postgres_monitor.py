@@ -2,9 +2,8 @@
 
 The probes, their interval, and their cost for the monitored server:
 
-- *An SSLRequest* (postgres_probe.py) every second, and twice a second while any probe fails. It costs a child process
-of the
-  postmaster that lives for about a millisecond.
+- *An SSLRequest* (postgres_probe.py) every second, and twice a second while any probe fails. It costs a child
+  process of the postmaster that lives for about a millisecond.
 - *A query* twice a second, over a persistent connection. It reads no table. If the query is not answered within
   `_CONNECTION_TIMEOUT_S`, a new connection replaces the old one. The old one is closed, unless the remote kernel still
   acknowledges data on it, which proves that the host runs (monitoring_session.py).
@@ -62,7 +61,10 @@ _STORES_WAIT_EVENT: Final = "SyncRep"
 
 
 class PostgresMonitor:
-    """`run` probes until it is cancelled, and raises nothing; `seen` returns the current results at any time."""
+    """Probes one PostgreSQL server continuously, and keeps the latest result of each probe.
+
+    `run` probes until it is cancelled, and raises nothing. `seen` returns the current results at any time.
+    """
 
     def __init__(
         self,
@@ -74,6 +76,12 @@ class PostgresMonitor:
         may_write: Callable[[ServerState], bool] = lambda _: False,
         write_period_s: float = WRITE_INTERVAL_S,
     ) -> None:
+        """Set up the probes of the server at ``dsn``.
+
+        ``at`` returns the awake time. ``data_dir`` is given only if it is on this machine. ``may_write`` decides
+        whether a test commit is allowed on a server in that state, and a ``write_period_s`` of 0 turns these commits
+        off.
+        """
         self._dsn = dsn
         self._server = PostgresProbe(dsn)
         self._clock = clock
@@ -101,11 +109,13 @@ class PostgresMonitor:
         self.expected: int | None = None  # the system identifier of the protected primary
 
     async def run(self) -> None:
+        """Run the four probes until cancelled: SSLRequests, queries, test commits and the disk space."""
         async with asyncio.TaskGroup() as group:
             for loop in (self._ssl_request_loop(), self._queries(), self._writes(), self._disks()):
                 group.create_task(loop)
 
     def seen(self) -> PostgresObservation:
+        """Return the current results of all probes of this server, for the monitor's report."""
         self._check_acknowledged()
         at = self._at()
         sql, write = self._sql.result(at), self._write.result(at)
@@ -136,6 +146,7 @@ class PostgresMonitor:
     # --- SSLRequest ---
 
     async def _ssl_request_loop(self) -> None:
+        """Probe the host and the postmaster with an SSLRequest every second, or twice as often during a fault."""
         try:
             while True:
                 self._start_ssl_request()
@@ -146,17 +157,20 @@ class PostgresMonitor:
                 task.cancel()
 
     def _start_ssl_request(self) -> None:
+        """Send one SSLRequest in the background, unless too many earlier ones are still unanswered."""
         if len(self._ssl_requests) < _MAX_CONCURRENT_SSL_REQUESTS:
             task = asyncio.create_task(self._send_ssl_request())
             self._ssl_requests.add(task)
             task.add_done_callback(self._ssl_requests.discard)
 
     async def _send_ssl_request(self) -> None:
+        """Send one SSLRequest, and record what its reply shows about the host and the postmaster."""
         started = self._at()
         self._host.ask(started)
         self._process.ask(started)
 
         def opened() -> None:
+            """Record that the host answers once it accepts the connection: the postmaster may never reply."""
             self._host.answer(ProbeResult.OK, started=started, at=self._at())
 
         task = asyncio.create_task(self._server.send(opened))
@@ -168,17 +182,19 @@ class PostgresMonitor:
         self._details["process"] = reply.detail
 
     def _is_healthy(self) -> bool:
+        """Tell whether the server currently answers both queries and new connections."""
         at = self._at()
         return self._sql.result(at) is ProbeResult.OK and self._process.result(at) is ProbeResult.OK
 
     def _is_unused(self) -> bool:
-        """Whether no server has run at this address since the monitor began, as at a cold recovery site."""
+        """Tell whether no server has run at this address since the monitor began, as at a cold recovery site."""
         at = self._at()
         return self._process.ok_age(at) is None and self._process.result(at) is ProbeResult.REFUSED
 
     # --- SQL ---
 
     async def _queries(self) -> None:
+        """Query the server twice a second until cancelled. After a failure, record its cause and connect again."""
         try:
             while True:
                 try:
@@ -216,6 +232,11 @@ class PostgresMonitor:
         query = asyncio.create_task(session.state())
 
         def leave() -> None:
+            """Give up on an unanswered query: set its session aside if it proves that the host runs, or else cut it.
+
+            The proof is that the remote kernel still acknowledges data on the connection. Only one session is set
+            aside.
+            """
             age = session.acknowledged_s()
             if age is not None and age <= _MAX_ACK_AGE_S and self._replaced is None:
                 self._replaced, self._session = (session, query), None
@@ -228,12 +249,17 @@ class PostgresMonitor:
             await self._close_session()
 
     async def _close_session(self) -> None:
+        """Close the session that is used for queries, so that the next query opens a new one."""
         session, self._session = self._session, None
         if session is not None:
             await session.close()
 
     async def _drop_replaced(self, *, anyway: bool = False) -> None:
-        """Close the replaced session when it no longer proves that the host runs; use it again if it was answered."""
+        """Close the session that was set aside with an unanswered query, once it is no longer needed.
+
+        It is needed while there is no new session and it still proves that the host runs; ``anyway`` overrides that. If
+        its query has been answered meanwhile and there is no new session, it is used for queries again.
+        """
         if self._replaced is None:
             return
         session, query = self._replaced
@@ -251,7 +277,7 @@ class PostgresMonitor:
         await session.close()
 
     def _check_acknowledged(self) -> None:
-        """An acknowledgement by the remote kernel counts as a reply of the host."""
+        """Record a recent TCP acknowledgement on the monitor's connection as a reply of the host."""
         session = self._replaced[0] if self._replaced is not None else self._session
         age = session.acknowledged_s() if session is not None else None
         if age is not None and age <= _MAX_ACK_AGE_S:
@@ -269,7 +295,7 @@ class PostgresMonitor:
             self._sql.answer(ProbeResult.REFUSED, started=at, at=at)
 
     async def _wait_while_unused(self) -> None:
-        """Leave out queries while the SSLRequests show that their connections would be refused."""
+        """Skip queries for a while at an address where no server has run, while the SSLRequests are still refused."""
         for _ in range(_SKIPPED_QUERIES):
             if self._answers or self._condition is not ServerCondition.UNKNOWN or not self._is_unused():
                 return
@@ -278,6 +304,11 @@ class PostgresMonitor:
             await self._clock.sleep(QUERY_INTERVAL_S)
 
     def _answered(self, session: MonitoringSession, state: ServerState, started: float, began: float) -> None:
+        """Record the answer to a query: the server's state, and how long the query took.
+
+        An answer from another database system than the expected one counts as a refusal. ``started`` is when the query
+        began in awake time, and ``began`` the same on the monotonic clock.
+        """
         at = self._at()
         self._system_identifier, self._state = session.system_identifier, state
         self._details["sql"] = ""
@@ -294,6 +325,7 @@ class PostgresMonitor:
     # --- a commit ---
 
     async def _writes(self) -> None:
+        """Make test commits whenever they are allowed, and connect again after a failure, until cancelled."""
         while self._write_period > 0:
             await self._clock.sleep(min(1.0, self._write_period))
             if not self._writable():
@@ -304,6 +336,7 @@ class PostgresMonitor:
                 continue
 
     def _writable(self) -> bool:
+        """Tell whether a test commit is allowed now: the server answers as a primary, and ``may_write`` agrees."""
         state, well = (
             self._state,
             self._sql.result(self._at()) is ProbeResult.OK and self._condition is ServerCondition.SERVING,
@@ -325,6 +358,10 @@ class PostgresMonitor:
             await session.close()
 
     async def _commit(self, session: MonitoringSession) -> None:
+        """Make one test commit and record its result. While it hangs, find out what it waits for.
+
+        The commit has no timeout. Raises SessionFailed if it fails.
+        """
         started = self._writing_since = self._at()
         self._write.ask(started)
         task = asyncio.create_task(session.write())
@@ -346,7 +383,11 @@ class PostgresMonitor:
                 await asyncio.gather(task, return_exceptions=True)
 
     async def _waiting_for(self, pid: int) -> WriteWait:
-        """What the commit of backend ``pid`` waits for, read over a new connection: the others may be busy."""
+        """Find out whether the test commit of backend ``pid`` waits for the stores, the disk or something else.
+
+        A new connection is used, because the others may be busy. If that connection fails, the last finding is
+        returned.
+        """
         opening = asyncio.create_task(MonitoringSession.open(self._dsn, self._server))
         try:
             if not await self._within(opening, _CONNECTION_TIMEOUT_S, self._at(), end=opening.cancel):
@@ -368,6 +409,7 @@ class PostgresMonitor:
     # --- the disk ---
 
     async def _disks(self) -> None:
+        """Measure the free space of the data directory every five seconds, if the directory is on this machine."""
         while self._data_dir is not None:
             with suppress(OSError):
                 self._disk = await asyncio.to_thread(_disk, self._data_dir)  # may block: one call at a time
@@ -399,7 +441,10 @@ def _ignore_exception(task: asyncio.Task[Any]) -> None:
 
 
 def _disk(data_dir: Path) -> tuple[float, float]:
-    """(free, size) of the file system of the data or of the WAL, whichever has less free space. Raises OSError."""
+    """Return the free and the total bytes of the file system of the data or of the WAL, whichever has less free.
+
+    Raises OSError.
+    """
     usages = [shutil.disk_usage(data_dir)]
     with suppress(OSError):
         usages.append(shutil.disk_usage(data_dir / "pg_wal"))  # often on a separate disk

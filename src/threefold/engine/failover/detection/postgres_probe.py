@@ -34,13 +34,15 @@ FULL: Final = "53300"
 
 @dataclass(frozen=True, slots=True)
 class ProbeReply:
+    """What one SSLRequest has shown about the host and about the postmaster."""
+
     host: ProbeResult
     process: ProbeResult
     detail: str = ""
 
 
 class PostgresProbe:
-    """Probes one server. ``dsn``: in libpq's format; of several hosts only the first is used."""
+    """Probes one server without a login. ``dsn`` is in libpq's format, and only its first host is used."""
 
     def __init__(self, dsn: str) -> None:
         params = {name: str(value) for name, value in conninfo_to_dict(dsn).items() if value is not None}
@@ -80,7 +82,10 @@ class PostgresProbe:
             return ProbeReply(ProbeResult.FAILED, ProbeResult.UNKNOWN, _error_text(error))
 
     async def refusal_sqlstate(self) -> str:
-        """The SQLSTATE with which the server refuses a startup packet; "" if it does not refuse or does not answer."""
+        """Find out why the server refuses connections: send a startup packet, and return the error's SQLSTATE.
+
+        Returns "" if the server does not refuse the packet or the connection fails.
+        """
         fields = ("user", self._user, "database", self._dbname, "application_name", "threefold sentinel")
         body = _PROTOCOL_3 + b"".join(field.encode() + b"\0" for field in fields) + b"\0"
         try:
@@ -96,6 +101,10 @@ class PostgresProbe:
 
     @asynccontextmanager
     async def _open(self) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
+        """Open a plain TCP or Unix socket connection to the server, and abort it when the context ends.
+
+        If the host's name cannot be resolved, its last known address is used.
+        """
         if self._host.startswith("/"):
             reader, writer = await asyncio.open_unix_connection(f"{self._host}/.s.PGSQL.{self._port}")
         else:
@@ -113,9 +122,11 @@ class PostgresProbe:
 
 
 def _sqlstate(body: bytes) -> str:
+    """Extract the SQLSTATE from the body of PostgreSQL's ErrorResponse message, or return "" if it has none."""
     fields = (field for field in body.split(b"\0") if field)
     return next((field[1:].decode(errors="replace") for field in fields if field[:1] == b"C"), "")
 
 
 def _error_text(error: OSError) -> str:
+    """Describe a network error in a few lower-case words, for the monitor's report."""
     return (error.strerror or type(error).__name__).lower()

@@ -41,7 +41,11 @@ async def run_sentinel(watch: Monitor, log: LogReport, stop: asyncio.Event) -> N
 
 
 def changes(report: MonitorReport, reported: dict[str, str]) -> Iterator[tuple[str, str, bool]]:
-    """The differences from ``reported``, as (component, status text, whether it is healthy). Updates ``reported``."""
+    """Yield each component whose status has changed since it was last logged, and update ``reported``.
+
+    ``reported`` has the last status text of each component. An item is the component, its new status text, and whether
+    it is healthy.
+    """
     seen = {f"PostgreSQL at {site}": _of_primary(primary) for site, primary in report.sites.items()}
     seen |= {f"store {name}": _of_store(word) for name, word in report.stores.items()}
     seen["the DRaaS server"] = _of_draas(report.draas.seen, report.draas.state)
@@ -52,6 +56,7 @@ def changes(report: MonitorReport, reported: dict[str, str]) -> Iterator[tuple[s
 
 
 def _of_primary(seen: PostgresObservation) -> tuple[str, bool]:
+    """Return a PostgreSQL server's status text for the log, "" if it is unknown, and whether it is healthy."""
     if seen.sql is ProbeResult.OK and seen.write is ProbeResult.SILENT:
         waits = {WriteWait.STORES: "the stores", WriteWait.DISK: "its disk"}.get(seen.waits, "something")
         return f"answers, but a commit waits for {waits}", False
@@ -75,6 +80,7 @@ def _of_primary(seen: PostgresObservation) -> tuple[str, bool]:
 
 
 def _of_store(seen: ProbeResult) -> tuple[str, bool]:
+    """Return a store's status text for the log, "" if it is unknown, and whether the store is healthy."""
     # One text for both: an unreachable store alternates between them, as each request first hangs and then fails.
     if seen in {ProbeResult.SILENT, ProbeResult.FAILED}:
         return "does not answer, or only with errors", False
@@ -82,5 +88,6 @@ def _of_store(seen: ProbeResult) -> tuple[str, bool]:
 
 
 def _of_draas(seen: ProbeResult, state: str) -> tuple[str, bool]:
+    """Return the DRaaS server's status text for the log, "" if it is unknown, and whether it is healthy."""
     states = {ProbeResult.OK: f"is {state}", ProbeResult.SILENT: "is silent", ProbeResult.REFUSED: "was stopped"}
     return states.get(seen, ""), seen is ProbeResult.OK and state == "streaming"

@@ -45,7 +45,7 @@ _MAX_UNCHANGED: Final = 600
 
 
 async def read_reports(stores: Mapping[str, ObjectStore], keyring: Keyring) -> dict[str, MonitorReport]:
-    """The last report of each monitor, from any store, whether or not the monitor is still alive.
+    """Read the last report of each monitor from the stores, whether or not the monitor is still alive.
 
     If the stores differ, the report with the highest beat is returned. This is for display and not for the detector:
     after a restart of the monitor, the highest beat may belong to the earlier run.
@@ -57,9 +57,9 @@ async def read_reports(stores: Mapping[str, ObjectStore], keyring: Keyring) -> d
 
 
 class StoreMonitor:
-    """Reads the beacons of all stores in a loop.
+    """Reads the beacons of all stores in a loop, which also shows whether each store answers.
 
-    ``on_news`` is called with each report that proves that its monitor is alive (reports.Newest).
+    ``on_news`` is called with each report that proves that its monitor is alive (`ReportFreshness`).
     """
 
     def __init__(
@@ -91,23 +91,29 @@ class StoreMonitor:
         self._listed_at = -inf
         self._newest = ReportFreshness()
         self._unchanged: dict[str, int] = {}  # by object key: rounds without a new report
-        self._unknown_keys: dict[str, Sequence[str]] = {}  # of the leader's beacon, by store (`BeaconCopies`)
+        self._unknown_keys: dict[str, Sequence[str]] = {}  # by store: unknown master keys of the leader's beacon
 
     async def run(self) -> None:
+        """Poll each store in a loop of its own, until cancelled."""
         async with asyncio.TaskGroup() as group:
             for name, store in self._stores.items():
                 group.create_task(self._rounds(name, store))
 
     def seen(self) -> dict[str, ProbeResult]:
+        """Return for each store whether it currently answers this monitor."""
         at = self._at()
         return {name: aspect.result(at) for name, aspect in self._aspects.items()}
 
     def check(self) -> None:
-        """Raises BadInput if two stores show that the log continues under a master key that the keyring lacks."""
+        """Check that the local key file is current, and raise BadInput if it is not.
+
+        It is outdated if two stores show that the log continues under a master key that the keyring lacks.
+        """
         unknown_keys = [key_id for of_store in self._unknown_keys.values() for key_id in of_store]
         beacon.check_key_file(unknown_keys, self._keyring, len(self._stores))
 
     def draas(self) -> LeaderObservation:
+        """Return the state of the DRaaS server from its newest beacon, including whether that beacon still changes."""
         leader = self.leader
         if leader is None:
             return LeaderObservation()
@@ -124,6 +130,7 @@ class StoreMonitor:
         )
 
     async def _rounds(self, name: str, store: ObjectStore) -> None:
+        """Poll one store every second until cancelled. While the monitor is calm, poll it only in its turn."""
         rounds = 0
         while True:
             began = self._clock.monotonic()
@@ -139,15 +146,22 @@ class StoreMonitor:
             await (self._clock.sleep(left) if self.doubt.is_set() else self.while_calm(left))
 
     async def while_calm(self, seconds: float) -> None:
+        """Sleep for ``seconds``, but return as soon as the monitor is not calm."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self.doubt.wait()
 
     def _has_turn(self, name: str, now: float) -> bool:
+        """Tell whether a calm monitor polls this store now: it has waited longest, and no store was read just now."""
         times = self._read_at.values()
         return self._read_at[name] == min(times) and now - max(times) >= _CALM_PAUSE_S
 
     async def _round(self, name: str, store: ObjectStore, *, with_listing: bool) -> None:
+        """Poll one store once: read the leader's beacon, which shows whether the store answers, and the reports.
+
+        ``with_listing`` also searches for new monitors, and reads the reports that have not changed for a long time. A
+        store that fails ends the calm.
+        """
         started, began = self._at(), self._clock.monotonic()
         self._read_at[name] = began
         self._aspects[name].ask(started)
@@ -188,6 +202,10 @@ class StoreMonitor:
                 self._on_news(report)
 
     def _record_leader(self, name: str, body: bytes) -> Mapping[str, LeaderStatus]:
+        """Decode the leader's beacon from the store ``name``, and keep it if it is newer than the known one.
+
+        Returns the beacon under the store's name, or an empty mapping if it cannot be decoded.
+        """
         copies = decode_copies({name: body}, lambda each: beacon.decode(each, self._keyring))
         self._unknown_keys[name] = copies.unknown_keys
         leader, known = copies.by_store.get(name), self.leader
@@ -199,4 +217,5 @@ class StoreMonitor:
 
 
 def _decoder(key: str, keyring: Keyring) -> Callable[[bytes], MonitorReport]:
+    """Return a function that decrypts the monitor's report which is stored under ``key``."""
     return lambda body: monitor_report.decode(body, key, keyring)

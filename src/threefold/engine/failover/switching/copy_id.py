@@ -21,7 +21,11 @@ _KEY: Final = "copy_id"
 
 
 def mark_copy(data_dir: Path, switch: Switch, new_id: str) -> str:
-    """The folder's id in this switch. An earlier one is kept, because the step that names it may still be decided."""
+    """Give the data folder an id for this switch, which the step ``promoting`` will name, and return the id.
+
+    The id is the switch's number and ``new_id``, and is written to the folder's marker. An id from an earlier attempt
+    at the same switch is kept, because the step that names it may still be decided.
+    """
     prefix, found = f"{switch.number}-", _read_id(data_dir)
     if found.startswith(prefix):
         return found
@@ -31,12 +35,19 @@ def mark_copy(data_dir: Path, switch: Switch, new_id: str) -> str:
 
 
 def is_promoted_copy(data_dir: Path, switch: Switch) -> bool:
-    """False also if the marker is not readable, and for a switch of an earlier build, which names no folder."""
+    """Tell whether ``data_dir`` is the data folder that the step ``promoting`` of ``switch`` names.
+
+    The answer is also False if the marker is not readable, and for a switch of an earlier build, which names no folder.
+    """
     return bool(switch.copy_id) and _read_id(data_dir) == switch.copy_id
 
 
 def require_current(data_dir: Path, site: str, *, system: int, timeline: int) -> None:
-    """Raises Refused unless the folder can be the primary of a log that ends in this ``system`` and ``timeline``."""
+    """Check that ``data_dir`` can be the primary of a log that ends in this ``system`` and ``timeline``.
+
+    Raises Refused for a standby, another database system, an older timeline, or an isolated copy on a newer timeline.
+    Raises Unavailable if the control file or pg_wal cannot be read.
+    """
     hint = f"run this on the machine that serves {site}; if it is lost: threefold failover --to OTHER_SITE"
     found = system_identifier_of(data_dir)
     names = (path.name for path in (data_dir / "pg_wal").glob(f"{'[0-9A-F]' * 8}*"))  # segments and histories
@@ -58,6 +69,7 @@ def require_current(data_dir: Path, site: str, *, system: int, timeline: int) ->
 
 
 def _read_id(data_dir: Path) -> str:
+    """Return the id that a switch has written to the folder's marker, or "" if there is none or it is unreadable."""
     try:
         return str((read_marker(data_dir) or {}).get(_KEY, ""))
     except OSError:

@@ -14,23 +14,30 @@ _WARM_S: Final = 2.0  # measured in docs/explanation/performance.md
 
 @dataclass(frozen=True, slots=True)
 class Expected:
-    """``seconds``: None if nothing was measured. ``basis``: a sentence on where the figure comes from."""
+    """An estimate of how long a switch takes until the new site accepts writes.
+
+    ``seconds`` is None if nothing was measured. ``basis`` is a sentence on where the figure comes from.
+    """
 
     seconds: float | None
     basis: str
 
     @property
     def text(self) -> str:
+        """Return the estimate in words for the operator, also if there is no figure."""
         if self.seconds is None:
             return "the time to restore the newest snapshot and the log after it"
         return f"about {duration(self.seconds)}"
 
 
 def expected_time(earlier: Sequence[Switch], *, warm: bool, planned: bool, drill: Expected | None = None) -> Expected:
-    """``warm``: a standby is ready. ``drill``: the recovery time of the newest passed drill.
+    """Estimate how long a switch will take until the new site accepts writes, from earlier switches or a drill.
 
-    The measure is the newest switch that began in the same way. A restore grows with the database, so without a standby
-    a drill comes first: drills are repeated, and switches are rare.
+    ``warm`` says that a standby is ready. ``drill`` is the recovery time of the newest passed drill.
+
+    The measure is the newest switch that began likewise with or without a standby, and preferably one that was likewise
+    planned or unplanned. A restore grows with the database, so without a standby a drill comes first: drills are
+    repeated, and switches are rare.
     """
     if drill is not None and not warm:
         return drill

@@ -42,7 +42,8 @@ async def set_fence(
 
     Slot 0 also contains the WAL that the standby has received beyond that end. The standby streams some milliseconds
     ahead of the stores, and what it has replayed cannot be undone. No commit in this WAL was confirmed, and the source
-    wrote it directly after the last byte of the log, so the log can include it.
+    wrote it directly after the last byte of the log, so the log can include it. ``surplus`` returns this WAL, given the
+    end, the timeline and the system identifier of the log.
 
     Raises Unavailable, NotFound, and Fenced if another process claimed a higher epoch: read the journal then.
     """

@@ -25,7 +25,10 @@ _RESTART_PAUSE_S: Final = 3.0
 
 
 class FilesAgents:
-    """``programs``: by standby name."""
+    """Starts and stops the processes of this site's files agents.
+
+    ``programs`` has the command for each standby name.
+    """
 
     def __init__(self, programs: Mapping[str, AgentProgram], clock: Clock, report: Report) -> None:
         self.programs = programs
@@ -35,7 +38,7 @@ class FilesAgents:
         self._started_at: dict[str, float] = {}
 
     def start(self) -> None:
-        """Start each agent that does not run."""
+        """Start each files agent that is not running, with at least `_RESTART_PAUSE_S` between two of its starts."""
         now = self._clock.monotonic()
         for name, program in self.programs.items():
             if name in self._children and (code := self._children[name].poll()) is not None:
@@ -52,6 +55,7 @@ class FilesAgents:
                 self._report("files agent started", standby=name, pid=child.pid, log=str(program.log))
 
     def stop(self) -> None:
+        """Ask each files agent to end, also one that another process has started, and do not wait for it."""
         for name, program in self.programs.items():
             stop_agent(program.lock)
             if name in self._children and self._children[name].poll() is not None:
@@ -59,7 +63,10 @@ class FilesAgents:
 
 
 def stop_agent(lock: Path) -> None:
-    """Ask the files agent that holds ``lock`` to end. Its number may be that of another process in a container."""
+    """Ask the files agent that holds ``lock`` to end.
+
+    In a container, the process id in the lock file may belong to another process, so the command line is checked first.
+    """
     if is_locked(lock):
         with suppress(psutil.Error, OSError, ValueError):
             process = psutil.Process(int(lock.read_text()))
@@ -68,6 +75,10 @@ def stop_agent(lock: Path) -> None:
 
 
 def _start(program: AgentProgram) -> subprocess.Popen[bytes]:
+    """Start a files agent as a detached process that inherits its lock, and write its process id to the lock file.
+
+    Raises OSError, also if another files agent holds the lock.
+    """
     program.lock.parent.mkdir(parents=True, exist_ok=True)
     with program.lock.open("ab", buffering=0) as lock, program.log.open("ab") as log:
         if not try_lock(lock.fileno()):

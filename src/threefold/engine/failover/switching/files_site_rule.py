@@ -13,9 +13,10 @@ from threefold.engine.failover.switching.steps import StepKind, Switch, Switches
 
 
 def why_idle(switches: Switches, *, first_site: str, site: str, sets: Collection[str], host: str | None) -> str:
-    """Why the agent of these sets at ``site`` must not work now; "" if it may.
+    """Return why the files agent of these ``sets`` at ``site`` must not work now, or "" if it may.
 
-    ``host``: None if the agent was started with ``--site``, which states that it has that site's current files.
+    ``first_site`` is the site that is active before the first switch. ``host`` is the agent's machine. It is None if
+    the agent was started with ``--site``, which states that it has that site's current files.
     """
     active = switches.active(first_site).site
     if active != site:
@@ -30,7 +31,7 @@ def why_idle(switches: Switches, *, first_site: str, site: str, sets: Collection
 
 
 def _hosts(switch: Switch, sets: Collection[str]) -> set[str]:
-    """Where the switch has copied these sets to."""
+    """Return the hosts on which ``switch`` has completed a copy of any of these sets of files."""
     step = switch.step(StepKind.PROMOTING)
     files = step.facts.get("files", ()) if step else ()
     return {each["host"] for each in files if each["name"] in sets and each["copied"]}

@@ -28,7 +28,12 @@ async def confirming_agents(
     hoped: Collection[str],
     held_up: Callable[[str, str], None],
 ) -> list[str]:
-    """Wait until the ``required`` agents confirm, and for a while for the ``hoped`` ones. Returns those that do."""
+    """Wait for the files agents to confirm a position to the new primary, and return the names of those that do.
+
+    The wait for the ``required`` agents has no limit, and that for the ``hoped`` ones ends after
+    `OTHER_AGENTS_TIMEOUT_S`. ``confirming`` returns the standbys that have confirmed so far. During a longer wait,
+    ``held_up`` is called with the reason and a hint.
+    """
     began = clock.monotonic()
     while True:
         found: Collection[str] = ()

@@ -54,10 +54,11 @@ class SwitchJournal:
         membership: Membership = INITIAL_MEMBERSHIP,
         after_switch: int = 0,
     ) -> None:
-        """``primary_site``: the site that is active before the first switch. ``by``: the author of proposed steps.
+        """Prepare access to the journal in ``stores``, without sending a request.
 
-        ``timeout_s``: the time limit of one operation in seconds. ``membership``: the membership of ``stores``.
-        ``after_switch``: see `Switches`.
+        ``primary_site`` is the site that is active before the first switch. ``by`` is recorded as the author of
+        proposed steps. ``timeout_s`` limits one operation. ``membership`` is the membership from which ``stores`` come.
+        A recovery has replaced the primaries of the switches up to the number ``after_switch``.
         """
         self._deciders = DecisionStores(tuple(stores), keyring, membership.generation)
         self._membership = membership
@@ -73,19 +74,20 @@ class SwitchJournal:
         self._known = Switches()
 
     async def read(self) -> Switches:
-        """All switches. Raises Unavailable without two stores: the state is unknown and the caller must not act.
+        """Read all switches with their decided steps from a quorum of the stores.
 
-        Raises StoreReplacedError if the membership of the stores has changed.
+        Raises Unavailable without two stores: the state is then unknown, and the caller must not act. Raises
+        StoreReplacedError if the membership of the stores has changed.
         """
         found = await self._run(read_switches(self._deciders, self._known))
         self._known = found
         return replace(found, after_switch=self._after_switch)
 
     async def seems_newest(self, number: int) -> bool:
-        """Whether two stores have no order after switch ``number``. It takes two requests, and `read` nine.
+        """Tell cheaply whether switch ``number`` still seems to be the newest: two stores have no later order.
 
-        A decided order is on one of any two stores, unless that one was emptied or replaced. So the answer may only
-        postpone a `read`, and no decision may depend on it.
+        This takes two requests, and `read` takes nine. A decided order is on one of any two stores, unless that store
+        was emptied or replaced. So the answer may only postpone a `read`, and no decision may depend on it.
         """
         key, asked = key_of(number + 1, 0), self._next_asked[:QUORUM]
         stores = {name: self._stores[name] for name in asked}
@@ -95,7 +97,7 @@ class SwitchJournal:
         return len(absent) >= QUORUM
 
     async def active(self) -> Active:
-        """Which site is active, and whether a switch is under way. Raises Unavailable."""
+        """Read which site is active, and whether a switch is under way. Raises Unavailable without two stores."""
         return (await self.read()).active(self.primary_site)
 
     async def order(
@@ -107,9 +109,10 @@ class SwitchJournal:
         planned: bool = False,
         **more: Any,
     ) -> Switch:
-        """Order the next switch, or return the one to the same site that is in progress.
+        """Order a switch to the site ``to`` and return it, or return the switch to that site that is under way.
 
-        Raises Refused if a switch to another site is in progress or ``to`` is active already; Unavailable.
+        ``more`` holds further facts for the step ``ordered``. Raises Refused if a switch to another site is under way
+        or ``to`` is active already, and Unavailable without two stores.
         """
         while True:
             switches = await self.read()
@@ -166,6 +169,7 @@ class SwitchJournal:
         return current
 
     async def _read_switch(self, number: int) -> Switch:
+        """Read the journal again, and return the switch with this number. Raises Refused if there is none."""
         switches = await self.read()
         found = next((each for each in switches.all if each.number == number), None)
         if found is None:
@@ -173,7 +177,11 @@ class SwitchJournal:
         return found
 
     async def _decide(self, number: int, k: int, step: Step) -> bool | None:
-        """Whether ``step`` was decided under that key, and not a competing one; None: the key is void."""
+        """Propose ``step`` under the key with index ``k`` of switch ``number``, and return whether it has won.
+
+        Returns False if a competing step was decided there, and None if the key is void, so that the next key is
+        needed.
+        """
         key = key_of(number, k)
         body = encode(step, key, self._keyring, nonce_from(self._clock.new_id()))
         match await self._run(decide(self._deciders, key, body)):
@@ -183,6 +191,10 @@ class SwitchJournal:
                 return None
 
     async def _run(self, procedure: Procedure[T]) -> T:
+        """Run a procedure of step_consensus.py against the stores, within the journal's time limit.
+
+        While a store is being replaced, the Unavailable error gets a hint that explains which stores are required.
+        """
         try:
             return await self._driver.run(procedure, timeout_s=self._timeout_s)
         except Unavailable as error:
@@ -196,17 +208,22 @@ class SwitchJournal:
             ) from None
 
     def _step(self, kind: StepKind, seconds: float, facts: Mapping[str, Any]) -> Step:
+        """Build a step to propose, with this process as its author and the current time. Facts of None are omitted."""
         at = self._clock.now().isoformat(timespec="milliseconds")
         made = Step(kind, self._by, at, round(seconds, 3), {})
         # Convert the facts to the types that JSON returns, so that the step compares equal to a stored one.
         return replace(made, facts={name: _json_value(value) for name, value in facts.items() if value is not None})
 
     def _since(self, switch: Switch) -> float:
-        """Seconds since the order, by wall clocks that may be on two machines: for display, never for a decision."""
+        """Return the seconds since ``switch`` was ordered, for display and never for a decision.
+
+        The two times come from wall clocks that may be on different machines.
+        """
         return max(0.0, (self._clock.now() - datetime.fromisoformat(switch.order.at)).total_seconds())
 
 
 def _json_value(value: Any) -> Any:
+    """Convert a fact to what JSON would return for it: a tuple becomes a list, and an LSN or other object text."""
     if isinstance(value, bool | float | str) or value is None:
         return value
     if type(value) is int:

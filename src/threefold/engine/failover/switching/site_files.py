@@ -22,23 +22,26 @@ from threefold.storage.files.choice import Moment
 
 _SUPERVISE_INTERVAL_S: Final = 1.0
 _SOURCE_POLL_S: Final = 0.1
-_SOURCE_WAIT_S: Final = 5.0  # then the switch reports it, and asks again
+_SOURCE_WAIT_S: Final = 5.0  # after this wait for the source's files agents, the switch reports it and asks again
 _WITHOUT_FILES: Final = "to switch without the files: threefold failover --abandon, then again with --without-files"
 
 ReadBeacon = Callable[[str], Awaitable[tuple[AgentStatus | None, bool]]]  # files_beacon.find_agent
 
 
 class FilesIncomplete(Unavailable):
-    """A switch has to wait for a copy."""
+    """A copy of the application's files is not complete yet, so the switch has to wait."""
 
 
 class FilesLacking(FilesIncomplete):
-    """Only the source of a planned switch has some files, and waiting does not change that."""
+    """A copy lacks files that only the source of a planned switch has, so waiting does not help."""
 
 
 @dataclass(frozen=True, slots=True)
 class SiteSet:
-    """One set at this site. ``copy``: None if the application keeps using the same files after a switch."""
+    """One set of the application's files at this site, with the standby name of its files agent.
+
+    ``copy`` is None if the application keeps using the same files after a switch.
+    """
 
     name: str
     path: str
@@ -47,7 +50,10 @@ class SiteSet:
 
 
 class SiteFiles:
-    """``waited``: the standby names that commits are meant to wait for. ``host``: this machine's name."""
+    """Manages the sets of files of one site: their copies before a switch to it, and their files agents afterwards.
+
+    ``waited`` lists the standby names that commits are meant to wait for. ``host`` is this machine's name.
+    """
 
     def __init__(
         self,
@@ -79,24 +85,27 @@ class SiteFiles:
             self._following += [asyncio.create_task(copy.follow()) for copy in self._copies.values()]
 
     def permit_rebuild(self) -> None:
-        """Allow the folders that the application has used here to become copies."""
+        """Allow the folders in which the application has kept its files here to become copies of the active site's."""
         for copy in self._copies.values():
             copy.claim()
 
     @property
     def fault(self) -> ThreefoldError | None:
-        """Why a switch would have to wait for the files."""
+        """Return the first error of a copy for which a switch would have to wait, or None if no copy has one."""
         return next((copy.fault for copy in self._copies.values() if copy.fault), None)
 
     def facts(self) -> list[dict[str, Any]]:
+        """Return the state of each copy for the agent's beacon. The list is empty unless the copies are following."""
         return [{"name": name, **copy.facts()} for name, copy in self._copies.items()] if self._following else []
 
     # --- a switch to this site ---
 
     async def until_source_stored(self, stopped: Lsn) -> None:
-        """Wait for the last changes of the agents at a source that has shut down. Raises FilesIncomplete.
+        """Wait until the files agents at the source of a planned switch have stored their last changes.
 
-        Commits have not waited for large files and scanned sets. ``stopped``: the start of its last checkpoint record.
+        This is needed because commits have not waited for large files and scanned sets. ``stopped`` is the start of the
+        checkpoint record of the source's shutdown. Raises FilesIncomplete after `_SOURCE_WAIT_S`, and FilesLacking if
+        an agent does not run.
         """
         until = self._clock.monotonic() + _SOURCE_WAIT_S
         for standby in sorted({each.standby for each in self._sets if each.copy}):
@@ -113,10 +122,14 @@ class SiteFiles:
                 await self._clock.sleep(_SOURCE_POLL_S)
 
     async def complete(self, moment: Moment, *, planned: bool) -> dict[str, Any]:
-        """Give each copy the files of the log's end. Returns the facts for ``promoting``. Raises FilesIncomplete.
+        """Bring each copy to the files of ``moment``, the log's end, and return the facts for ``promoting``.
 
-        Waiting does not bring back a file that the stores lack, so it is only listed. A planned switch is abandoned
-        then, because its source still has the file.
+        The facts are the result for each set (``files``), the files agents that this site runs (``agents``), and those
+        that commits wait for from the first write (``waits``). Raises FilesIncomplete if a copy cannot be completed
+        yet.
+
+        Waiting does not bring back a file that the stores lack, so it is only listed. For a ``planned`` switch
+        FilesLacking is raised instead, and the switch is abandoned, because its source still has the file.
         """
         await _end(self._following)
         for name, copy in self._copies.items():
@@ -135,11 +148,12 @@ class SiteFiles:
         }
 
     def skipped(self) -> dict[str, Any]:
-        """The facts for ``promoting`` of a switch without the files."""
+        """Return the facts for ``promoting`` of a switch without the files: each copy is reported as incomplete."""
         problem = {"problems": ["they were not completed, and no agent protects them: --without-files"]}
         return {"files": [self._result(each) | (problem if each.copy else {}) for each in self._sets]}
 
     def _result(self, each: SiteSet) -> dict[str, Any]:
+        """Describe for the step ``promoting`` where one set's files are, and which problems its copy has."""
         copy = each.copy
         return {
             "name": each.name,
@@ -151,17 +165,18 @@ class SiteFiles:
         }
 
     def start_agents(self) -> None:
-        """Keep the files agents running. They wait until this site is active."""
+        """Start this site's files agents, and restart them whenever they end. They wait until the site is active."""
         if not self._supervising and self.agents.programs:
             self.agents.start()
             self._supervising.append(asyncio.create_task(self._supervise()))
 
     async def stop_agents(self) -> None:
-        """Also those that an earlier process has started."""
+        """Stop restarting this site's files agents and ask them to end, also those that an earlier process started."""
         await _end(self._supervising)
         self.agents.stop()
 
     async def _supervise(self) -> None:
+        """Restart each files agent that has ended, checking once a second, until cancelled."""
         while True:
             await self._clock.sleep(_SUPERVISE_INTERVAL_S)
             self.agents.start()
@@ -169,7 +184,7 @@ class SiteFiles:
     # --- while this site is active ---
 
     async def hand_over(self) -> None:
-        """The folders are the application's from now on."""
+        """Stop updating the copies and remove their markers, so that the folders belong to the application."""
         await _end(self._following)
         for copy in self._copies.values():
             await copy.hand_over()
@@ -183,5 +198,6 @@ class SiteFiles:
 
 
 async def _end(tasks: list[asyncio.Task[None]]) -> None:
+    """Cancel these background tasks, wait until they have ended, and empty the list."""
     await cancel_and_wait(*tasks)
     tasks.clear()

@@ -29,7 +29,7 @@ _CHECK_INTERVAL_S: Final = 1.0
 
 
 class StaleSwitchMonitor:
-    """Tracks the switch in progress; call `check` with it repeatedly."""
+    """Abandons an automatic switch that makes no progress. Call `check` repeatedly with the newest switch."""
 
     def __init__(
         self,
@@ -42,9 +42,10 @@ class StaleSwitchMonitor:
         timeout_s: float,
         serves: Callable[[Switch], Awaitable[bool]],
     ) -> None:
-        """``timeout_s``: the seconds without a new step or beacon after which a switch is abandoned.
+        """Set up the monitor, which has seen no switch yet.
 
-        ``serves``: returns whether the source of the switch takes writes.
+        A switch is overdue after ``timeout_s`` seconds without a new step or a new beacon of its agent. ``serves``
+        returns whether the source of the switch takes writes.
         """
         self._journal = journal
         self._stores = stores
@@ -59,7 +60,10 @@ class StaleSwitchMonitor:
         self._pulse = BeaconWatch(clock)
 
     async def check(self, switch: Switch | None) -> bool:
-        """Abandon the switch if it is overdue; returns whether it was. An unreachable store or source is no error."""
+        """Abandon an automatic switch if its agent has been silent too long and its source serves again.
+
+        Returns whether the switch was abandoned. An unreachable store or source is no error.
+        """
         now = self._clock.monotonic()
         if switch is None or not switch.under_way or not is_automatic(switch):
             self._last_step = None

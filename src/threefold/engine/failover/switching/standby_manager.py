@@ -37,13 +37,16 @@ _STALE_S: Final = 30.0
 _SILENT_S: Final = 9.0
 _FRESH_S: Final = 5.0
 _TIDY_INTERVAL_S: Final = 30.0
-_REBUILD_INTERVAL_S: Final = 3600.0  # after a failing replay, which may fail again from the snapshot
+_REBUILD_INTERVAL_S: Final = 3600.0  # between rebuilds for a failing replay, which may fail again from the snapshot
 _LOOKUP_BYTES: Final = 32 * 1024
 _MAX_SURPLUS_BYTES: Final = 64 * 2**20
 
 
 class StandbyManager:
-    """Manages the standby of one site."""
+    """Runs the PostgreSQL server of one site, and its copies of the files, in the role that the agent asks for.
+
+    ``copy`` says whether the standby is ready to take over, and if not, why.
+    """
 
     def __init__(
         self,
@@ -56,10 +59,11 @@ class StandbyManager:
         files: SiteFiles | None = None,
         settings: StoredDocuments | None = None,
     ) -> None:
-        """``rebuild``: allows replacing a data directory that does not belong to the history of the log.
+        """Set up the manager, without touching the server yet.
 
-        ``cache``: the one through which ``standby`` reads the log. ``files``: None if the settings have no [[files]].
-        ``settings``: the primary's stored settings.
+        ``rebuild`` allows replacing a data directory that does not belong to the history of the log. ``cache`` is the
+        cache through which ``standby`` reads the log. ``files`` is None if the settings have no [[files]]. ``settings``
+        gives access to the primary's stored settings.
         """
         self.files = files
         self.cache = cache or EntryCache()
@@ -84,7 +88,7 @@ class StandbyManager:
 
     @property
     def server(self) -> Server | None:
-        """The server of this site's data directory, standby or primary; None if the directory is empty."""
+        """Return the server of this site's data directory, standby or primary, or None if the directory is empty."""
         try:
             return self._standby.server
         except NotFound:
@@ -93,9 +97,10 @@ class StandbyManager:
     # --- while another site is active ---
 
     async def keep(self, follow: str | None) -> None:
-        """One round: prepare and start the standby, stream from ``follow``, or read the log if nothing streams.
+        """Do one round of maintaining the standby: restore and start it if necessary, and keep it up to date.
 
-        Raises Refused.
+        The standby streams from the DSN ``follow``, and reads the log from the stores while nothing streams. An
+        Unavailable error is only recorded and logged. Raises Refused.
         """
         async with self._lock:
             try:
@@ -104,6 +109,7 @@ class StandbyManager:
                 self._not_ready(error)
 
     async def _keep(self, follow: str | None) -> None:
+        """Do one round of maintaining the standby while `keep` holds the lock, and mark it ready if all succeeds."""
         server = await self._prepare()
         if self.files is not None:
             await self.files.follow()
@@ -126,7 +132,11 @@ class StandbyManager:
             await self._tidy(now, position)
 
     async def _tidy(self, now: float, position: StandbyPosition) -> None:
-        """The settings are read in the background, because a slow store must not delay the start of a switch."""
+        """Let the standby adopt the primary's newer settings and give up dropped tablespaces, every 30 seconds.
+
+        One call starts reading the settings in the background, and a later call applies them, because a slow store must
+        not delay the start of a switch.
+        """
         if self._lookup is None and now - self._tidied_at > _TIDY_INTERVAL_S:
             self._lookup, self._tidied_at = asyncio.create_task(self._read_newer(position)), now
         elif self._lookup is not None and self._lookup.done():
@@ -134,7 +144,12 @@ class StandbyManager:
             await self._standby.tidy(newer)
 
     async def _read_newer(self, position: StandbyPosition) -> NewerSettings:
-        """Opening the log takes many requests. Do it for new settings, and for new WAL, which a switch finds cached."""
+        """Return the primary's stored settings if they are newer than the standby's, and otherwise None.
+
+        The lookup opens the log, which takes many requests. So it is skipped unless the stored settings have changed,
+        the server was restarted, or the replay has advanced into the next `_LOOKUP_BYTES`. Opening the log after new
+        WAL also lets a switch find that WAL cached.
+        """
         situation = None
         if self._settings is not None:
             with suppress(ThreefoldError):
@@ -146,6 +161,11 @@ class StandbyManager:
         return newer
 
     async def _start(self, follow: str | None) -> None:
+        """Start the standby's PostgreSQL, streaming from the DSN ``follow``, and rebuild it if its replay fails.
+
+        Such a rebuild happens at most once in `_REBUILD_INTERVAL_S`, because the replay may fail again from the
+        snapshot. The limit does not apply to a `RepeatsCopy` error without ``follow``, as in a switch.
+        """
         self._following = follow
         if self.copy.ready or not self.copy.why:
             self.held_up("its PostgreSQL is starting")
@@ -161,12 +181,14 @@ class StandbyManager:
         self.held_up("")
 
     async def _rebuild_after(self, error: ThreefoldError) -> None:
+        """Restore the standby anew from the stores, because ``error`` shows that it cannot continue."""
         self._report("rebuilding the standby", level="warning", reason=error.message)
         self.held_up(f"it is being rebuilt: {error.message}")
         self._prepared, self._rebuild = False, True
         await self._prepare()
 
     async def _read_position(self) -> StandbyPosition:
+        """Ask the standby for its WAL position, and track since when it has left such queries unanswered."""
         sent_at = self._clock.monotonic()
         try:
             position = await self._standby.runner.position()
@@ -177,6 +199,10 @@ class StandbyManager:
         return position
 
     async def _prepare(self) -> Server:
+        """Turn the data directory into a standby of the log, unless that is done, and return its server.
+
+        This may restore a snapshot from the stores. The first success uses up the permission to rebuild.
+        """
         if not self._prepared:
             self.working = "preparing"
             if not self.copy.why:
@@ -194,15 +220,21 @@ class StandbyManager:
         return self._standby.server
 
     def failed(self, error: ThreefoldError) -> None:
-        """Record that the last operation on the standby failed."""
+        """Mark the standby as not ready, with ``error`` as the reason that the beacon publishes."""
         self.held_up(error.message, error.hint)
 
     def held_up(self, why: str, hint: str = "") -> None:
-        """Record what the standby, or a switch to it, waits for. The beacon publishes it."""
+        """Mark the standby as not ready, and record for the beacon what it, or a switch to it, waits for.
+
+        An empty ``why`` clears the reason, but does not make the standby ready.
+        """
         self.copy = StandbyReadiness(ready=False, why=why, hint=hint)
 
     def facts(self) -> dict[str, Any]:
-        """The standby's position for the beacon, also during a switch, and the hint for its fault."""
+        """Return the standby's details for the beacon: its WAL position, its files, and the hint for its fault.
+
+        The position is the last one that was read, so it is also there during a switch.
+        """
         position = self._standby.runner.last_position if self._prepared else None
         facts: dict[str, Any] = {"hint": self.copy.hint} if self.copy.hint else {}
         if self.files is not None and (copies := self.files.facts()):
@@ -220,6 +252,11 @@ class StandbyManager:
         }
 
     def _not_ready(self, error: ThreefoldError) -> None:
+        """Log a failed round of the standby, and mark the standby as not ready unless the failure is brief.
+
+        A ready standby stays ready until it has answered no query for `_SILENT_S`, has neither streamed nor read the
+        log for `_STALE_S`, or no longer replays.
+        """
         now = self._clock.monotonic()
         silent = self._silent_since is not None and now - self._silent_since > _SILENT_S
         stale = self._fed_at is None or now - self._fed_at > _STALE_S
@@ -232,7 +269,10 @@ class StandbyManager:
     # --- a switch to this site ---
 
     async def ready(self) -> Promotion:
-        """A running standby that streams from no server. Raises Unavailable, Refused."""
+        """Get the standby ready for a switch: restored, running, nearly up to date, and streaming from no server.
+
+        Returns the object that completes and promotes the standby. Raises Unavailable or Refused.
+        """
         async with self._lock:
             server = await self._prepare()
             if server.pid is None:
@@ -255,14 +295,15 @@ class StandbyManager:
 
     @property
     def _is_fresh(self) -> bool:
-        """The standby streamed or read the log a moment ago, so it lacks little of the log."""
+        """Tell whether the standby streamed or read the log a moment ago, so that it lacks little of the log."""
         return self._fed_at is not None and self._clock.monotonic() - self._fed_at < _FRESH_S
 
     async def surplus(self, end: Lsn, timeline: int, system: int) -> bytes:
-        """The WAL that the standby has received beyond ``end``, the end of the log.
+        """Return the WAL that the standby has received beyond ``end``, the end of the log, for the fence to add.
 
         The source wrote this WAL but confirmed no commit in it. The walreceiver is stopped first, so that no more
-        arrives. A standby that is not ready yet has no surplus, nor has one of another database ``system``.
+        arrives. A standby that is not ready yet has no surplus, nor has one on another ``timeline`` or of another
+        database ``system``. Raises Unavailable if the standby is further ahead than streaming explains.
         """
         if self._lock.locked() and self.working:
             return b""
@@ -282,12 +323,16 @@ class StandbyManager:
             return await asyncio.to_thread(_read_wal, server, timeline, end, Lsn(have))
 
     async def _stop_streaming(self) -> None:
+        """Disconnect the standby from the primary, if it is set to stream from one."""
         if self._following is not None:
             await self._standby.runner.follow(None)
             self._following = None
 
     async def promoted(self) -> Promotion:
-        """The standby after ``promoting`` was decided. `promote` starts the server if it is not running."""
+        """Hand the files over to the application, and return the object that promotes the standby.
+
+        Call it after ``promoting`` was decided. That object's `promote` starts the server if it is not running.
+        """
         async with self._lock:
             if self.files is not None:
                 await self.files.hand_over()
@@ -296,7 +341,11 @@ class StandbyManager:
     # --- while this site is active ---
 
     async def serve(self, *, start: bool) -> bool:
-        """Whether PostgreSQL runs; with ``start`` it is started if necessary. A running server is never stopped."""
+        """Treat this site's PostgreSQL as the primary, and return whether it runs.
+
+        With ``start`` it is started if necessary. A running server is never stopped. The state of the standby is reset,
+        and the files are handed over to the application.
+        """
         async with self._lock:
             self._prepared, self._following, self._fed_at, self.position = False, None, None, None
             self._silent_since = self._lookup = None
@@ -338,7 +387,7 @@ class StandbyManager:
 
 
 def _read_wal(server: Server, timeline: int, start: Lsn, end: Lsn) -> bytes:
-    """The bytes [start, end) of the server's pg_wal."""
+    """Read the WAL from ``start`` up to ``end`` in the server's pg_wal. Raises Unavailable if it ends earlier."""
     folder = server.data_dir / "pg_wal"
     size = next(path.stat().st_size for path in folder.iterdir() if len(path.name) == 24 and path.is_file())
     found = PgWal(folder, size, History(timeline), server.account).read_original(start, end)

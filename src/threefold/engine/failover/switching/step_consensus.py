@@ -62,36 +62,42 @@ class DecisionStores:
 
 @dataclass(frozen=True, slots=True)
 class Decided:
+    """The state of a key under which two stores hold the same ``body``. It never changes."""
+
     body: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class Void:
-    """The three stores hold three different bodies."""
+    """The state of a key under which the three stores hold three different bodies, so that the next key is used."""
 
 
 @dataclass(frozen=True, slots=True)
 class Undecided:
-    """Definitely not decided when it was read. ``begun``: the bodies that single stores hold."""
+    """The state of a key that was certainly not decided when it was read. ``begun`` has the bodies on single stores."""
 
     begun: tuple[bytes, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class Unclear:
-    """The key may be decided or not. ``begun``: the bodies that single stores hold."""
+    """The state of a key that may or may not be decided. ``begun`` has the bodies on single stores."""
 
     begun: tuple[bytes, ...] = ()
 
 
 KeyState = Decided | Void | Undecided | Unclear
-Votes = Mapping[
-    str, bytes | None
-]  # by store; None: definitely absent; a store without an entry gave no definite answer
+# The body that each store holds under a key. None: definitely absent. A store without an entry gave no definite answer.
+Votes = Mapping[str, bytes | None]
 
 
 def count_votes(votes: Votes) -> KeyState:
-    """The state of a key, from the votes of the stores. A mistake here would let two sites act on different steps."""
+    """Decide from the stores' votes whether a key is decided, void, undecided or unclear.
+
+    For example, with the bodies A and B, the votes (A, A, B) decide A, and (A, B, absent) are undecided. (A, absent)
+    without a third vote is unclear, because the third store may hold A. A mistake here would let two sites act on
+    different steps.
+    """
     bodies = Counter(body for body in votes.values() if body is not None)
     absent = sum(body is None for body in votes.values())
     begun = tuple(sorted(bodies))
@@ -105,9 +111,13 @@ def count_votes(votes: Votes) -> KeyState:
 
 
 def read_key(deciders: DecisionStores, key: str) -> Procedure[KeyState]:
-    """Read one key. If two stores do not decide it, wait for the third, at most `_EXTRA_WAIT_S` longer."""
+    """Read a step's key from the stores once, and return its state, which may be unclear.
+
+    If the first two votes leave it unclear, the third store gets at most `_EXTRA_WAIT_S` longer.
+    """
 
     def quorum_voted(answers: Answers) -> bool:
+        """Tell whether two stores have definitely answered the read, with a valid step or with its absence."""
         return len(_votes(deciders, key, answers)) >= QUORUM
 
     answers: Answers = yield FanOut(tuple(Read(store, key) for store in deciders.stores), quorum_voted)
@@ -122,7 +132,10 @@ def read_key(deciders: DecisionStores, key: str) -> Procedure[KeyState]:
 
 
 def _judge_members(deciders: DecisionStores, votes: Votes) -> Procedure[KeyState]:
-    """Count the votes of the stores that are members. Raises StoreReplacedError if one announces a newer membership."""
+    """Return the state of a key, counting only the votes of stores that prove to be members after they voted.
+
+    Raises StoreReplacedError if a store announces a newer membership.
+    """
     voters, newer = tuple(votes), announcement_key(deciders.generation + 1)
     requests = tuple(Read(store, key) for key in (FORMAT, newer) for store in voters)
     answers: Answers = yield FanOut(requests)
@@ -139,13 +152,13 @@ def _judge_members(deciders: DecisionStores, votes: Votes) -> Procedure[KeyState
 
 
 def _no_log_yet(deciders: DecisionStores) -> Procedure[bool]:
-    """Whether all three stores report that no epoch was ever claimed: without a log there was no switch."""
+    """Tell whether all three stores report that no epoch was ever claimed. Without a log there was no switch."""
     answers: Answers = yield FanOut(tuple(Read(store, epoch_key(1)) for store in deciders.stores))
     return sum(answer is ABSENT for answer in answers.values()) == STORES
 
 
 def read_settled(deciders: DecisionStores, key: str) -> Procedure[Decided | Void | Undecided]:
-    """Read a key until its state is definite; an unclear proposal is completed.
+    """Read a step's key until its state is definite, and complete another process's proposal if that is needed.
 
     The caller sets the time limit. If it expires, the state is unknown and the caller must not act.
     """
@@ -181,12 +194,16 @@ def decide(deciders: DecisionStores, key: str, body: bytes) -> Procedure[Decided
 
 
 def _preferred(begun: tuple[bytes, ...], ours: bytes) -> bytes:
-    """The body to create on the remaining stores: ``ours`` if a store holds it or no store holds any."""
+    """Choose the body that a proposer creates on the stores that have none yet.
+
+    It is ``ours`` if a store holds that already, or if no store holds any. Otherwise it is the first of the competing
+    bodies in ``begun``.
+    """
     return ours if ours in begun or not begun else begun[0]
 
 
 def read_switches(deciders: DecisionStores, known: Switches) -> Procedure[Switches]:
-    """Read all switches. ``known``: the result of the last read.
+    """Read all switches with their decided steps, continuing from ``known``, the result of the last read.
 
     Decided steps never change, so only the keys after them are read. Switch numbers have no gaps, so the first number
     without a decided order is the end.
@@ -207,6 +224,7 @@ def read_switches(deciders: DecisionStores, known: Switches) -> Procedure[Switch
 
 
 def _read_new_switch(deciders: DecisionStores, number: int) -> Procedure[Switch | None]:
+    """Read the order and all further steps of switch ``number``. Returns None if no order is decided."""
     k = 0
     while True:
         verdict = yield from read_settled(deciders, key_of(number, k))
@@ -222,6 +240,7 @@ def _read_new_switch(deciders: DecisionStores, number: int) -> Procedure[Switch 
 
 
 def _read_next_steps(deciders: DecisionStores, switch: Switch) -> Procedure[Switch]:
+    """Return ``switch`` extended by the steps that were decided since it was read. Void keys are skipped."""
     steps: list[Step] = list(switch.steps)
     k = switch.next_k
     while not Switch(switch.number, tuple(steps), k).concluded:
@@ -239,13 +258,24 @@ def _read_next_steps(deciders: DecisionStores, switch: Switch) -> Procedure[Swit
 
 
 def _create(deciders: DecisionStores, key: str, body: bytes) -> Procedure[None]:
+    """Create ``body`` under ``key`` on every store that has no such object, and wait for two definite answers.
+
+    Only a read afterwards shows which body has won.
+    """
+
     def quorum_answered(answers: Answers) -> bool:
+        """Tell whether two stores have definitely answered the create, whether or not the object existed before."""
         return sum(isinstance(answer, CreateResult) for answer in answers.values()) >= QUORUM
 
     yield FanOut(tuple(Create(store, key, body) for store in deciders.stores), quorum_answered)
 
 
 def _votes(deciders: DecisionStores, key: str, answers: Answers) -> dict[str, bytes | None]:
+    """Turn the stores' answers to a read of ``key`` into votes: a valid step's body, or None if it is absent.
+
+    A store that gave no answer, an error or a damaged copy has no vote. Raises the error for an outdated key file if
+    two stores hold a step under a master key that the keyring lacks.
+    """
     votes: dict[str, bytes | None] = {}
     others: list[str] = []
     for index, store in enumerate(deciders.stores):

@@ -41,7 +41,7 @@ class StepKind(StrEnum):
     The comments list the facts that a step carries.
     """
 
-    ORDERED = "ordered"  # to, source, reason, evidence, planned, without_files, warm
+    ORDERED = "ordered"  # to, source, reason, evidence, planned; more in switch_request.py and failure_times.py
     STOPPED = "stopped"  # lsn: the checkpoint of the source's clean shutdown
     FENCED = "fenced"  # epoch, end, timeline: no lower epoch can extend the log
     PROMOTING = "promoting"  # dsn, copy_id: of the copy that will serve; files, agents, waits: site_files.py
@@ -65,7 +65,10 @@ _ACTIVE: Final = frozenset({StepKind.PROMOTING, StepKind.SERVING, StepKind.PROTE
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One decided step. ``at``: the author's wall-clock time, for display. ``seconds``: since the order."""
+    """One decided step of a switch.
+
+    ``by`` is its author, and ``at`` the author's wall-clock time, for display. ``seconds`` is the time since the order.
+    """
 
     kind: StepKind
     by: str
@@ -74,6 +77,7 @@ class Step:
     facts: Mapping[str, Any] = field(default_factory=dict)
 
     def lsn(self, name: str) -> Lsn:
+        """Return the step's fact ``name`` as an LSN."""
         return Lsn.parse(str(self.facts[name]))
 
 
@@ -83,33 +87,39 @@ class Switch:
 
     number: int
     steps: tuple[Step, ...]
-    next_k: int  # after the last decided step and any void keys
+    next_k: int  # the index of the first key after the last decided step and any void keys
 
     @property
     def order(self) -> Step:
+        """Return the first step, ``ordered``, whose facts say from where, to where and why the switch goes."""
         return self.steps[0]
 
     @property
     def target(self) -> str:
+        """Return the name of the site that the switch makes active."""
         return str(self.order.facts["to"])
 
     @property
     def source(self) -> str:
+        """Return the name of the site that was active when the switch was ordered."""
         return str(self.order.facts["source"])
 
     @property
     def planned(self) -> bool:
+        """Tell whether the switch was ordered as a planned one, away from a site that still works."""
         return bool(self.order.facts.get("planned"))
 
     @property
     def last(self) -> Step:
+        """Return the newest decided step."""
         return self.steps[-1]
 
     def step(self, kind: StepKind) -> Step | None:
+        """Return the decided step of this kind, or None if the switch has none."""
         return next((step for step in self.steps if step.kind == kind), None)
 
     def listed(self, kind: StepKind, name: str) -> list[Any]:
-        """A list among the facts of a step; empty if the step or the fact is absent."""
+        """Return the list that the step of this ``kind`` has as its fact ``name``, or [] if either is absent."""
         step = self.step(kind)
         return list(step.facts.get(name, ())) if step else []
 
@@ -119,28 +129,34 @@ class Switch:
 
     @property
     def took_over(self) -> bool:
-        """Whether it reached ``promoting``, which makes the target the active site."""
+        """Tell whether the switch has reached ``promoting``, which makes its target the active site."""
         return self.last.kind in _ACTIVE
 
     @property
     def under_way(self) -> bool:
-        """Neither abandoned nor past ``promoting``: until then only the switch claims an epoch."""
+        """Tell whether the outcome is still open: the switch has reached neither ``promoting`` nor ``abandoned``.
+
+        During this time only the switch claims an epoch of the log.
+        """
         return not self.abandoned and not self.took_over
 
     @property
     def concluded(self) -> bool:
-        """Whether no further step can follow."""
+        """Tell whether the switch has ended, as ``protected`` or ``abandoned``, so that no step can follow."""
         return not may_follow(self.last.kind)
 
     @property
     def dsn(self) -> str | None:
-        """The DSN of the target's PostgreSQL, without the password; None before a step contains it."""
+        """Return the DSN of the target's PostgreSQL, without the password, or None before a step contains it."""
         dsns = [str(step.facts["dsn"]) for step in self.steps if step.facts.get("dsn")]
         return dsns[-1] if dsns else None
 
     @property
     def copy_id(self) -> str:
-        """Of the data folder that it promotes (copy_id.py). Empty before ``promoting``, and from an earlier build."""
+        """Return the id of the data folder that the switch promotes (copy_id.py).
+
+        It is empty before ``promoting``, and in a switch of an earlier build.
+        """
         step = self.step(StepKind.PROMOTING)
         return str(step.facts.get("copy_id", "")) if step else ""
 
@@ -171,10 +187,11 @@ class Switches:
 
     @property
     def newest(self) -> Switch | None:
+        """Return the switch that was ordered last, or None if there was none."""
         return self.all[-1] if self.all else None
 
     def check_not_superseded(self, switch: Switch) -> None:
-        """Raises Refused if a later switch has taken over: no step of ``switch`` follows then."""
+        """Raise Refused if a switch later than ``switch`` has taken over, because ``switch`` must then stop."""
         if later := next((each for each in self.all if each.number > switch.number and each.took_over), None):
             raise Refused(
                 f"switch {switch.number} is superseded by switch {later.number} to {later.target}",
@@ -182,6 +199,10 @@ class Switches:
             )
 
     def active(self, primary_site: str) -> Active:
+        """Work out which site is active, and how far the newest switch has come.
+
+        The active site is the target of the newest switch that reached ``promoting``, and without one ``primary_site``.
+        """
         won = next((each for each in reversed(self.all) if each.took_over), None)
         newest = self.newest
         return Active(
@@ -196,12 +217,12 @@ class Switches:
 
 
 def may_follow(kind: StepKind | None) -> frozenset[StepKind]:
-    """The steps that may follow a decided step; None: the steps that begin a switch."""
+    """Return the kinds of step that may follow a step of this ``kind``. For None, return those that begin a switch."""
     return _FOLLOWS[kind]
 
 
 def check_order(steps: Sequence[Step]) -> None:
-    """Raises Damaged for a sequence of steps that the procedure does not allow."""
+    """Check that the steps of a switch are in a sequence that the procedure allows, and raise Damaged if not."""
     before: StepKind | None = None
     for step in steps:
         if step.kind not in may_follow(before):
@@ -211,29 +232,32 @@ def check_order(steps: Sequence[Step]) -> None:
 
 
 def key_of(number: int, k: int) -> str:
+    """Return the object key with index ``k`` of switch ``number``. Each step and each void key uses one index."""
     return f"{SWITCHES}/{number:08x}/{k:02x}"
 
 
 def encode(step: Step, key: str, keyring: Keyring, nonce: bytes) -> bytes:
+    """Encrypt a step as the body to store under ``key``, to which it is bound."""
     record = {"kind": step.kind.value, "by": step.by, "at": step.at, "seconds": step.seconds, "facts": step.facts}
     return _FORMAT.seal(record, key, keyring, nonce)
 
 
 def decode(body: bytes, key: str, keyring: Keyring) -> Step:
-    """Raises Damaged, also for a valid step that belongs to another key."""
+    """Decrypt the step that is stored under ``key``. Raises Damaged, also for a valid step of another key."""
     return _FORMAT.open(body, key, keyring, _step_from)
 
 
 def _step_from(record: Mapping[str, Any]) -> Step:
+    """Build a step from its decrypted JSON record."""
     kind = StepKind(record["kind"])
     return Step(kind, str(record["by"]), str(record["at"]), float(record["seconds"]), dict(record["facts"]))
 
 
 def agent_named(site: str) -> str:
-    """The author name of the steps that the agent of ``site`` proposes."""
+    """Return the name that the agent of ``site`` records as the author of the steps that it proposes."""
     return f"agent of {site}"
 
 
 def is_automatic(switch: Switch) -> bool:
-    """Whether the target's agent ordered the switch automatically, and not an operator."""
+    """Tell whether the target's agent ordered the switch by itself, and not an operator."""
     return not switch.planned and switch.order.by == agent_named(switch.target)

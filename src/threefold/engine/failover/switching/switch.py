@@ -66,12 +66,26 @@ class StandbyCopy(Protocol):
     """The methods of the standby (standby/promotion.py) that a switch needs."""
 
     @property
-    def differences(self) -> list[str]: ...
-    async def complete(self, end: Lsn, timeline: int, fenced: Extent | None = None) -> None: ...
-    async def moment(self) -> Moment: ...
-    async def promote(self, *, settings: Mapping[str, str]) -> Promoted: ...
-    async def confirming_standbys(self) -> set[str]: ...
-    def require(self, standby_names: str) -> None: ...
+    def differences(self) -> list[str]:
+        """Return sentences on how this server differs from the primary that it replaces."""
+
+    async def complete(self, end: Lsn, timeline: int, fenced: Extent | None = None) -> None:
+        """Stop following the primary, and replay every complete record of the log below ``end``.
+
+        ``fenced`` is the log as the fence has left it. If it is None, the log is read from the stores.
+        """
+
+    async def moment(self) -> Moment:
+        """Return the moment that `complete` has reached, by which the versions of the files are chosen."""
+
+    async def promote(self, *, settings: Mapping[str, str]) -> Promoted:
+        """Promote the standby, with ``settings`` in force from its first write. The call can be repeated."""
+
+    async def confirming_standbys(self) -> set[str]:
+        """Return the names of the promoted server's standbys that have confirmed a position."""
+
+    def require(self, standby_names: str) -> None:
+        """Make commits wait for ``standby_names``, by setting synchronous_standby_names on the promoted server."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,14 +122,16 @@ class AbandonedError(Exception):
 
 
 async def to_serving(deps: SwitchDeps, switch: Switch) -> Switch:
-    """From the order to a PostgreSQL that takes writes. Waits and retries while the stores or PostgreSQL do not answer.
+    """Carry a switch from its last decided step to ``serving``, where this site's PostgreSQL takes writes.
 
-    Raises AbandonedError, and Refused if a later switch has taken over, or if this one promotes another data folder.
+    It waits and retries while the stores or PostgreSQL do not answer. Raises AbandonedError if the switch is abandoned.
+    Raises Refused if a later switch has taken over, or if this one promotes another data folder.
     """
     if switch.copy_id and not is_promoted_copy(deps.data_dir, switch):
         raise copy_elsewhere(switch)
     if deps.files is not None and switch.order.facts.get("without_files"):
-        await deps.files.stop_agents()  # that of an abandoned switch would record what the copy lacks as deleted
+        # A files agent that an abandoned switch has started would record the files that the copy lacks as deleted.
+        await deps.files.stop_agents()
     elif deps.by_agent or switch.took_over:
         _start_files_agents(deps, switch)
     if not switch.took_over:
@@ -134,7 +150,11 @@ async def to_serving(deps: SwitchDeps, switch: Switch) -> Switch:
 
 
 async def to_protected(deps: SwitchDeps, switch: Switch) -> Switch:
-    """Wait until the new timeline is protected by an epoch, and take its first snapshot."""
+    """Carry a switch from ``serving`` to ``protected``, and return it. In any other step it is returned as it is.
+
+    It waits until an epoch protects the new timeline, makes commits wait for the DRaaS server and the files agents, and
+    takes the first snapshot.
+    """
     if switch.last.kind is not StepKind.SERVING:
         return switch
     epoch = await _streaming(deps, switch)
@@ -154,7 +174,10 @@ async def to_protected(deps: SwitchDeps, switch: Switch) -> Switch:
 
 
 def _start_files_agents(deps: SwitchDeps, switch: Switch) -> None:
-    """They work as soon as the site is active, also if another machine's copy has made it so."""
+    """Start this site's files agents, unless the switch leaves the files out.
+
+    They work as soon as the site is active, also if another machine's copy has made it so.
+    """
     if deps.files is not None and not switch.order.facts.get("without_files"):
         deps.files.start_agents()
 
@@ -170,9 +193,10 @@ async def _prepare(deps: SwitchDeps) -> StandbyCopy:
 
 
 async def _stopped(deps: SwitchDeps, switch: Switch) -> Switch:
-    """For a planned switch, wait until the agent at the source has shut PostgreSQL down cleanly.
+    """Wait until the agent at the source of a planned switch has shut PostgreSQL down cleanly.
 
-    Then not even a commit in progress is lost. Without an agent at the source this step is skipped.
+    Then not even a commit in progress is lost. Without an agent at the source this step is skipped. After
+    `STOP_TIMEOUT_S` the switch is abandoned, and AbandonedError is raised.
     """
     if not switch.planned or not switch.order.facts.get("agent") or switch.step(StepKind.FENCED):
         return switch
@@ -190,9 +214,10 @@ async def _stopped(deps: SwitchDeps, switch: Switch) -> Switch:
 
 
 async def _fenced(deps: SwitchDeps, switch: Switch) -> tuple[Switch, Extent | None]:
-    """Fix the end of the log. Repeated until it is decided; each attempt finds the same end.
+    """Fence the log, which fixes its end, and decide the step ``fenced``, unless the switch has that step.
 
-    Also returns the log, if this process has fenced it.
+    The fence is repeated until the step is decided, and each attempt finds the same end. Returns the switch, and the
+    log if this process has fenced it. Raises AbandonedError.
     """
     log = None
     if switch.step(StepKind.FENCED) is None:
@@ -212,11 +237,11 @@ async def _fenced(deps: SwitchDeps, switch: Switch) -> tuple[Switch, Extent | No
 
 
 async def _surplus(deps: SwitchDeps, switch: Switch, end: Lsn, timeline: int, system: int) -> bytes:
-    """The standby's WAL beyond the log's end, read after the take-over and before slot 0.
+    """Return the standby's WAL beyond the log's ``end`` if the fence may add it to the log, and otherwise b"".
 
-    It is empty once a fence is decided, because another process may promote at the end of that fence. It is also empty
-    on a timeline that a switch has left, because the log must not extend that timeline beyond the fork
-    (tests/system/simulation/switching.py shows both cases).
+    The fence calls this after the take-over and before slot 0. The result is empty once a fence is decided, because
+    another process may promote at the end of that fence. It is also empty on a timeline that a switch has left, because
+    the log must not extend that timeline beyond the fork (tests/system/simulation/switching.py shows both cases).
     """
     switches = await deps.journal.read()
     now = next(each for each in switches.all if each.number == switch.number)
@@ -229,13 +254,14 @@ async def _surplus(deps: SwitchDeps, switch: Switch, end: Lsn, timeline: int, sy
 
 
 async def _promotion_point(deps: SwitchDeps, switch: Switch, log: Extent | None) -> tuple[Lsn, int, Extent | None]:
-    """Where to promote: the end and the timeline of the decided fence, unless a higher epoch was claimed.
+    """Return the LSN and the timeline at which the standby is promoted, and the log if it is known.
 
-    A process that claimed a higher epoch before the fence was decided may still write its surplus into slot 0 of that
-    epoch. So the log is fenced again, this time without a surplus. A process that claims a still higher epoch sees that
-    a fence is decided and adds no surplus. Raises Unavailable, Fenced.
+    They are those of the decided fence, unless a higher epoch was claimed. A process that claimed a higher epoch before
+    the fence was decided may still write its surplus into slot 0 of that epoch. So the log is then fenced again, this
+    time without a surplus. A process that claims a still higher epoch sees that a fence is decided and adds no surplus.
 
-    Also returns the log if the fence in force is this process's: its epoch has nothing after slot 0.
+    ``log`` is the result of this process's own fence, if it has one. A log is returned only if the fence in force is
+    this process's, because its epoch has nothing after slot 0. Raises Unavailable or Fenced.
     """
     fenced = _require_step(switch, StepKind.FENCED)
     driver = Driver(deps.stores, deps.clock)
@@ -249,7 +275,11 @@ async def _promotion_point(deps: SwitchDeps, switch: Switch, log: Extent | None)
 
 
 async def _completed(deps: SwitchDeps, switch: Switch, copy: StandbyCopy, log: Extent | None) -> dict[str, Any]:
-    """Returns the facts about the files."""
+    """Bring the standby and the copies of the files to the log's end, and return the facts about the files.
+
+    Failures are retried. A planned switch is abandoned after `STOP_TIMEOUT_S`, or at once if only its source has some
+    files, so that the source can continue. Raises AbandonedError.
+    """
     until = deps.clock.monotonic() + STOP_TIMEOUT_S
     while True:
         try:
@@ -273,6 +303,11 @@ async def _completed(deps: SwitchDeps, switch: Switch, copy: StandbyCopy, log: E
 
 
 async def _completed_files(deps: SwitchDeps, switch: Switch, copy: StandbyCopy) -> dict[str, Any]:
+    """Bring the copies of the files to the moment that the standby has reached, and return their facts.
+
+    The facts belong to the step ``promoting``. After a clean stop of the source, its files agents must first have
+    stored their last changes. A switch without the files only reports them as skipped. Raises FilesIncomplete.
+    """
     if deps.files is None:
         return {}
     if switch.order.facts.get("without_files"):
@@ -283,7 +318,10 @@ async def _completed_files(deps: SwitchDeps, switch: Switch, copy: StandbyCopy) 
 
 
 async def _promoting(deps: SwitchDeps, switch: Switch, files: Mapping[str, Any]) -> Switch:
-    """Raises Refused if the step of another machine was decided."""
+    """Decide the step ``promoting`` for this machine's data folder, which makes this site active for good.
+
+    Raises Refused if the step that was decided names another machine's folder, and AbandonedError.
+    """
     copy_id = mark_copy(deps.data_dir, switch, deps.clock.new_id())
     switch = await _step(deps, switch, StepKind.PROMOTING, dsn=deps.dsn, copy_id=copy_id, **files)
     if switch.copy_id != copy_id:
@@ -295,7 +333,10 @@ async def _promoting(deps: SwitchDeps, switch: Switch, files: Mapping[str, Any])
 
 
 async def _serving(deps: SwitchDeps, switch: Switch) -> Switch:
-    """Promote the standby. In strict mode its commits wait for a DRaaS server and this site's files agents."""
+    """Promote the standby, and decide the step ``serving``.
+
+    In strict mode its commits wait from the start for a DRaaS server and this site's files agents.
+    """
     copy = await deps.promoted()
     names = wanted_standby_names(_require_step(switch, StepKind.PROMOTING).facts.get("waits", ()))
     promoted = await copy.promote(settings={"synchronous_standby_names": names if deps.strict else ""})
@@ -312,12 +353,16 @@ async def _serving(deps: SwitchDeps, switch: Switch) -> Switch:
 
 
 async def _secure(deps: SwitchDeps, switch: Switch) -> dict[str, list[str]]:
-    """Make commits wait for the DRaaS server and the files agents. Returns the facts about agents that are absent."""
+    """Make the new primary's commits wait for the DRaaS server and for the files agents that confirm.
+
+    Returns the facts for ``protected``: ``absent`` lists the agents that commits are meant to wait for, but do not.
+    """
     copy, files = await deps.promoted(), deps.files
     required = _require_step(switch, StepKind.PROMOTING).facts.get("waits", ()) if deps.strict else ()
     agents = list(required)
 
     async def confirming() -> set[str]:
+        """Return the standbys that confirm to the new primary. Raises Refused if a later switch has taken over."""
         await deps.journal.propose(switch, StepKind.SERVING)  # raises Refused if a later switch has taken over
         return await copy.confirming_standbys()
 
@@ -375,11 +420,13 @@ async def _step(deps: SwitchDeps, switch: Switch, kind: StepKind, **facts: Any) 
 
 
 def _held_up(deps: SwitchDeps, what: str, error: ThreefoldError) -> None:
+    """Log why the switch cannot continue yet, and publish that reason with its hint for the operator."""
     deps.report(what, level="warning", reason=error.message, hint=error.hint)
     deps.held_up(f"{what}: {error.message}", error.hint)
 
 
 async def _refresh(deps: SwitchDeps, switch: Switch) -> Switch:
+    """Return ``switch`` as the journal has it now, or unchanged if the stores do not answer."""
     try:
         switches = await deps.journal.read()
     except Unavailable:
@@ -388,6 +435,7 @@ async def _refresh(deps: SwitchDeps, switch: Switch) -> Switch:
 
 
 def _require_step(switch: Switch, kind: StepKind) -> Any:
+    """Return the switch's step of this ``kind``, and raise Unavailable if it has none."""
     step = switch.step(kind)
     if step is None:
         raise Unavailable(f"switch {switch.number} has no {kind.value} step")

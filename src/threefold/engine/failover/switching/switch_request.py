@@ -32,9 +32,9 @@ _MAX_BEHIND_BYTES: Final = 256 * 2**20
 
 @dataclass(frozen=True, slots=True)
 class SwitchRequest:
-    """A requested switch and the state it is checked against.
+    """A switch that an operator requests, and the state against which it is checked.
 
-    ``target`` and ``source``: the status of the agents at both sites, if they are alive.
+    ``target`` and ``source`` are the status of the agents at the two sites, or None for an agent that is not alive.
     """
 
     to: str
@@ -52,23 +52,30 @@ class SwitchRequest:
 
     @property
     def running(self) -> Switch | None:
-        """The switch under way, or the one that has made the target active and is not complete."""
+        """Return the unfinished switch that the request meets, or None if the request would begin a new one.
+
+        That is the switch under way to any site, or one that has made the target active and is not yet protected.
+        """
         switch = self.active.switch
         incomplete = switch is not None and not switch.concluded and switch.target == self.to
         return switch if self.active.under_way or incomplete else None
 
     @property
     def warm(self) -> bool:
-        """Whether the target has a standby that is ready."""
+        """Tell whether the target site has a standby that is ready."""
         return self.target is not None and self.target.copy_ready
 
     @property
     def stops_source(self) -> bool:
+        """Tell whether the old primary is shut down cleanly first: the switch is planned, and its agent is alive."""
         return self.planned and self.source is not None
 
     @property
     def at_risk(self) -> str:
-        """Which commits the guard may have confirmed that the new primary would lack; "" if there are none."""
+        """Describe the commits that the guard may have confirmed and that the new primary would lack.
+
+        Such a switch needs ``--accept-loss``. Returns "" if there are none, or if the request meets a running switch.
+        """
         leader = None if self.leader_silent else self.leader
         problems = leader.commits.problems if leader and leader.commits else ()
         if self.running is not None:
@@ -85,12 +92,12 @@ class SwitchRequest:
 
     @property
     def copies(self) -> list[dict[str, Any]]:
-        """The target's copies of the application's files, unless the switch leaves them out."""
+        """Return the state of the target's copies of the application's files, or [] if the switch omits them."""
         return list(self.target.position.get("files", ())) if self.target and not self.without_files else []
 
     @property
     def seems_healthy(self) -> bool:
-        """Whether the active site looks healthy to the target's agent, or else to the DRaaS server."""
+        """Tell whether the active site looks healthy to the target's agent or, without its verdict, to the leader."""
         verdict = self.target.verdict if self.target is not None else ""
         if verdict:
             return verdict in {"healthy", "slow", "store-failure", "network-failure"}
@@ -98,7 +105,7 @@ class SwitchRequest:
 
 
 def check_site(request: SwitchRequest) -> None:
-    """Raises Refused if the target is the active site already."""
+    """Refuse a switch to the site that is active already, unless a switch is still to be finished."""
     if request.active.site == request.to and not request.active.under_way and request.running is None:
         raise Refused(
             f"{request.to} is the active site already", hint="to activate another site: threefold failover --to SITE"
@@ -106,7 +113,11 @@ def check_site(request: SwitchRequest) -> None:
 
 
 def check_request(request: SwitchRequest, *, forced: bool, accepts_loss: bool = False) -> None:
-    """Raises Refused, with the reason and what to do. ``forced``: the operator insists although the source is fine."""
+    """Check that the requested switch may go ahead, and raise Refused with the reason and a hint if not.
+
+    ``forced`` says that the operator insists although the source looks healthy. ``accepts_loss`` says that the operator
+    accepts the loss of commits that the guard may have confirmed.
+    """
     check_site(request)
     active, running = request.active, request.running
     if running and running.target != request.to:
@@ -145,6 +156,7 @@ def check_request(request: SwitchRequest, *, forced: bool, accepts_loss: bool = 
 
 
 def _check_consent(request: SwitchRequest, *, accepts_loss: bool) -> None:
+    """Refuse a switch that could lose commits which the guard has confirmed, unless the operator accepts that."""
     if request.at_risk and not accepts_loss:
         raise Refused(
             request.at_risk,
@@ -154,7 +166,7 @@ def _check_consent(request: SwitchRequest, *, accepts_loss: bool) -> None:
 
 
 def copy_elsewhere(switch: Switch) -> Refused:
-    """The error for a process that cannot prove that its data folder is the one that ``switch`` promotes."""
+    """Build the error for a process that cannot prove that its data folder is the one that ``switch`` promotes."""
     if not switch.copy_id:
         return Refused(
             f"{switch.target} is the active site already, and switch {switch.number} does not name its data folder",
@@ -168,6 +180,7 @@ def copy_elsewhere(switch: Switch) -> Refused:
 
 
 def _check_standby(request: SwitchRequest, target: AgentStatus) -> None:
+    """Refuse a planned switch if the target's standby is not ready, is far behind, or lacks software or files."""
     wait = "wait until `threefold status` shows that it follows"
     only_files = request.without_files and target.copy_why.startswith("files ")
     if not target.copy_ready and not only_files:
@@ -190,27 +203,32 @@ def _check_standby(request: SwitchRequest, target: AgentStatus) -> None:
 
 
 def bytes_behind(leader: LeaderStatus | None, agent: AgentStatus) -> int:
-    """Bytes of the log that the agent's standby has not replayed; 0 if unknown."""
+    """Return how many bytes of the settled log the agent's standby has yet to replay, or 0 if that is unknown."""
     if leader is None or not agent.position.get("replayed"):
         return 0
     return max(0, leader.settled - Lsn.parse(str(agent.position["replayed"])))
 
 
 def health_evidence(request: SwitchRequest) -> str:
+    """Return the sentence that tells the operator why the active site looks healthy."""
     if request.target is not None and request.target.sentence:
         return request.target.sentence
     return "a DRaaS server receives its changes"
 
 
 def order_facts(request: SwitchRequest) -> dict[str, Any]:
-    """Further facts of the order. ``agent``: the switch waits until the agent at the source has stopped PostgreSQL."""
+    """Return the facts that the order of an operator's switch records beyond its sites and reason.
+
+    With ``agent``, the switch waits until the agent at the source has stopped PostgreSQL. ``warm`` says that a standby
+    was ready. ``accepted_loss`` and ``without_files`` are present only if they apply.
+    """
     facts = {"agent": request.stops_source, "warm": request.warm}
     facts = facts | {"accepted_loss": True} if request.at_risk else facts
     return facts | {"without_files": True} if request.without_files else facts
 
 
 def refusal(request: SwitchRequest, *, forced: bool, accepts_loss: bool = False) -> Refused | None:
-    """The error that `check_request` raises, or None."""
+    """Return the error with which `check_request` would refuse the switch, or None if the switch may go ahead."""
     try:
         check_request(request, forced=forced, accepts_loss=accepts_loss)
     except Refused as refused:
@@ -221,7 +239,10 @@ def refusal(request: SwitchRequest, *, forced: bool, accepts_loss: bool = False)
 def describe(
     request: SwitchRequest, now: datetime, *, forced: bool, expected: Expected | None = None, accepts_loss: bool = False
 ) -> dict[str, Any]:
-    """The output of a dry run. ``refused``: the error that the command itself would return now, with its hint."""
+    """Describe for a dry run what the switch would do, how long it would take, and what it would lose.
+
+    The field ``refused`` is the error that the command itself would return now, with its hint.
+    """
     leader, target, refused = request.leader, request.target, refusal(request, forced=forced, accepts_loss=accepts_loss)
     waiting = int(leader.received - leader.settled) if leader is not None else None
     expected = expected or expected_time((), warm=request.warm, planned=request.planned)
@@ -249,6 +270,7 @@ def describe(
 
 
 def _steps(request: SwitchRequest) -> list[str]:
+    """List in words what the requested switch would do, in order, for a dry run."""
     if running := request.running:
         return [f"continue switch {running.number} to {running.target} after its step {running.last.kind.value}"]
     return [
@@ -263,7 +285,10 @@ def _steps(request: SwitchRequest) -> list[str]:
 
 
 def _loss(request: SwitchRequest) -> str:
-    """By the leader's last report. A clean shutdown sends all WAL to a leader that streams."""
+    """Say in words which confirmed changes the switch would lose, judging by the leader's last report.
+
+    A clean shutdown loses nothing if the leader streams, because it sends all WAL to the leader.
+    """
     leader, nothing = request.leader, "nothing that was confirmed"
     if request.at_risk:
         return request.at_risk

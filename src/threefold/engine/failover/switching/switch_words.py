@@ -22,23 +22,27 @@ STEP_TEXTS: Final = {
 
 
 def remaining_steps(switch: Switch) -> list[StepKind]:
-    """The steps that follow unless the switch is abandoned."""
+    """Return the steps that the switch still has to take, in order, unless it is abandoned."""
     order: list[StepKind] = [kind for kind in StepKind if kind is not StepKind.ABANDONED]
     later = [] if switch.concluded else order[order.index(switch.last.kind) + 1 :]
     return [kind for kind in later if kind is not StepKind.STOPPED or _stops_source(switch)]
 
 
 def _stops_source(switch: Switch) -> bool:
+    """Tell whether the switch includes a clean shutdown of the old primary by the agent at its source."""
     return switch.planned and bool(switch.order.facts.get("agent"))
 
 
 def acting_site(switch: Switch) -> str:
-    """The site whose agent takes the next step."""
+    """Return the site whose agent takes the next step of the switch."""
     return switch.source if switch.last.kind is StepKind.ORDERED and _stops_source(switch) else switch.target
 
 
 def why_waiting(switch: Switch, agent: AgentStatus | None) -> tuple[str, str]:
-    """The reason and a hint. ``agent``: that of `acting_site`; None: it is silent."""
+    """Explain to the operator what the switch is waiting for, and return the reason and a hint.
+
+    ``agent`` is the status of the agent at `acting_site`, or None if that agent is silent.
+    """
     site = acting_site(switch)
     if agent is None or agent.role == "stopped":
         cancel = "; or cancel with: threefold failover --abandon" if switch.under_way else ""
@@ -62,20 +66,26 @@ def why_waiting(switch: Switch, agent: AgentStatus | None) -> tuple[str, str]:
 
 
 def result_text(site: str, step: str, seconds: float) -> str:
+    """Return the sentence that reports a switch's result: the active site, the step reached, and the time taken."""
     return f"{site} is the active site, {step} after {duration(seconds)}."
 
 
 def differences_text(site: str) -> str:
+    """Return the heading above the list of differences between the new primary and the old one."""
     return f"The server at {site} differs from the one that it replaces:"
 
 
 def files_text(files: Mapping[str, Any]) -> str:
-    """``files``: one set in the facts of the step ``promoting``."""
+    """Return the sentence that says where one set of files is after the switch.
+
+    ``files`` is that set's entry in the facts of the step ``promoting``.
+    """
     where = f"are in {files['path']} on {files['host']}" if files["copied"] else f"stay in {files['path']}"
     return f"The files {files['name']} {where}."
 
 
 def absent_agent_text(name: str) -> str:
+    """Return the warning that the new primary's commits do not wait for the files agent ``name``."""
     return (
         f"Commits do not wait for the files agent {name}: it has not confirmed. When it runs, `threefold check` shows "
         "how to add it."
