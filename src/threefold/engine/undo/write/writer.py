@@ -6,13 +6,14 @@ next round, because another write may have removed the obstacle.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
 from threefold.engine.undo.merge import (
     AS_AFTER,
     AS_BEFORE,
+    INSERTED,
     NO_COLUMNS,
     Columns,
     Obstacle,
@@ -23,8 +24,8 @@ from threefold.engine.undo.merge import (
 from threefold.engine.undo.results import Outcome
 from threefold.engine.undo.write import moved_keys, screening, statements
 from threefold.engine.undo.write.linked_updates import write_linked
-from threefold.engine.undo.write.live_rows import SUPPRESSED, Action, LiveRows, old_values, size
-from threefold.engine.undo.write.removal import remove_created
+from threefold.engine.undo.write.live_rows import SUPPRESSED, Action, LiveRows, SuppressedError, old_values, size
+from threefold.engine.undo.write.side_effects import row_statistics
 from threefold.engine.undo.write.stage import Batch, Stage, in_order
 from threefold.engine.undo.write.swaps import write_swapped
 
@@ -127,7 +128,7 @@ class Writer:
     async def _remove(self, group: Sequence[Stage]) -> None:
         async def write(batch: Batch) -> None:
             if unreferenced := await self._screen(dict(batch), screening.for_removal):
-                await remove_created(self._live, unreferenced, self._plans)
+                await _remove_created(self._live, unreferenced, self._plans)
                 self._mark(unreferenced, Outcome.REMOVED)
 
         for stage in group:  # a trigger may have removed some already
@@ -199,6 +200,31 @@ class Writer:
     def _mark(self, batch: Batch, outcome: Outcome) -> None:
         for stage, rows in batch.items():
             self._plans[stage].mark(rows, outcome)
+
+
+async def _remove_created(live: LiveRows, batch: Batch, stages: Collection[Stage]) -> None:
+    """Delete created rows, unless a trigger would delete other rows with them, as it may where no foreign key exists.
+
+    In that case it raises SuppressedError after the delete, and the caller rolls the delete back.
+    """
+    if not any(stage.table.triggers for stage in batch):
+        await live.delete(batch)
+        return
+    before = await _other_rows_deleted(live, stages)
+    await live.delete(batch)
+    if any(rows > before.get(oid, 0) for oid, rows in (await _other_rows_deleted(live, stages)).items()):
+        raise SuppressedError("a trigger would delete other rows with it", Outcome.KEPT_NEWER)
+
+
+async def _other_rows_deleted(live: LiveRows, stages: Collection[Stage]) -> dict[int, int]:
+    """For each table, a number that grows when this transaction deletes a row other than a created one."""
+    counts = {oid: deleted - inserted for oid, (inserted, _, deleted) in (await row_statistics(live.session)).items()}
+    for stage in stages:
+        if stage.rows[INSERTED] and stage.table.readable and stage.table.oid in counts:
+            await live.follow({stage: list(stage.rows[INSERTED])})
+            query = f"SELECT count(*) FROM {stage.joined} WHERE s.kind = '{INSERTED}'"
+            counts[stage.table.oid] += await live.session.value(query)
+    return counts
 
 
 def _changes_referenced_key(stage: Stage) -> bool:
