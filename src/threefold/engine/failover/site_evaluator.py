@@ -99,7 +99,9 @@ class SiteEvaluator:
         declared = await list_declarations(self._deps.stores, self._deps.keyring)
         if not (declared := await declared.completed()).complete:
             return "too few stores answer to know whether the wait has a limit"
-        return "the wait has a limit, so a switch needs `threefold failover --accept-loss`" * declared.limited
+        if declared.limited:
+            return "the wait has a limit, so a switch needs `threefold failover --accept-loss`"
+        return ""
 
     def _advise(self, hold: str = "", cluster: ClusterSeen | None = None) -> None:
         """Apply the policy to the current diagnosis, store its advice, and update the system's state.

@@ -54,7 +54,9 @@ class GoneFiles:
             each.name for each in self.sets if not (each.references or any(map(os.path.isfile, each.paths[:1])))
         ]
         listed = ", ".join(unchecked)
-        return [f"the rows' files in {listed} were not checked, because [[files]] has no `references`"] * bool(listed)
+        if not listed:
+            return []
+        return [f"the rows' files in {listed} were not checked, because [[files]] has no `references`"]
 
     async def settle(self, returned: Returned, *, apply: bool, limit: int | None) -> FilesReport | None:
         """None: no file is gone. A problem is only reported, unless it prevents a wanted restore."""
