@@ -9,20 +9,25 @@ from typing import Final
 from threefold.engine.undo.results import AuditEntry
 from threefold.engine.undo.write.audit import AuditFile
 
-_MAX_CLOCK_SKEW: Final = timedelta(minutes=5)  # times are compared because a recovered server uses ids again
+# An audit entry must also fit a transaction by its time, because a recovered server uses transaction ids again.
+_MAX_CLOCK_SKEW: Final = timedelta(minutes=5)
 
 
 class AuditTrail(AuditFile):
-    """``last_appended``: by this process. While it is None, the process has sent no COMMIT."""
+    """The audit file, together with the last entry that this process has appended to it.
+
+    An entry precedes each COMMIT, so while ``last_appended`` is None, the process has sent none.
+    """
 
     last_appended: AuditEntry | None = None
 
     def append(self, entry: AuditEntry) -> None:
+        """Append an entry to the audit file durably, and remember it as ``last_appended``."""
         super().append(entry)
         self.last_appended = entry
 
     def readable_entries(self) -> list[AuditEntry]:
-        """Empty if the file belongs to another user."""
+        """Return the audit's entries, or [] if the file cannot be read, as when it belongs to another user."""
         try:
             return self.read()
         except OSError:
@@ -30,11 +35,16 @@ class AuditTrail(AuditFile):
 
 
 def undo_action(transaction: int) -> str:
+    """Return the words by which the audit names the undo of a whole ``transaction``."""
     return f"undo of transaction {transaction}"
 
 
 def audit_marks(entries: Sequence[AuditEntry], transaction: int, database: str, at: datetime) -> tuple[str, ...]:
-    """Remarks on the transaction that committed at ``at``. They name no keys, because alerts leave the system."""
+    """Return what the audit says about a transaction: that it is an undo or a restore, or that it was taken back.
+
+    ``at`` is the time of its commit. An example is "taken back by transaction 815". The remarks name no keys, because
+    alerts leave the system.
+    """
     later = [each for each in entries if each.database == database and each.at >= at - _MAX_CLOCK_SKEW]
     marks = [
         f"this is an {each.action.partition(' for ')[0]}" if each.action.startswith("undo") else "this is a restore"
@@ -50,4 +60,5 @@ def audit_marks(entries: Sequence[AuditEntry], transaction: int, database: str, 
 
 
 def _undos(entries: Sequence[AuditEntry], transaction: int) -> Iterator[AuditEntry]:
+    """Yield the audit's entries that record an undo of ``transaction``, of all of it or of chosen records."""
     return (each for each in entries if each.action.partition(" for ")[0] == undo_action(transaction))

@@ -14,10 +14,12 @@ from threefold.engine.undo.tables import Catalog, Column, ForeignKey, Heap, Tabl
 
 
 def _root(relation: str) -> str:
+    """Return SQL for the OID of the partitioned table to which ``relation`` belongs, or else for its own OID."""
     return f"coalesce(pg_partition_root({relation})::oid, {relation})"
 
 
 def _names(relation: str, numbers: str) -> str:
+    """Return SQL that turns an array of column ``numbers`` of ``relation`` into the columns' names, in order."""
     return f"""ARRAY(SELECT (SELECT attname::text FROM pg_attribute WHERE attrelid = {relation} AND attnum = k.number)
         FROM pg_catalog.unnest({numbers}) WITH ORDINALITY k (number, place) ORDER BY k.place)"""
 
@@ -89,7 +91,10 @@ _CONSTRAINT_COLUMNS: Final = """
 
 
 async def read_catalog(session: Session, *, like: Table | None = None) -> Catalog:
-    """``like``: read only the files and columns of the tables with its OID or name."""
+    """Read the description of the application's tables in the session's database: columns, keys and triggers.
+
+    With ``like``, only the tables with its OID or its name are read, and only their files and columns.
+    """
     tables = {
         oid: Table(oid, schema, relation, partitioned, logged, frozenset(privileges), secured)
         for oid, schema, relation, partitioned, logged, privileges, secured in await session.rows(
@@ -111,12 +116,16 @@ async def read_catalog(session: Session, *, like: Table | None = None) -> Catalo
 
 
 async def files_of(session: Session, heaps: Iterable[Heap]) -> dict[int, list[int]]:
-    """For each heap's OID, the numbers of the files that a query may open: its own, its TOAST, their indexes."""
+    """Return for each heap's OID the numbers of the files that a query may open: its own, its TOAST, their indexes."""
     return dict(await session.rows(_FILES, [heap.oid for heap in heaps]))
 
 
 async def _mark_not_fetched(session: Session, tables: dict[int, Table]) -> None:
-    """A question that needs one more partition gets them all, because each fetch repeats the replay."""
+    """Mark the heaps whose files the past copy lacks, so that building a query on one raises NotFetched.
+
+    Each such heap names all lacking files of its table. So a question that needs one more partition gets them all,
+    because each fetch repeats the replay.
+    """
     files = await files_of(session, (heap for table in tables.values() for heap in table.heaps))
     for table in tables.values():
         lacking = session.left_out.intersection(file for heap in table.heaps for file in files[heap.oid])
@@ -126,6 +135,10 @@ async def _mark_not_fetched(session: Session, tables: dict[int, Table]) -> None:
 
 
 async def _add_uniques(session: Session, tables: dict[int, Table]) -> None:
+    """Read the unique indexes into ``tables``, with the best key for finding a row first.
+
+    Indexes whose columns are all NOT NULL come first, and among them the primary key.
+    """
     rows = await session.rows(_UNIQUES, list(tables))
     rows.sort(key=lambda row: not all(tables[row[0]].columns[name].not_null for name in row[2]))
     for oid, name, columns, deferrable in rows:
@@ -133,12 +146,14 @@ async def _add_uniques(session: Session, tables: dict[int, Table]) -> None:
 
 
 async def _add_foreign_keys(session: Session, tables: dict[int, Table]) -> None:
+    """Read the foreign keys between ``tables``, and attach each to its child and to its parent."""
     for name, child, parent, own, referenced, *more in await session.rows(_FOREIGN_KEYS):
         if child in tables and parent in tables:
             ForeignKey(name, tables[child], tables[parent], dict(zip(own, referenced, strict=True)), *more).attach()
 
 
 async def _add_triggers(session: Session, tables: dict[int, Table]) -> None:
+    """Read into ``tables`` the enabled triggers and rules that fire on INSERT, UPDATE or DELETE."""
     for oid, bits, source, arguments in await session.rows(_TRIGGERS):
         events = "".join(kind for kind, bit in _EVENT_BITS.items() if bits & bit)
         if oid in tables and events:
@@ -146,5 +161,5 @@ async def _add_triggers(session: Session, tables: dict[int, Table]) -> None:
 
 
 async def constraint_columns(session: Session, table: Table, constraint: str) -> frozenset[str]:
-    """The columns of the table that a constraint or an index with this name uses."""
+    """Return the columns of ``table`` that the constraint or the index with this name uses."""
     return frozenset(await session.column(_CONSTRAINT_COLUMNS, table.oid, constraint))

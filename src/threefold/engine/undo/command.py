@@ -7,7 +7,7 @@ from threefold.kernel.time_text import iso
 
 
 def command_words(request: UndoRequest | RestoreRequest) -> list[str]:
-    """The words after `threefold records` that select the same rows."""
+    """Return the arguments of `threefold records` that select the same rows as ``request``."""
     if isinstance(request, RestoreRequest):
         arguments, moment = [request.table, *request.keys], ["--to", iso(request.to)]
         if any(each.startswith("-") for each in arguments):
@@ -22,6 +22,6 @@ def command_words(request: UndoRequest | RestoreRequest) -> list[str]:
 
 
 def with_options(words: list[str], *options: str) -> list[str]:
-    """Add options to the result of `command_words`."""
+    """Add ``options`` to the arguments from `command_words`, before a "--" that would end the options."""
     end = words.index("--") if words[0] == "restore" and "--" in words else len(words)
     return [*words[:end], *options, *words[end:]]

@@ -20,7 +20,9 @@ from threefold.kernel.progress import Progress
 
 WHOLE_RECOVERY_HINT: Final = "recover a copy with `threefold recover --to TIME`, and take the values from there"
 _NULL: Final = b"\\N"
-_WIDE_COLUMNS: Final = 150  # two short texts for each still fit into a page; an array can be stored outside of it
+# Up to this many columns, a staged row with two short texts for each column still fits into a page. A wider table's
+# values are staged as arrays, which can be stored outside of the page.
+_WIDE_COLUMNS: Final = 150
 _BATCH_ROWS: Final = 10_000
 _BLOCK_BYTES: Final = 256 * 1024
 
@@ -33,10 +35,15 @@ class TableImages:
     """
 
     def __init__(self, table: Table, live: Table | None, folder: Path | None) -> None:
+        """Start an empty temporary file in ``folder`` for the images of ``table``, as the past copy describes it.
+
+        ``live`` is the same table now, or None if it was dropped. If either lacks a key without NULLs, rows are
+        identified by all of their values (``by_values``).
+        """
         self.table = table
         self.rows = 0
         self.wide = len(table.columns) > _WIDE_COLUMNS
-        self.emptied = False  # by TRUNCATE, DROP or a rewrite
+        self.emptied = False  # whether TRUNCATE, DROP or a rewrite has replaced the table's file
         self.by_values = not all(_has_strict_key(each) for each in (table, live or table))
         self._file = tempfile.TemporaryFile(dir=folder)  # noqa: SIM115 - closed by `close`
         self._absent = b"\t".join([_NULL] * len(table.columns))
@@ -52,11 +59,17 @@ class TableImages:
         self._optional = [] if whole else [at for at, c in enumerate(table.columns.values()) if c.number not in linked]
 
     def add(self, before: bytes | None, after: bytes | None, new_address: int = 0) -> None:
+        """Add one row that the transaction wrote, given its values before and after it in COPY's text format.
+
+        ``before`` is None for an inserted row, and ``after`` for a deleted one. ``new_address`` is the row's address
+        after the transaction. A row that is equal on both sides is stored only if rows are identified by their values.
+        """
         if self.by_values:
             self._digests.update(_digest(side) for side in (before, after) if side is not None)
         if before is None or after is None:
             self._write(DELETED if after is None else INSERTED, before, after)
-            if before is None and not set(self._cascading) <= set(self._key):  # it may replace a row with its key
+            # An inserted row may replace a deleted one with the same key, and so change another referenced column.
+            if before is None and not set(self._cascading) <= set(self._key):
                 self.moved.append(new_address)
         elif before != after:
             old, new = before.split(b"\t"), after.split(b"\t")
@@ -72,16 +85,20 @@ class TableImages:
             self.equal.append(new_address)
 
     def add_unchanged(self, row: bytes) -> None:
-        """Add a row that is the same on both sides, unless `add` or `add_if_equal` has."""
+        """Add a row that the transaction did not change, unless `add` or `add_if_equal` has covered its values."""
         if _digest(row) not in self._digests:
             self._write(UNTOUCHED, None, row)
 
     def add_if_equal(self, untouched: bytes) -> None:
-        """Add a row that the transaction did not touch, if it looks like one that it did."""
+        """Add a row that the transaction did not touch, if it has the same values as a row that it did.
+
+        In a table without a key, the undo has to count all equal rows.
+        """
         if _digest(untouched) in self._digests:
             self._write(UNTOUCHED, None, untouched)
 
     def _write(self, kind: str, before: bytes | None, after: bytes | None) -> None:
+        """Append one line to the file: the next row number, the ``kind`` of change, and both images."""
         self.rows += 1
         sides = (self._absent if before is None else before, self._absent if after is None else after)
         self._file.write(
@@ -89,6 +106,7 @@ class TableImages:
         )
 
     def blocks(self) -> Iterator[bytes]:
+        """Yield the collected images from their beginning, in blocks for COPY FROM STDIN."""
         self._file.seek(0)
         while block := self._file.read(_BLOCK_BYTES):
             yield block
@@ -98,21 +116,23 @@ class TableImages:
 
 
 def _as_array(row: bytes) -> bytes:
-    """Values in COPY's format as one array in that format."""
+    """Pack a row's values in COPY's format into one array value in that format, for a table with many columns."""
     values = row.replace(rb"\\", rb"\\\\").replace(b'"', rb'\\"').split(b"\t")
     return b"{%b}" % b",".join(b"NULL" if value == _NULL else b'"%b"' % value for value in values)
 
 
 def _digest(row: bytes) -> bytes:
+    """Return a short hash of a row's values, by which equal rows are recognised without keeping them."""
     return blake2b(row, digest_size=8).digest()
 
 
 def _has_strict_key(table: Table) -> bool:
+    """Tell whether the table has a key whose columns are all NOT NULL, so that it identifies every row."""
     return bool(table.key) and all(table.columns[name].not_null for name in table.key)
 
 
 def _linked(table: Table) -> set[int]:
-    """The numbers of the columns in unique indexes and foreign keys."""
+    """Return the numbers of the table's columns that take part in a unique index or a foreign key."""
     names = [name for unique in table.uniques for name in unique.columns]
     names += [name for key in table.references for name in key.columns]
     names += [name for key in table.referrers for name in key.columns.values()]
@@ -122,7 +142,10 @@ def _linked(table: Table) -> set[int]:
 async def read_pairs(
     images: TableImages, table: Table, pairs: RowPairs, sides: Sequence[Session], progress: Progress
 ) -> None:
-    """Read rows by their addresses. ``sides``: the sessions that see BEFORE and AFTER."""
+    """Read the BEFORE and AFTER values of a table's changed rows from the past copy, and add them to ``images``.
+
+    ``pairs`` has each row's old and new address. ``sides`` are the two sessions that see BEFORE and AFTER.
+    """
     heaps = {heap.file: heap for heap in table.heaps}
     waiting = iter(pairs)
     while batch := list(islice(waiting, _BATCH_ROWS)):
@@ -144,7 +167,10 @@ async def read_pairs(
 async def _rows_at(
     session: Session, table: Table, heap: Heap | None, tids: Sequence[int]
 ) -> AsyncIterator[bytes | None]:
-    """One row for each tid, in their order; without a heap, None for each. Raises Refused if one is missing."""
+    """Yield the values of the row at each of the ``tids`` of a heap, in their order, in COPY's text format.
+
+    Without a heap, it yields None for each tid. Raises Refused if a row is missing.
+    """
     if heap is None:
         for _ in tids:
             yield None
@@ -161,7 +187,7 @@ async def _rows_at(
 
 
 def references_one_of(key: ForeignKey, heap: Heap, tids: Sequence[int]) -> str:
-    """The condition that row ``t`` references one of these rows."""
+    """Return the SQL condition that row ``t`` references, by ``key``, one of the rows at these ``tids`` of ``heap``."""
     same = key.joins("t", "p")
     wanted = ",".join(f'"{tid_text(tid)}"' for tid in tids)
     return f"EXISTS (SELECT FROM ONLY {heap.sql} p WHERE p.ctid = ANY ('{{{wanted}}}'::tid[]) AND {same})"
@@ -170,7 +196,7 @@ def references_one_of(key: ForeignKey, heap: Heap, tids: Sequence[int]) -> str:
 async def read_heap(
     session: Session, table: Table, heap: Heap, where: str = "true"
 ) -> AsyncIterator[tuple[int, bytes]]:
-    """(address, values) of a relation's rows."""
+    """Yield the address and the values, in COPY's text format, of each row of ``heap`` that matches ``where``."""
     async for line in session.copy_out(f"SELECT t.ctid, {table.texts()} FROM ONLY {heap.sql} t WHERE {where}"):
         tid, _, row = line.partition(b"\t")
         yield address(heap.file, parse_tid(tid)), row

@@ -14,20 +14,23 @@ from threefold.kernel.sql_text import literal
 
 
 def key_values(table: Table, typed: str) -> str:
-    """A key as an SQL list of typed values. Raises BadInput."""
+    """Turn a key that a user has typed into an SQL list of values with the key columns' types. Raises BadInput."""
     values = zip(table.key, parse_key(typed, table.name, table.key), strict=True)
     return ", ".join(f"{literal(value)}::{table.columns[name].type}" for name, value in values)
 
 
 def has_key(table: Table, typed: str, names: Sequence[str] = ()) -> str:
-    """The condition that row ``t`` has this key. ``names``: its columns, if they are not the table's key."""
+    """Return the SQL condition that row ``t`` has the key that a user has typed.
+
+    ``names`` are the key's columns, if they are not those of the table's key. Raises BadInput.
+    """
     columns = [table.columns[name] for name in names or table.key]
     values = zip(columns, parse_key(typed, table.name, names or table.key), strict=True)
     return " AND ".join(column.equals(f"{literal(value)}::{column.type}") for column, value in values)
 
 
 async def check_keys(session: Session, table: Table, keys: Sequence[str]) -> None:
-    """Raise BadInput for a key that the table cannot have."""
+    """Let the server check that each typed key fits the types of the table's key, and raise BadInput if not."""
     for typed in keys:
         try:
             await session.run(f"SELECT {key_values(table, typed)}")

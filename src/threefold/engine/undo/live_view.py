@@ -45,7 +45,10 @@ class LiveView:
     rules: ApplicationRules
 
     def table(self, typed: str) -> Table:
-        """Raises BadInput, or Refused for a table that is left out."""
+        """Return the live table that a user has named, if its rows can be set back.
+
+        Raises BadInput if there is no such table, and Refused if it is unlogged or internal to the application.
+        """
         table = self.catalog.named(typed)
         if not table.logged:
             raise Refused(f"{table.name} is unlogged, so the log has none of its rows", hint=_LIST_HINT)
@@ -54,27 +57,35 @@ class LiveView:
         return table
 
     async def files_of_tables(self, tables: Iterable[Table]) -> frozenset[int]:
-        """The files that the past copy probably needs to read these tables."""
+        """Return the numbers of the files that the past copy probably needs to read these tables."""
         return await self._files(heap for table in tables for heap in table.heaps)
 
     async def files_of_transaction(self, logged: LoggedTransaction) -> frozenset[int]:
-        """The same for a transaction's rows. Of a table with a key, only the changed partitions are read."""
+        """Return the numbers of the files that the past copy probably needs to read a transaction's rows.
+
+        Of a table with a key, only the changed partitions are read.
+        """
         named = {row.file for row in logged.rows} | {file for _, file in logged.commit.dropped}
         known = [self.catalog.by_file[file] for file in named & self.catalog.by_file.keys()]
         read = [table.heaps if not table.key else [heap] for table, heap in known if self.rules.writes(table)]
         return await self._files(chain(*read)) | (named - self.catalog.by_file.keys())
 
     async def _files(self, heaps: Iterable[Heap]) -> frozenset[int]:
+        """Return the numbers of all files of these heaps, including their TOAST tables and indexes."""
         return frozenset(chain(*(await files_of(self.session, heaps)).values()))
 
 
 async def read_login(session: Session) -> Login:
+    """Ask the live server how to log in to the past copy of this session's database: its name, roles and settings."""
     ((name, oid, roles, zone, intervals),) = await session.rows(_LOGIN)
     return Login(name, oid, roles, {"TimeZone": zone, "IntervalStyle": intervals})
 
 
 async def only_other_database(view: LiveView) -> str | None:
-    """The database to use instead of an empty one; None if there is no other. Raises BadInput if there are several."""
+    """Return the server's only other database, which a question uses if the default one has no tables.
+
+    Templates and ``postgres`` do not count. Returns None if there is none, and raises BadInput if there are several.
+    """
     names: list[str] = await view.session.column(_OTHER_DATABASES)
     if len(names) > 1:
         raise BadInput(
@@ -85,11 +96,12 @@ async def only_other_database(view: LiveView) -> str | None:
 
 
 async def next_xid(session: Session) -> int:
+    """Return the xmax of the server's current snapshot: an id of 64 bits above those of all ended transactions."""
     return int(await session.value("SELECT pg_snapshot_xmax(pg_current_snapshot())::text"))
 
 
 async def check_same_server(session: Session, stored: Stored) -> None:
-    """Raise Refused unless the log is that of this server."""
+    """Raise Refused unless the log in the stores has the system identifier of this session's server."""
     identifier = await session.value("SELECT system_identifier FROM pg_control_system()")
     if identifier % 2**64 != stored.log.extent.system_identifier:
         raise Refused("the database is on another server than the protected one", hint="check dsn of [records]")
@@ -98,7 +110,11 @@ async def check_same_server(session: Session, stored: Stored) -> None:
 async def find_transaction(
     past: Past, live: Session, number: int, progress: Progress
 ) -> tuple[Stored, LoggedTransaction]:
-    """Raises NotFound with the cause, or Refused if the log does not reach back to it."""
+    """Find the committed transaction ``number`` in the log, and return the opened stores and the transaction.
+
+    The log is read up to four times, because an asynchronous commit reaches the stores a moment later. Raises NotFound
+    with the cause, such as a rollback, or Refused if the log does not reach back to the transaction.
+    """
     newest = await next_xid(live)
     if not max(2, newest - 2**31) < number < newest:
         raise NotFound(f"transaction {number} not found, or not committed yet", hint=_LIST_HINT)
@@ -120,7 +136,7 @@ async def find_transaction(
 
 
 async def database_of(live: Session, logged: LoggedTransaction) -> str | None:
-    """The database that the transaction changed; None if it changed none. Raises NotFound if it was dropped."""
+    """Return the name of the database that the transaction changed, or None. Raises NotFound if it was dropped."""
     oids = chain((row.database for row in logged.rows), (lock.database for lock in logged.locks))
     oid = next(filter(None, oids), None)
     name: str | None = await live.value("SELECT datname FROM pg_database WHERE oid = $1", oid)
@@ -130,7 +146,10 @@ async def database_of(live: Session, logged: LoggedTransaction) -> str | None:
 
 
 def changed_kinds(logged: LoggedTransaction, view: LiveView) -> dict[Table, set[str]]:
-    """What the transaction did to each table, as far as the live catalog tells: for checks before the recovery."""
+    """Return for each table whether the transaction has inserted, updated or deleted rows in it.
+
+    Only the log and the live catalog are used, so that the request can be checked before the past copy is restored.
+    """
     kinds: dict[Table, set[str]] = defaultdict(set)
     seen = {
         (row.file, UPDATED if row.moved or (row.old and row.new) else DELETED if row.old else INSERTED)
@@ -144,9 +163,10 @@ def changed_kinds(logged: LoggedTransaction, view: LiveView) -> dict[Table, set[
 
 
 async def logged_change(number: int, logged: LoggedTransaction, view: LiveView) -> LoggedChange | None:
-    """Count a transaction's rows in the log, which needs no privileges on its tables.
+    """Count a transaction's rows by table from the log alone, which needs no privileges on its tables.
 
-    None if the counts would be incomplete: the live catalog does not name the files that were replaced or dropped.
+    Returns None if there is nothing to count, or if the counts would be incomplete, because the live catalog does not
+    name files that were replaced or dropped.
     """
     seen: dict[Table, Counter[str]] = defaultdict(Counter)
     files: set[int] = set()

@@ -34,7 +34,7 @@ NO_COLUMNS: Final[Columns] = frozenset()
 
 @dataclass(frozen=True, slots=True)
 class Obstacle:
-    """Why a row cannot be written. ``columns``: those that cause it; empty if they are unknown."""
+    """The reason why a row cannot be written. ``columns`` are those that cause it, or empty if they are unknown."""
 
     outcome: Outcome
     reason: str
@@ -54,12 +54,17 @@ class TablePlan:
 
     @property
     def remaining(self) -> int:
+        """Count the work that is left: each column to update, and each row to insert or remove."""
         return sum(map(len, self.to_update.values())) + len(self.to_insert) + len(self.to_remove)
 
     def add_updated(
         self, rows: Iterable[int], names: tuple[str, ...], states: Mapping[int, str], left: Mapping[int, Columns]
     ) -> None:
-        """``states``: of the columns ``names``, for rows that still exist. ``left``: columns left to triggers."""
+        """Plan for the ``rows`` that the transaction updated: which columns to set back, and what else to report.
+
+        ``states`` has one letter for each of the columns ``names``, for each row that still exists. Any other row
+        counts as deleted since. ``left`` has the columns of each row that are left to triggers.
+        """
         for row in rows:
             if row not in states:
                 self.outcomes[Outcome.DELETED_SINCE].add(row)
@@ -71,12 +76,15 @@ class TablePlan:
                 self.outcomes[outcome].add(row)
 
     def add_deleted(self, rows: set[int], back: set[int]) -> None:
-        """``back``: the rows that exist again with their old values."""
+        """Plan to insert the deleted ``rows`` again, except those in ``back``, which exist with their old values."""
         self.outcomes[Outcome.ALREADY_BACK] |= rows & back
         self.to_insert = rows - back
 
     def add_created(self, rows: Iterable[int], unchanged: Mapping[int, bool]) -> None:
-        """Plan the removal of created rows. ``unchanged`` has those that still exist."""
+        """Plan to remove the ``rows`` that the transaction created, unless they have changed since.
+
+        ``unchanged`` says for each row that still exists whether it is as the transaction left it.
+        """
         for row in rows:
             if unchanged.get(row):
                 self.to_remove.add(row)
@@ -84,6 +92,7 @@ class TablePlan:
                 self.outcomes[Outcome.KEPT_NEWER if row in unchanged else Outcome.ALREADY_BACK].add(row)
 
     def mark_updated(self, rows: Iterable[int], columns: Columns) -> None:
+        """Record that these ``columns`` of the ``rows`` were set back, and take them out of the pending updates."""
         for row in rows:
             self.written[row] = self.written[row] | columns if row in self.written else columns
             self.cancel(row, columns)
@@ -94,13 +103,13 @@ class TablePlan:
             self.to_update[row] = rest
 
     def mark(self, rows: Sequence[int], outcome: Outcome) -> None:
-        """Record that rows were inserted or removed."""
+        """Record that ``rows`` need no further insert or removal, and report them with this ``outcome``."""
         self.outcomes[outcome].update(rows)
         self.to_insert.difference_update(rows)
         self.to_remove.difference_update(rows)
 
     def close(self) -> None:
-        """Give each row that remains the outcome of its obstacle."""
+        """Complete the outcomes: written rows count as set back, and each remaining row gets that of its obstacle."""
         self.to_update = dict(self.to_update.items())  # a dict keeps the memory of removed keys
         self.outcomes[Outcome.UPDATED_BACK] = set(self.written)
         self.obstacles = {row: self.obstacles[row] for row in (*self.to_update, *self.to_insert, *self.to_remove)}
@@ -110,7 +119,12 @@ class TablePlan:
 
 @lru_cache(maxsize=4096)  # rows with the same states share one set
 def merge_columns(names: tuple[str, ...], states: str, left: Columns) -> tuple[Columns, Outcome | None]:
-    """The columns of an updated row that are set back, and what else is reported about the row."""
+    """Apply the rule to one updated row: return the columns to set back, and any further outcome to report.
+
+    ``states`` has one letter for each of the columns ``names``. The columns in ``left`` are left to triggers and
+    ignored. For example, with the names (price, note) and the states "an", price is set back, and the outcome is
+    `Outcome.KEPT_NEWER` because of note.
+    """
     columns = with_state(names, states, AS_AFTER) - left
     if with_state(names, states, NEWER) - left:
         return columns, Outcome.KEPT_NEWER
@@ -121,12 +135,12 @@ def merge_columns(names: tuple[str, ...], states: str, left: Columns) -> tuple[C
 
 @lru_cache(maxsize=4096)
 def with_state(names: tuple[str, ...], states: str, wanted: str) -> Columns:
-    """The columns that have one of the wanted states."""
+    """Return the columns among ``names`` whose letter in ``states`` is one of the ``wanted`` letters."""
     return frozenset(name for name, state in zip(names, states, strict=True) if state in wanted)
 
 
 def by_columns(rows: Mapping[int, Columns]) -> dict[Columns, list[int]]:
-    """Group rows that one statement can write. Rows without columns are left out."""
+    """Group rows by the columns to write, so that one UPDATE serves each group. Rows without columns are omitted."""
     groups = defaultdict(list)
     for row, columns in rows.items():
         if columns:

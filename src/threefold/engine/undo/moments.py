@@ -23,7 +23,11 @@ _HINT: Final = f'write it like 10m, "2 hours ago", 14:05, "yesterday 17:00" or {
 
 
 def parse_moment(text: str, now: datetime, zone: tzinfo | None = None) -> datetime:
-    """``zone`` applies to a time without one; without it, a date and time needs its own. Raises BadInput."""
+    """Read a moment that a user has typed, such as "10m", "14:05" or "yesterday 17:00", and return it in UTC.
+
+    ``zone`` applies to a time without a zone. If it is None, a date and time needs its own zone, and a time of day is
+    in UTC. Raises BadInput.
+    """
     try:
         return _parse(text, now, zone).astimezone(UTC)
     except OverflowError:
@@ -31,6 +35,7 @@ def parse_moment(text: str, now: datetime, zone: tzinfo | None = None) -> dateti
 
 
 def _parse(text: str, now: datetime, zone: tzinfo | None) -> datetime:
+    """Try each accepted form of a typed moment in turn. A time of day alone means its last occurrence."""
     plain = time_text.clean(text)
     word, _, rest = plain.partition(" ")
     if plain.lower() in {"now", "yesterday"}:
@@ -49,6 +54,7 @@ def _parse(text: str, now: datetime, zone: tzinfo | None) -> datetime:
 
 
 def _time_ago(text: str) -> timedelta | None:
+    """Read a time span such as "10m" or "2 hours ago". Returns None if the text is not one."""
     text = text.removeprefix("-").removesuffix("ago")
     spans = list(_SPAN.finditer(text))
     if not 0 < len(spans) <= len(_UNITS) or _SPAN.sub("", text):

@@ -15,7 +15,10 @@ _QUOTED = re.compile(r'"((?:[^"]|"")*)"')
 
 
 def choose_table(typed: str, names: Collection[str]) -> str:
-    """The one of ``names`` (schema.table) that is meant; schema, quotes and case are optional. Raises BadInput."""
+    """Return the one of ``names``, each written as schema.table, that a user means by ``typed``.
+
+    The schema, the quotes and the right case are optional. Raises BadInput if no table or several tables match.
+    """
     unquoted = _QUOTED.sub(lambda match: match[1].replace('""', '"'), typed.strip())
     attempts: list[tuple[str, Callable[[str], str]]] = [(typed, str), (unquoted, str), (unquoted, _folded)]
     for text, form in attempts:
@@ -32,11 +35,15 @@ def choose_table(typed: str, names: Collection[str]) -> str:
 
 
 def _folded(text: str) -> str:
+    """Normalise a name for a comparison that ignores its case and its Unicode form."""
     return unicodedata.normalize("NFC", text).casefold()
 
 
 def parse_key(typed: str, table: str, columns: Sequence[str]) -> tuple[str, ...]:
-    """The values of a key. A composite key is a line of CSV; a single value is taken as it is. Raises BadInput."""
+    """Split a key that a user has typed into one value for each of the key's ``columns``.
+
+    A composite key is a line of CSV, and a single value is taken as it is. Raises BadInput.
+    """
     if not columns:
         raise BadInput(
             f"{table} has no primary key or unique index, so its rows cannot be named",
@@ -55,7 +62,7 @@ def parse_key(typed: str, table: str, columns: Sequence[str]) -> tuple[str, ...]
 
 
 def key_text(values: Sequence[str | None]) -> str:
-    """The inverse of `parse_key`."""
+    """Write the values of a key as a user would type them, which is the form that `parse_key` reads."""
     if len(values) == 1:
         return values[0] or ""
     line = io.StringIO()

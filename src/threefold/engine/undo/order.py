@@ -9,7 +9,7 @@ T = TypeVar("T")
 
 
 def reachable(start: T, neighbours: Callable[[T], Iterable[T]]) -> frozenset[T]:
-    """``start`` and everything that can be reached from it."""
+    """Return ``start`` and everything that can be reached from it by following ``neighbours`` repeatedly."""
     found, waiting = {start}, [start]
     while waiting:
         new = set(neighbours(waiting.pop())) - found
@@ -19,9 +19,10 @@ def reachable(start: T, neighbours: Callable[[T], Iterable[T]]) -> frozenset[T]:
 
 
 def parents_first(tables: Sequence[T], parents: Callable[[T], Iterable[T]]) -> list[list[T]]:
-    """Groups of tables, each after those that it references. The tables of a cycle form one group.
+    """Sort tables into groups so that each group comes after the groups that it references.
 
-    Tables of one cycle have the same ancestors, and a child outside of it has more.
+    The tables of a cycle form one group, and any other table is a group of its own. This works because the tables of
+    one cycle have the same ancestors, and a child outside of the cycle has more.
     """
     groups: dict[frozenset[T], list[T]] = {}
     for table in tables:

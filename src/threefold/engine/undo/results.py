@@ -24,6 +24,8 @@ class Author:
 
 @dataclass(frozen=True, slots=True)
 class UndoRequest:
+    """A request to take back a transaction, or only its rows in one table. Without ``apply`` it is a preview."""
+
     transaction: int
     table: str | None = None
     keys: tuple[str, ...] = ()
@@ -35,6 +37,8 @@ class UndoRequest:
 
 @dataclass(frozen=True, slots=True)
 class RestoreRequest:
+    """A request to set records back to their values at the moment ``to``. Without ``apply`` it is a preview."""
+
     table: str
     keys: tuple[str, ...]
     to: datetime
@@ -88,7 +92,11 @@ class ValueChange:
 
 @dataclass(frozen=True, slots=True)
 class ExampleRow:
-    """``existed``, ``exists``, ``will_exist``: whether the row is there for ``was``, ``now`` and ``becomes``."""
+    """One row that a report shows as an example of an outcome.
+
+    ``existed``, ``exists`` and ``will_exist`` say whether the row is there at the times of its values' ``was``, ``now``
+    and ``becomes``.
+    """
 
     key: str
     outcome: Outcome
@@ -102,7 +110,7 @@ class ExampleRow:
 
 @dataclass(frozen=True, slots=True)
 class TableReport:
-    """The number of rows with each `Outcome`, and some rows of each."""
+    """What a write does in one table: the number of rows with each `Outcome`, and some rows of each."""
 
     table: str
     updated_back: int = 0
@@ -120,13 +128,13 @@ class TableReport:
     examples: tuple[ExampleRow, ...] = ()
 
     def counts(self) -> dict[Outcome, int]:
-        """The outcomes that occur."""
+        """Return the number of rows for each outcome that occurs in this table."""
         return {outcome: number for outcome in Outcome if (number := getattr(self, outcome))}
 
 
 @dataclass(frozen=True, slots=True)
 class LeftOutRow:
-    """``change``: what the transaction did to it: deleted, updated or inserted."""
+    """An example of a row that was not chosen. ``change`` says whether it was deleted, updated or inserted."""
 
     change: str
     key: str
@@ -145,7 +153,7 @@ class LeftOut:
 
 
 class FileState(StrEnum):
-    """Of a file that a returning row refers to, and that was not as the row says."""
+    """What became of a file that a returning row refers to, and that was missing or not as the row says."""
 
     RESTORED = "restored"
     RESTORABLE = "restorable"
@@ -165,13 +173,18 @@ FILE_LABELS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class FileRow:
+    """One file that a report shows as an example of a `FileState`."""
+
     path: str
     state: FileState
 
 
 @dataclass(frozen=True, slots=True)
 class FilesReport:
-    """The number of files of one set in each `FileState`, and some of each. ``problem``: why it was not checked."""
+    """What a write found for one set of files: the number of files in each `FileState`, and some of each.
+
+    ``problem`` says why the set could not be checked.
+    """
 
     name: str
     restored: int = 0
@@ -185,7 +198,7 @@ class FilesReport:
 
 @dataclass(frozen=True, slots=True)
 class WriteReport:
-    """The result of an undo or a restore, or its preview. ``summary``: the written rows in a few words."""
+    """The result of an undo or a restore, or of its preview. ``summary`` names the written rows in a few words."""
 
     transaction: int | None  # the one that is taken back; None for a restore
     at: datetime  # its commit, or the moment that is restored
@@ -200,12 +213,13 @@ class WriteReport:
 
     @property
     def rows_written(self) -> int:
+        """Count the rows that are set back, inserted again or removed, in all tables."""
         return sum(getattr(table, outcome) for table in self.tables for outcome in WRITES)
 
 
 @dataclass(frozen=True, slots=True)
 class Match:
-    """A row that contained the text. ``values``: the columns that did."""
+    """A row of the past that contained the searched text. ``values`` has the columns in which it was found."""
 
     table: str
     key: str
@@ -214,6 +228,8 @@ class Match:
 
 @dataclass(frozen=True, slots=True)
 class SearchResult:
+    """The rows that contained ``text`` at the moment ``at``, as `threefold records find` reports them."""
+
     text: str
     at: datetime
     database: str
@@ -224,7 +240,11 @@ class SearchResult:
 
 @dataclass(frozen=True, slots=True)
 class RowVersion:
-    """``action``: existed (at the start of the history, without a transaction), inserted, updated or deleted."""
+    """One version in the history of a row.
+
+    ``action`` is inserted, updated or deleted. It is existed, without a transaction, for a row that was already there
+    at the start of the history.
+    """
 
     action: str
     at: datetime
@@ -235,6 +255,8 @@ class RowVersion:
 
 @dataclass(frozen=True, slots=True)
 class RowHistory:
+    """The versions that one row has had from ``since`` on, as `threefold records history` reports them."""
+
     table: str
     key: str
     database: str
@@ -245,7 +267,10 @@ class RowHistory:
 
 @dataclass(frozen=True, slots=True)
 class TableCounts:
-    """``replaced``: the table was truncated or dropped, for which the log names no rows."""
+    """The number of rows that a transaction has inserted, updated and deleted in one table.
+
+    ``replaced`` says that the table was truncated or dropped, for which the log names no rows.
+    """
 
     table: str
     inserted: int = 0
@@ -256,6 +281,8 @@ class TableCounts:
 
 @dataclass(frozen=True, slots=True)
 class ChangeSummary:
+    """One transaction in a list of changes or in an alert: when it committed, and how many rows it changed where."""
+
     transaction: int
     at: datetime
     database: str
@@ -290,13 +317,13 @@ class ChangeList:
     listed: tuple[ChangeSummary, ...] = ()  # the newest and the largest, up to the limit; the newest first
 
     def with_each(self, change: Callable[[ChangeSummary], ChangeSummary]) -> ChangeList:
-        """A copy in which ``change`` has replaced each transaction of both lists."""
+        """Return a copy in which ``change`` was applied to each transaction of both lists."""
         return replace(self, transactions=tuple(map(change, self.transactions)), listed=tuple(map(change, self.listed)))
 
 
 @dataclass(frozen=True, slots=True)
 class AuditEntry:
-    """An applied write. ``confirmed``: false where the outcome of its commit is unknown."""
+    """The audit's record of one applied write. ``confirmed`` is false if the outcome of its commit is unknown."""
 
     at: datetime
     by: str

@@ -36,7 +36,10 @@ class RoleLogin:
                 raise BadInput(f"invalid {name}: it is not UTF-8 text, or has a NUL character", hint="type it again")
 
     def parameters(self) -> dict[str, str]:
-        """The keywords for libpq. A typed password excludes those that this process could find by itself."""
+        """Return the libpq keywords that log in as this role.
+
+        With a typed password, libpq is kept from using one that this process could find by itself.
+        """
         typed = {} if self.password is None else {"password": self.password, "passfile": _NO_PASSWORD_FILE}
         return {"user": self.role, **typed}
 
@@ -44,9 +47,9 @@ class RoleLogin:
 class NeedsLogin(ThreefoldError, kind="ThreefoldError"):
     """The request has changed nothing, and can succeed with another role or password.
 
-    ``role``: the role to propose; empty if none is known. ``remedy``: how to continue with the same role instead.
-    ``change``: what the log tells about the transaction of an undo, which needs no privileges.
-    The subclasses only select the exit code and the kind.
+    ``role`` is the role to propose, or empty if none is known. ``remedy`` says how to continue with the same role
+    instead. ``change`` is what the log tells about the transaction of an undo, which needs no privileges. The
+    subclasses only select the exit code and the kind.
     """
 
     def __init__(self, message: str, *, role: str = "", remedy: str = "", hint: str = "") -> None:
@@ -73,6 +76,7 @@ class PasswordRequired(LoginRejected, kind="BadInput"):
 
 
 def _hint(role: str, remedy: str) -> str:
+    """Compose the hint that tells the user to repeat the command with ``--role``, or to apply ``remedy``."""
     option = f"`--role {_shell_word(role)}`" if role else "`--role` with the application's role"
     return (
         f"add {option} (the password comes from PGPASSWORD, ~/.pgpass or a prompt, and is not stored), "
@@ -81,4 +85,5 @@ def _hint(role: str, remedy: str) -> str:
 
 
 def _shell_word(text: str) -> str:
+    """Quote a role's name for a shell command in a hint, if it needs that."""
     return text if text.isidentifier() else shlex.quote(text)

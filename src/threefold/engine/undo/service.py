@@ -56,9 +56,11 @@ _CLOCK_SKEW: Final = timedelta(minutes=1)
 
 
 class RecordsService:
-    """All questions raise ThreefoldError. ``find_live`` and ``find_sets`` follow a fail-over.
+    """Answers the questions of `threefold records`: changes, find, history, undo and restore.
 
-    A question that raises NeedsLogin can be repeated with a ``login``, which the service uses for this question only.
+    All questions raise ThreefoldError. One that raises NeedsLogin can be repeated with a ``login``, which the service
+    uses for this question only. ``find_live`` and ``find_sets`` are called for each question, so that they follow a
+    fail-over.
     """
 
     def __init__(
@@ -77,7 +79,7 @@ class RecordsService:
         self._audit = audit
         self._timeouts = timeouts
         self._lock = asyncio.Lock()
-        self._last: tuple[object, TransactionImages] | None = None  # for the apply after a preview
+        self._last: tuple[object, TransactionImages] | None = None  # kept for the apply after a preview
 
     async def changes(
         self,
@@ -89,6 +91,10 @@ class RecordsService:
         limit: int = 20,
         login: RoleLogin | None = None,
     ) -> ChangeList:
+        """List the newest and the largest transactions that committed in a period, optionally those of one table.
+
+        Only the log is read, without a past copy. Each transaction is marked with what the audit says about it.
+        """
         stored, live = await self._past.open(progress), await self._find_live(None, login)
         too_old = partial(_before_first_snapshot, stored)
         found = await list_changes(
@@ -108,16 +114,19 @@ class RecordsService:
         limit: int = 50,
         login: RoleLogin | None = None,
     ) -> SearchResult:
+        """Search the database as it was at the moment ``at`` for up to ``limit`` rows with all words of ``text``."""
         words = search_words(text)
         async with self._lock, self._default_view(login) as view:
 
             async def read(copy: PastCopy) -> tuple[list[Match], list[str]]:
+                """Search the past copy, for one row more than the limit, and return the rows and the notes."""
                 async with copy.session(view.login) as past:
                     catalog = await read_catalog(past)
                     view.rules.add_references(catalog, owned_only=True)
                     return await search(past, searched(catalog), words, view.rules, limit + 1, progress)
 
             def searched(catalog: Catalog) -> list[Table]:
+                """Return the tables of ``catalog`` to search: the named one or all, if they may be shown."""
                 return list(filter(view.rules.shows, [catalog.named(table)] if table else catalog))
 
             expected: list[Table] = []
@@ -129,6 +138,10 @@ class RecordsService:
     async def history(
         self, progress: Progress, table: str, key: str, since: datetime | None = None, login: RoleLogin | None = None
     ) -> RowHistory:
+        """List the versions that the row with this ``key`` has had from ``since`` on, by default during the last day.
+
+        Raises Refused for a record that was erased on request, and for a table whose values are not shown.
+        """
         async with self._lock, self._default_view(login) as view:
             chosen = view.table(table)
             if not view.rules.shows(chosen):
@@ -139,6 +152,7 @@ class RecordsService:
             since = start = max(wanted, stored.first_moment)
 
             async def read(copy: PastCopy) -> HistoryReader:
+                """Follow the row from the past copy's position on, and return the reader with its versions."""
                 next_xid = await live_view.next_xid(view.session)
                 reader = HistoryReader(copy, view.login, view.rules, chosen, key, next_xid)
                 await reader.read(stored.scanner, start, progress)
@@ -155,6 +169,10 @@ class RecordsService:
     async def undo(
         self, progress: Progress, request: UndoRequest, author: Author, login: RoleLogin | None = None
     ) -> WriteReport:
+        """Take back a committed transaction in the live database, keeping newer work, and report what was done.
+
+        Without ``request.apply`` the write is tried and rolled back, as a preview.
+        """
         if request.apply:
             self._audit.check()
         async with self._lock:
@@ -178,6 +196,10 @@ class RecordsService:
     async def restore(
         self, progress: Progress, request: RestoreRequest, author: Author, login: RoleLogin | None = None
     ) -> WriteReport:
+        """Set chosen records, and the rows that referenced them, back to their values at an earlier moment.
+
+        Without ``request.apply`` the write is tried and rolled back, as a preview.
+        """
         if request.apply:
             self._audit.check()
         async with self._lock, self._default_view(login) as view:
@@ -193,10 +215,11 @@ class RecordsService:
 
     @property
     def last_commit(self) -> AuditEntry | None:
-        """The newest write for which this service may have sent COMMIT."""
+        """Return the audit entry of the newest write for which this service may have sent COMMIT, or None."""
         return self._audit.last_appended
 
     def audit(self) -> list[AuditEntry]:
+        """Return the applied undos and restores from the audit file, the newest first."""
         return self._audit.read()
 
     async def release(self) -> None:
@@ -207,7 +230,10 @@ class RecordsService:
 
     @asynccontextmanager
     async def _default_view(self, login: RoleLogin | None) -> AsyncIterator[LiveView]:
-        """The server's only other database replaces a default one without tables."""
+        """Open the live database for a question that does not find its database through a transaction.
+
+        If the user has named no database and the default one has no tables, the server's only other database is opened.
+        """
         live = await self._find_live(None, login)
         async with self._view(first := await _admitted(live)) as view:
             other = None if live.pinned or view.catalog.by_oid else await live_view.only_other_database(view)
@@ -219,6 +245,7 @@ class RecordsService:
 
     @asynccontextmanager
     async def _view(self, live: LiveDatabase) -> AsyncIterator[LiveView]:
+        """Connect to a live database, and read its catalog and its application's rules for one question."""
         async with live.session() as session:
             catalog, rules = await read_catalog(session), await self._find_rules(session)
             rules.add_references(catalog)
@@ -233,7 +260,11 @@ class RecordsService:
         tables: Iterable[Table],
         progress: Progress,
     ) -> T:
-        """``tables``: the live ones whose past the question probably reads."""
+        """Run ``question`` on a past copy that has the state of ``moment``, and return its result.
+
+        ``tables`` are the live tables whose past the question probably reads. Raises BadInput for a moment in the
+        future, and Refused for one before the log or for a log of another server.
+        """
         now = max(self._past.clock.now(), await view.session.value("SELECT now()"))
         if moment > now + _CLOCK_SKEW:
             raise BadInput(
@@ -246,6 +277,10 @@ class RecordsService:
     async def _locate(
         self, live: LiveDatabase, number: int, progress: Progress
     ) -> tuple[Stored, LoggedTransaction, str | None]:
+        """Find transaction ``number`` in the log, and return the opened stores, the transaction and its database.
+
+        Raises BadInput if the user has named another database than the one that the transaction changed.
+        """
         async with live.session() as session:
             stored, logged = await live_view.find_transaction(self._past, session, number, progress)
             database = await live_view.database_of(session, logged)
@@ -259,11 +294,16 @@ class RecordsService:
     async def _images(
         self, view: LiveView, stored: Stored, logged: LoggedTransaction, progress: Progress
     ) -> TransactionImages:
-        """The images are used again unless the log, the session's settings or the live tables have changed."""
+        """Return the BEFORE and AFTER values of the transaction's rows, read from the past copy.
+
+        The images of the previous call, such as a preview's, are used again unless the transaction, the log's part, the
+        session's settings or the live tables have changed.
+        """
         identity = (stored.log.extent.part, logged.commit, view.login, view.catalog.structure())
         new_images = partial(TransactionImages, logged, view.login, view.catalog, view.rules)
 
         async def read(copy: PastCopy) -> TransactionImages:
+            """Read the transaction's images from this past copy, in place of those that the service has kept."""
             self._forget_images()
             self._last = (None, images := new_images())
             await images.read(copy, progress)
@@ -275,6 +315,7 @@ class RecordsService:
         return self._last[1]
 
     def _forget_images(self) -> None:
+        """Discard the images that were kept from the last undo or preview, and their temporary files."""
         if self._last:
             self._last[1].close()
         self._last = None
@@ -282,6 +323,11 @@ class RecordsService:
     async def _write(
         self, view: LiveView, order: WriteOrder, request: UndoRequest | RestoreRequest, progress: Progress
     ) -> WriteReport:
+        """Run the writing transaction of an undo or a restore in the live database, or its preview.
+
+        It adds the check of the rows' files to ``order``. Before an apply, it checks that this server is the only
+        primary.
+        """
         if order.apply:
             await view.session.require_sole_primary()
         sets = await self._find_sets()
@@ -297,9 +343,10 @@ class RecordsService:
 
 
 async def _admitted(live: LiveDatabase) -> LiveDatabase:
-    """The default database, in which a question finds out which database it concerns.
+    """Return the default database with a login that may connect to it, to find out which database is concerned.
 
     An application's role is often admitted only to its own database. The role of the settings then does this step.
+    Raises NeedsLogin if the role or its password is wrong.
     """
     if live.login is None or live.pinned:
         return live
@@ -315,7 +362,10 @@ async def _admitted(live: LiveDatabase) -> LiveDatabase:
 async def _read_records(
     view: LiveView, table: Table, keys: Sequence[str], progress: Progress, copy: PastCopy
 ) -> RecordImages:
-    """The caller closes the result."""
+    """Read the records with these ``keys``, and the rows that referenced them, from the past copy for a restore.
+
+    The caller closes the result. Raises BadInput if the table did not exist then, and NotFound if a record did not.
+    """
     with ExitStack() as on_error:
         async with copy.session(view.login) as past:
             catalog = await read_catalog(past)
@@ -330,6 +380,7 @@ async def _read_records(
 
 
 def _before_first_snapshot(stored: Stored, position: int) -> bool:
+    """Tell whether a commit at ``position`` precedes the oldest usable snapshot, so that it cannot be undone."""
     try:
         stored.plan(position)
     except Refused:
@@ -340,7 +391,10 @@ def _before_first_snapshot(stored: Stored, position: int) -> bool:
 
 
 async def _check_undo(view: LiveView, logged: LoggedTransaction, request: UndoRequest) -> Table | None:
-    """Check the request and the role's privileges before anything is recovered. Returns the chosen table."""
+    """Check an undo's request and the role's privileges, before the past copy is restored.
+
+    Returns the table to which the undo is limited, or None if it takes back the whole transaction.
+    """
     changed = live_view.changed_kinds(logged, view)
     view.rules.check_transaction(changed)
     unneeded = set() if request.remove_created else {INSERTED}
@@ -359,6 +413,7 @@ async def _check_undo(view: LiveView, logged: LoggedTransaction, request: UndoRe
 
 
 async def _check_restore(view: LiveView, request: RestoreRequest) -> Table:
+    """Check a restore's keys and the role's privileges before the past copy is restored, and return its table."""
     table = view.table(request.table)
     if not request.keys:
         raise BadInput("a key is required", hint="`threefold records find` shows the key for a name")
@@ -371,9 +426,11 @@ async def _check_restore(view: LiveView, request: RestoreRequest) -> Table:
 
 
 def _with_descendants(table: Table) -> frozenset[Table]:
+    """Return ``table`` and all tables that reference it, directly or through other tables."""
     return reachable(table, lambda each: (key.child for key in each.referrers))
 
 
 def _records(table: Table, keys: tuple[str, ...]) -> str:
+    """Name the chosen records for the audit: the table and up to three keys, as in "public.orders 1 2 3 and 4 more"."""
     more = f" and {len(keys) - 3} more" if len(keys) > 3 else ""
     return " ".join([table.name, *keys[:3]]) + more

@@ -50,6 +50,7 @@ class _LenientText(Loader):
     """Decodes the text of a SQL_ASCII database for display. Values are copied as bytes and stay exact."""
 
     def load(self, data: Buffer) -> str:
+        """Decode a text value as UTF-8, and replace the bytes that are not valid in it."""
         return bytes(data).decode(errors="replace")
 
 
@@ -63,7 +64,10 @@ class Session:
 
     @classmethod
     async def connect(cls, conninfo: str, **more: Any) -> Session:
-        """Raises psycopg.Error."""
+        """Open a session whose settings give every value a text from which the same value can be read again.
+
+        ``more`` holds further connection keywords. Raises psycopg.Error.
+        """
         connection = await psycopg.AsyncConnection.connect(
             conninfo,
             autocommit=True,
@@ -82,7 +86,10 @@ class Session:
         return session
 
     async def require_sole_primary(self) -> None:
-        """Before a write. Raises Refused if two hosts accept writes, and Unavailable if the primary has moved."""
+        """Check before a write that this session's server is still the only one of its hosts that accepts writes.
+
+        Raises Refused if two hosts accept writes, and Unavailable if the primary has moved.
+        """
         if self.chosen and await sole_primary_dsn(self.chosen[0]) != self.chosen[1]:
             raise Unavailable("another server has become the primary", hint="nothing was changed; try again")
 
@@ -91,14 +98,16 @@ class Session:
         return (await self.connection.execute(statement.encode(), params or None)).rowcount
 
     async def rows(self, query: str, *params: object) -> list[tuple[Any, ...]]:
+        """Run a query, and return all of its rows."""
         return await (await self.connection.execute(query.encode(), params or None)).fetchall()
 
     async def column(self, query: str, *params: object) -> list[Any]:
+        """Run a query, and return the first value of each row."""
         cursor = self.connection.cursor(row_factory=scalar_row)
         return await (await cursor.execute(query.encode(), params or None)).fetchall()
 
     async def value(self, query: str, *params: object) -> Any:
-        """The first value of the first row; None without a row."""
+        """Run a query, and return the first value of its first row, or None if it has no row."""
         return next(iter(await self.column(query, *params)), None)
 
     async def configure(self, settings: Mapping[str, str], *, local: bool = False) -> None:
@@ -107,12 +116,13 @@ class Session:
         await self.run(query, list(settings), list(settings.values()), local)
 
     async def copy_out(self, query: str) -> AsyncIterator[bytes]:
-        """The rows of a query in COPY's text format, without line ends."""
+        """Yield the rows of a query in COPY's text format, without line ends."""
         async with self.connection.cursor().copy(f"COPY ({query}) TO STDOUT".encode()) as copy:
             async for line in copy:
                 yield bytes(line[:-1])
 
     async def copy_in(self, target: str, blocks: Iterable[bytes]) -> None:
+        """Load ``blocks`` in COPY's text format into ``target``, a table with an optional list of columns."""
         async with self.connection.cursor().copy(f"COPY {target} FROM STDIN".encode()) as copy:
             for block in blocks:
                 await copy.write(block)
@@ -123,12 +133,12 @@ class Session:
 
 @dataclass(frozen=True, slots=True)
 class LiveDatabase:
-    """The database that the application uses.
+    """The way to connect to the database that the application uses.
 
-    ``pinned``: the user has named the database. Otherwise it is only the default, and the server's other databases may
-    be used. ``internal_tables``: a query for the OIDs of tables whose changes are neither listed nor reported.
-    ``login``: replaces the role of ``conninfo``, which then only finds the primary among several hosts.
-    ``database``: replaces the database of ``conninfo``.
+    ``pinned`` says that the user has named the database. Otherwise it is only the default, and the server's other
+    databases may be used. ``internal_tables`` is a query for the OIDs of tables whose changes are neither listed nor
+    reported. ``login`` replaces the role of ``conninfo``, which then only finds the primary among several hosts.
+    ``database`` replaces the database of ``conninfo``.
     """
 
     conninfo: str
@@ -157,6 +167,7 @@ class LiveDatabase:
             await session.close()
 
     async def _connect(self, server: str, database: str | None) -> Session:
+        """Connect to the chosen ``server``, with the supplied login, if any, in place of the role of the settings."""
         if self.login is None:
             return await Session.connect(server, **({"dbname": database} if database else {}))
         address = {name: str(value) for name, value in conninfo_to_dict(server).items() if name not in _OWN_LOGIN}
@@ -165,7 +176,7 @@ class LiveDatabase:
 
 
 def _connection_error(error: psycopg.Error, login: RoleLogin | None) -> ThreefoldError:
-    """The error for a failed connection. It is a `NeedsLogin` if another role or password can help."""
+    """Explain a failed connection as an error with a hint. It is a `NeedsLogin` if another login can help."""
     cause, text = server_errors.of_connection(error), server_errors.one_line(str(error))
     hint, kind = _connection_hint(cause.message), LoginRejected if isinstance(cause, BadInput) else AccessDenied
     if login and "no password supplied" in text:
@@ -184,6 +195,7 @@ def _connection_error(error: psycopg.Error, login: RoleLogin | None) -> Threefol
 
 
 def _connection_hint(message: str) -> str:
+    """Return the advice that fits a connection error's ``message``, such as the line to add to pg_hba.conf."""
     if entry := re.search(r'pg_hba\.conf .*?host "(.*?)", user "(.*?)", database "(.*?)"', message):
         host, role, database = entry.groups()
         line = f"hostssl {database} {role} {host}/{128 if ':' in host else 32}"
@@ -199,4 +211,5 @@ def _connection_hint(message: str) -> str:
 
 
 def error_text(error: psycopg.Error) -> str:
+    """Return the main message of a PostgreSQL error on one line, without its detail and context."""
     return server_errors.one_line(error.diag.message_primary or str(error))

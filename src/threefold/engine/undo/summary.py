@@ -16,21 +16,23 @@ _PLURAL_NOUN: Final = re.compile(r"[A-Za-z_]+[^\Wsui_]s")  # "customers" and "or
 
 
 def summary_of_write(tables: Iterable[TableReport], catalog: Catalog) -> str:
-    """The rows that an undo or a restore writes; empty if there are none."""
+    """Say in a few words which rows an undo or a restore writes. Returns "" if it writes none."""
     counts = [TableCounts(each.table, each.removed, each.updated_back, each.inserted_back) for each in tables]
     return summary_of_counts(counts, catalog)
 
 
 def summary_of_counts(counts: Sequence[TableCounts], catalog: Catalog) -> str:
-    """Names the main tables, the largest first, and adds up the others.
+    """Say in a few words which rows changed: name up to three main tables, and add up the other rows.
 
-    Rows are related if their table references one in which rows were deleted or inserted, as the orders of deleted
-    customers are. A table that was only updated has no related rows, so one changed counter does not lead the summary.
+    The largest table comes first, as in "5 customers, 40 related rows". Rows are related if their table references one
+    in which rows were deleted or inserted, as the orders of deleted customers are. A table that was only updated has no
+    related rows, so one changed counter does not lead the summary.
     """
     rows = {catalog.by_name[each.table]: n for each in counts if (n := each.inserted + each.updated + each.deleted)}
     parents = {catalog.by_name[each.table] for each in counts if each.inserted or each.deleted}
 
     def children(table: Table) -> list[Table]:
+        """Return the changed tables that reference ``table``, if rows were deleted or inserted in ``table``."""
         return [key.child for key in table.referrers if key.child in rows] if table in parents else []
 
     main: list[Table] = []
@@ -50,7 +52,11 @@ def summary_of_counts(counts: Sequence[TableCounts], catalog: Catalog) -> str:
 
 
 def _rows_of(table: Table, number: int, named: Sequence[Table]) -> str:
-    """Use the table's name as a noun where it is an English plural."""
+    """Put a number of rows of one table into words, such as "5 customers" or "1 row of status".
+
+    The table's name is the noun where it is an English plural. The schema is added if another of the ``named`` tables
+    has the same name.
+    """
     if sum(each.relation == table.relation for each in named) > 1:
         return f"{plural(number, 'row')} of {table.name}"
     if number > 1 and _PLURAL_NOUN.fullmatch(table.relation):

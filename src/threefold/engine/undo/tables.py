@@ -19,7 +19,10 @@ _NAMED_KEYS: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """``type``: the qualified base type without a length, so that a value that is too long fails and is not cut."""
+    """One column of a table, with the SQL that turns its values into text and back.
+
+    ``type`` is the qualified base type without a length, so that a value that is too long fails and is not cut.
+    """
 
     number: int
     name: str
@@ -34,18 +37,22 @@ class Column:
     missing_value: str | None  # as an array: the value in rows that are older than the column
 
     def sql(self, alias: str = "t") -> str:
+        """Return SQL that names this column in the row ``alias``."""
         return f"{alias}.{identifier(self.name)}"
 
     def typed(self, alias: str = "t") -> str:
-        """The value as its base type, which has the operators."""
+        """Return SQL for the column's value cast to its base type, which has the operators."""
         return f"{self.sql(alias)}::{self.type}"
 
     def equals(self, value: str, alias: str = "t") -> str:
-        """The comparison that keys use, which an index can answer."""
+        """Return the SQL condition that the column equals ``value`` as keys compare, so that an index can answer."""
         return f"{self.typed(alias)}{self.collate} {self.equal} {value}"
 
     def text(self, alias: str = "t") -> str:
-        """The value as text that is compared byte by byte: json has no equality, and citext's ignores the case."""
+        """Return SQL for the column's value as a text that is compared byte by byte.
+
+        The types' own equality does not serve: json has none, and that of citext ignores the case.
+        """
         value = self.sql(alias)
         if self._as_oid:
             text = f"{value}{self._as_oid}::text"
@@ -56,25 +63,28 @@ class Column:
         return f'({text} COLLATE "C")'
 
     def parsed(self, text: str) -> str:
-        """The inverse of `text`."""
+        """Return SQL that turns the SQL expression ``text``, as `text` produces it, into a value of the column."""
         return f"({text}){self._as_oid}::{self.type}"
 
     @property
     def _as_oid(self) -> str:
-        """The cast for regclass and its relatives, whose own text depends on the search_path."""
+        """Return the cast to oid that regclass and its relatives need, or "" for any other type.
+
+        Their own text depends on the search_path.
+        """
         if self.type.startswith(("pg_catalog.reg", "pg_catalog._reg")):
             return "::oid[]" if self.category == "A" else "::oid"
         return ""
 
     def has_text_of(self, other: Column) -> bool:
-        """Whether a value has the same text in both columns."""
+        """Tell whether a value has the same text in this column and in ``other``, so that the two can be compared."""
         types = {self.type, other.type}
         same_type = len(types) == 1 or self.type_oid == other.type_oid
         return (same_type and self.modifier == other.modifier) or types <= INTEGERS or types <= TEXTS
 
 
 def shortened(text: str) -> str:
-    """SQL for the beginning of a text, for display."""
+    """Return SQL that cuts the SQL expression ``text`` to 200 characters for display, and marks a cut with dots."""
     return (
         f"(left({text}, {_SHOWN_CHARACTERS}) || CASE WHEN length({text}) > {_SHOWN_CHARACTERS} THEN '...' ELSE '' END)"
     )
@@ -82,7 +92,7 @@ def shortened(text: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Unique:
-    """A unique index on plain columns of all rows."""
+    """A unique index on plain columns, without an expression or a WHERE clause."""
 
     name: str
     columns: tuple[str, ...]
@@ -91,9 +101,10 @@ class Unique:
 
 @dataclass(frozen=True, slots=True)
 class Trigger:
-    """A trigger or a rule. ``events``: the kinds of changes that fire it (merge.py).
+    """A trigger or a rule of a table.
 
-    ``source``: of its function, and of the functions that this one calls.
+    ``events`` has the letters (merge.py) of the kinds of changes that fire it. ``source`` is the source code of its
+    function and of the functions that this one calls, and is empty for a rule.
     """
 
     events: str
@@ -111,9 +122,10 @@ class NotFetched(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Heap:
-    """A relation with rows: the table itself, or one of its partitions.
+    """A relation that stores rows: the table itself, or one of its partitions.
 
-    ``to_fetch``: empty unless a past copy lacks its file, its TOAST or an index. Then it has no name for a query.
+    ``to_fetch`` is empty unless a past copy lacks the heap's file, its TOAST or an index. The heap then gives no name
+    for a query.
     """
 
     oid: int
@@ -123,16 +135,20 @@ class Heap:
 
     @property
     def sql(self) -> str:
+        """Return the heap's quoted name for a query. Raises NotFetched if the past copy lacks one of its files."""
         self.require_fetched()
         return self._sql
 
     def require_fetched(self) -> None:
+        """Raise NotFetched if the past copy lacks a file of this heap, so that no query reads a placeholder."""
         if self.to_fetch:
             raise NotFetched(self._sql, self.to_fetch)
 
 
 @dataclass(eq=False, slots=True)
 class Table:
+    """One table of the application, live or in the past copy, with its columns, heaps, keys and triggers."""
+
     oid: int
     schema: str
     relation: str
@@ -150,40 +166,47 @@ class Table:
 
     @property
     def name(self) -> str:
+        """Return the table's name as schema.table, without quotes, for messages and lookups."""
         return f"{self.schema}.{self.relation}"
 
     @property
     def sql(self) -> str:
+        """Return the table's quoted name for a query. Raises NotFetched if the past copy lacks one of its files."""
         for heap in self.heaps:
             heap.require_fetched()
         return f"{identifier(self.schema)}.{identifier(self.relation)}"
 
     @property
     def only(self) -> str:
-        """The table with its partitions, but without inheritance children."""
+        """Return SQL that names the table with its partitions, but without its inheritance children."""
         return self.sql if self.partitioned else f"ONLY {self.sql}"
 
     @property
     def key(self) -> tuple[str, ...]:
-        """The columns by which users name a row; empty if there are none."""
+        """Return the columns by which users name a row: those of the best unique index, or () without one."""
         return self.uniques[0].columns if self.uniques else ()
 
     @property
     def readable(self) -> bool:
+        """Tell whether the session's role can read all rows: it has the privileges, and no policy applies."""
         return {"SELECT", "USAGE"} <= self.privileges and not self.row_security
 
     @property
     def text_by_name(self) -> dict[str, str]:
+        """Return for each column's name the SQL for its value as text in the row ``t``."""
         return {name: column.text() for name, column in self.columns.items()}
 
     def texts(self, names: Sequence[str] | None = None) -> str:
-        """A select list with the texts of these columns, by default of all."""
+        """Return an SQL select list with the values of these columns of the row ``t`` as text, by default of all."""
         return ", ".join(self.columns[name].text() for name in (self.columns if names is None else names))
 
 
 @dataclass(eq=False, frozen=True, slots=True)
 class ForeignKey:
-    """``enforced``: PostgreSQL checks it for the whole tables, and not only for a partition."""
+    """A reference from columns of a child table to columns of a parent table.
+
+    ``enforced`` says that PostgreSQL checks it for the whole tables, and not only for a partition.
+    """
 
     name: str
     child: Table
@@ -194,17 +217,21 @@ class ForeignKey:
     indexed: bool = True
 
     def joins(self, child: str, parent: str) -> str:
-        """The condition that one row references another, given their aliases."""
+        """Return the SQL condition that the row with the alias ``child`` references the row ``parent`` by this key."""
         pairs = ((self.child.columns[own], self.parent.columns[other]) for own, other in self.columns.items())
         return " AND ".join(other.equals(own.typed(child), parent) for own, other in pairs)
 
     def attach(self) -> None:
+        """Register this key among its child's ``references`` and its parent's ``referrers``."""
         self.child.references.append(self)
         self.parent.referrers.append(self)
 
 
 def slow_search_notes(keys: Iterable[ForeignKey]) -> list[str]:
-    """One note for the foreign keys without an index in large tables. It names the largest."""
+    """Return a note that warns of the foreign keys without an index in large tables, or [] if there are none.
+
+    The note names the three largest tables.
+    """
     slow = {key for key in keys if not key.indexed and key.child.pages >= _LARGE_TABLE_PAGES}
     largest = sorted(slow, key=lambda key: (-key.child.pages, key.child.name, key.name))[:_NAMED_KEYS]
     names = ", ".join(f"{key.child.name} ({', '.join(key.columns)})" for key in largest)
@@ -224,20 +251,27 @@ class Catalog:
         return iter(self.by_oid.values())
 
     def structure(self) -> object:
-        """A value that changes with the tables' columns, keys and triggers."""
+        """Return a value that changes with the tables' columns, keys and triggers, to detect a change of schema."""
         return [(t.oid, t.columns, t.uniques, t.triggers, [key.name for key in t.references]) for t in self]
 
     def named(self, typed: str) -> Table:
-        """The table that a user has named. Raises BadInput."""
+        """Return the table that a user has named. Raises BadInput if there is none, or several."""
         return self.by_name[choose_table(typed, self.by_name)]
 
     def counterpart(self, other: Table) -> Table | None:
-        """The same table at another time: it may have been renamed, or dropped and created again."""
+        """Find in this catalog the table that ``other`` describes at another time, or return None.
+
+        It is found by its OID if it was renamed, and by its name if it was dropped and created again.
+        """
         return self.by_oid.get(other.oid) or self.by_name.get(other.name)
 
 
 def same_columns(past: Table, live: Table) -> dict[str, Column]:
-    """Name of a live column → the column that it was. A rename keeps a column's number."""
+    """Match the columns of a table then and now, and return the past column for the name of each live one.
+
+    A renamed column is found by its number. In a table that was created again, columns are matched by name. Columns
+    that exist at only one of the two times are omitted.
+    """
     if past.oid != live.oid:
         return {name: past.columns[name] for name in live.columns if name in past.columns}
     by_number = {column.number: column for column in past.columns.values()}

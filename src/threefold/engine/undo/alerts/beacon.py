@@ -28,7 +28,10 @@ _TIMEOUT_S: Final = 5.0
 
 @dataclass(slots=True)
 class Alert:
-    """The fields are those of the JSON output. ``pending``: the webhook has not accepted it yet."""
+    """One alert about a mass change, with the fields of the JSON output.
+
+    ``pending`` says that the webhook has not accepted it yet.
+    """
 
     id: str
     transaction: int
@@ -45,7 +48,10 @@ class Alert:
 
 @dataclass(slots=True)
 class WatchState:
-    """Times are ISO 8601. All commits before ``position`` in ``part`` are checked; ``timeline`` is 0 at first."""
+    """The content of the watcher's beacon: how far it has checked the log, its alerts, and its health.
+
+    All commits before ``position`` in ``part`` are checked. ``timeline`` is 0 at first. Times are ISO 8601.
+    """
 
     since: str  # where the first watcher begins
     part: int = 0
@@ -65,7 +71,10 @@ class WatchState:
 
 
 async def read_state(stores: Mapping[str, ObjectStore], keyring: Keyring) -> WatchState | None:
-    """None: no watcher has run. Raises Unavailable, and BadInput for an outdated key file."""
+    """Read the watcher's newest beacon from the stores, or return None if no watcher has run.
+
+    Raises Unavailable without two stores, and BadInput for an outdated key file.
+    """
     answers = await answers_before_deadline(stores, lambda store: store.read(KEY), _TIMEOUT_S)
     if sum(not isinstance(answer, Unknown) for answer in answers.values()) < QUORUM:
         raise Unavailable("too few stores answer", hint="run `threefold store status`")
@@ -75,7 +84,7 @@ async def read_state(stores: Mapping[str, ObjectStore], keyring: Keyring) -> Wat
 
 
 async def write_state(stores: Mapping[str, ObjectStore], state: WatchState, keyring: Keyring, clock: Clock) -> bool:
-    """Returns whether two stores have accepted it."""
+    """Give ``state`` its next beat, write it as the watcher's beacon, and return whether two stores accepted it."""
     state.beat, state.at = state.beat + 1, clock.now().isoformat()
     body = _FORMAT.seal(asdict(state), KEY, keyring, nonce_from(clock.new_id()))
     answers = await write_beacon(stores, KEY, body, _TIMEOUT_S)
@@ -83,5 +92,6 @@ async def write_state(stores: Mapping[str, ObjectStore], state: WatchState, keyr
 
 
 def _state_from(record: dict[str, Any]) -> WatchState:
+    """Build the watcher's state from the beacon's JSON record, ignoring fields that this version does not know."""
     record["alerts"] = [Alert(**known_fields(Alert, each)) for each in record["alerts"]]
     return WatchState(**known_fields(WatchState, record))

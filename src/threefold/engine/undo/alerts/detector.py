@@ -17,17 +17,23 @@ from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal import readers as wal_readers
 from threefold.postgres.wal.heap_counts import ChangeCounter, CountedTransaction
 
-_MAX_NEW_NAMES: Final = 200_000  # temporary tables add names without end
+_MAX_NEW_NAMES: Final = 200_000  # all names are read anew after so many: temporary tables add them without end
 
 
 class MassChange(NamedTuple):
+    """A transaction that deserves an alert, with the rule that it breaks and the LSN of its commit."""
+
     change: ChangeSummary
     rule: str
     commit: int  # an LSN
 
 
 class MassChangeDetector:
-    """``live``: finds the active server. The names are kept, so that a dropped table still has its name."""
+    """Counts the rows of each transaction in the log, and reports those that break an alert rule.
+
+    ``live`` finds the active server, whose catalogs name the tables. The names are kept, so that a dropped table still
+    has its name.
+    """
 
     def __init__(self, rules: AlertRules, live: Callable[[], Awaitable[LiveDatabase]]) -> None:
         self._rules, self._live = rules, live
@@ -38,7 +44,7 @@ class MassChangeDetector:
 
     @property
     def unreadable(self) -> dict[str, ThreefoldError]:
-        """The databases whose catalogs cannot be read."""
+        """Return the databases whose catalogs cannot be read, each with its error."""
         return self._names.unreadable
 
     def restart(self) -> None:
@@ -64,11 +70,13 @@ class MassChangeDetector:
                 yield max(position, counter.end), [each for each in found if each is not None]
 
     async def _read_all_names(self) -> None:
+        """Replace all known names of tables by those in the live catalogs, and count the open transactions again."""
         names = ServerNames()
         await names.read_catalogs(await self._live())
         self._names, self._max_names, self._counter = names, names.size() + _MAX_NEW_NAMES, None
 
     async def _new_counter(self, scanner: LogScanner, position: int) -> ChangeCounter:
+        """Start counting for the commits from ``position`` on, from where the transactions open there have begun."""
         self._start = await scanner.open_since(Lsn(min(position, scanner.end)))
         self._counter = wal_readers.ChangeCounter(position, self._rules.min_rows)
         self._names.prepare(self._counter)
@@ -77,9 +85,14 @@ class MassChangeDetector:
     async def _judge(
         self, scanner: LogScanner, counter: ChangeCounter, transaction: CountedTransaction
     ) -> MassChange | None:
+        """Apply the alert rules to one counted transaction, and return its mass change, or None if it is ordinary.
+
+        If it would cause an alert with unknown tables, the log is first searched for their names.
+        """
         names, database = self._names, self._names.of(transaction.database)
 
         def lacks_names() -> bool:
+            """Tell whether the transaction breaks a rule while some of its tables still have no name."""
             counts = names.counts(transaction, counter)
             return not counts.complete and bool(self._rules.broken_by(counts.tables, database.sizes))
 

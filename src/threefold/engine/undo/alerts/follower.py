@@ -32,22 +32,26 @@ from threefold.storage.stores.store import ObjectStore
 _TIMEOUT_S: Final = 20.0
 _ONE_STORE_TIMEOUT_S: Final = 2.0
 _MAX_SLOTS_AT_ONCE: Final = 16
-_MIN_BUNDLED_BYTES: Final = 8192  # less new WAL has so few entries that a request for their bundle does not pay
+# Less new WAL than this has so few entries that a request for their bundle does not pay.
+_MIN_BUNDLED_BYTES: Final = 8192
 
 
 @dataclass(frozen=True, slots=True)
 class _FollowedLog:
+    """An `OpenLog` for an extent that the follower has already found, so that opening it costs no request."""
+
     stores: Mapping[str, ObjectStore]
     keyring: Keyring
     clock: Clock
     extent: Extent
 
     def read(self, start: Lsn, end: Lsn, *, may_stop: bool = False) -> AsyncGenerator[tuple[int, Lsn, bytes]]:
+        """Read the WAL from ``start`` to ``end`` from the stores, in pieces with their timeline and position."""
         return read_wal(self.stores, self.keyring, self.clock, self.extent, start=start, end=end, may_stop=may_stop)
 
 
 class LogFollower:
-    """Its methods raise what `read_extent` raises."""
+    """Keeps track of the end of the log as it grows. Its methods raise what `read_extent` raises."""
 
     def __init__(
         self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, primary: PrimaryEnd | None = None
@@ -61,7 +65,7 @@ class LogFollower:
         self.idle_s = 0.0  # as in the leader's last beacon
 
     async def newest(self) -> OpenLog:
-        """The newest part of the log."""
+        """Return the newest part of the log up to its present end, reading only new entries where that is possible."""
         if self._extent is not None and await self._is_unchanged(self._extent):
             return _FollowedLog(self._stores, self._keyring, self._clock, self._extent)
         known, self._extent = self._extent, None  # after an error, the log is opened again
@@ -74,6 +78,7 @@ class LogFollower:
         return _FollowedLog(self._stores, self._keyring, self._clock, self._extent)
 
     async def earlier(self, part: int) -> OpenLog:
+        """Open an earlier part of the log, by its number."""
         extent = await read_extent(self._stores, self._keyring, self._clock, hurried=True, part=part)
         return _FollowedLog(self._stores, self._keyring, self._clock, extent)
 
@@ -82,12 +87,16 @@ class LogFollower:
         self._extent = None
 
     async def _is_unchanged(self, extent: Extent) -> bool:
-        """Each idle beacon is still read, because the leader may turn to another primary."""
+        """Tell without a request to a store that an idle log still ends as ``extent`` does, by asking the primary.
+
+        The answer is False whenever the leader's next idle beacon is due, because the leader may turn to another
+        primary.
+        """
         is_due = self._clock.monotonic() >= self._read_at + self.idle_s
         return not is_due and self._primary is not None and await self._primary.is_at(extent.epoch, extent.end)
 
     async def _read_leader(self) -> LeaderStatus | None:
-        """While the leader is idle, the stores take turns."""
+        """Read the leader's beacon: from one store in turn while the leader is idle, and otherwise from all."""
         if self.idle_s:
             leader = await read_leader(dict([next(self._turns)]), self._keyring)
             if leader is not None and leader.idle_s and sequence(leader) >= self._beat:
@@ -95,7 +104,10 @@ class LogFollower:
         return await read_leader(self._stores, self._keyring)
 
     def _has_fallen_silent(self, leader: LeaderStatus) -> bool:
-        """True once after the beacon has stopped changing: it may lack the leader's last entries."""
+        """Tell, only once, that the leader's beacon has stopped changing.
+
+        The log is then opened again, because the beacon may lack the leader's last entries.
+        """
         now = self._clock.monotonic()
         if sequence(leader) != self._beat:
             self._beat, self._silent_at = sequence(leader), now + SILENCE_S + leader.idle_s
@@ -105,7 +117,10 @@ class LogFollower:
         return False
 
     async def _extend(self, extent: Extent, leader: LeaderStatus) -> Extent | None:
-        """The extent up to the leader's position. None: the log has to be opened again."""
+        """Extend ``extent`` to the position that the leader has settled, by reading only the new entries.
+
+        Returns None if the log has to be opened again, as in a new epoch or a new segment.
+        """
         found, size = extent.found, extent.format.segment_bytes
         if leader.epoch != extent.epoch:
             return None
@@ -120,7 +135,10 @@ class LogFollower:
         return replace(extent, found=replace(found, recent=(*found.recent, *entries), tail=(*found.tail, *entries)))
 
     async def _read_from_one(self, extent: Extent, settled: Lsn) -> list[LogObject]:
-        """Read new entries from one store; empty if it fails. One authentic copy of a settled entry is enough."""
+        """Read the new entries up to ``settled`` from the store whose turn it is, or return [] if that fails.
+
+        One authentic copy of a settled entry is enough.
+        """
         with suppress(ThreefoldError):
             return await self._read_entries(extent, settled, (next(self._turns)[0],), _ONE_STORE_TIMEOUT_S)
         return []
@@ -128,6 +146,7 @@ class LogFollower:
     async def _read_entries(
         self, extent: Extent, settled: Lsn, stores: tuple[str, ...], timeout_s: float
     ) -> list[LogObject]:
+        """Read the entries after ``extent`` up to ``settled`` from these stores. Returns [] if one is missing."""
         codec, decisive = Codec(self._keyring, extent.format.log), min(len(stores), QUORUM)
         scope = Scope(stores, codec, self._clock.new_id(), decisive)
         procedure = _entries_after(scope, extent.found.recent[-1], settled)
@@ -135,7 +154,10 @@ class LogFollower:
 
 
 def _entries_after(scope: Scope, last: LogObject, end: Lsn) -> Procedure[list[LogObject]]:
-    """The entries of the same epoch up to ``end``. Empty if one is missing or does not continue the previous one."""
+    """Read the entries that follow ``last`` in its epoch, up to the LSN ``end``.
+
+    Returns [] if one is missing or does not continue the previous one.
+    """
     entries: list[LogObject] = []
     tried_bundle = -1
     while last.header.end < end:

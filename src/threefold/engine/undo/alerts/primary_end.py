@@ -17,6 +17,8 @@ _QUERY: Final = "SELECT (pg_current_wal_flush_lsn() - '0/0')::int8 AS flushed"
 
 
 class PrimaryEnd:
+    """Compares the end of the primary's WAL with the end of the log. ``live`` finds the primary."""
+
     def __init__(self, live: Callable[[], Awaitable[LiveDatabase]]) -> None:
         self._live = live
         self._epoch = 0
@@ -24,9 +26,10 @@ class PrimaryEnd:
         self._not_at: tuple[int, Lsn] | None = None
 
     async def is_at(self, epoch: int, end: Lsn) -> bool:
-        """Whether the primary's WAL ends where the log does. False also if it is unknown.
+        """Ask the primary whether its WAL ends at ``end``, where the log does, so that there is nothing new to read.
 
-        After a False, the primary is asked again only for another position.
+        The answer is also False if that is unknown. After a False, the primary is asked again only for another
+        position.
         """
         if (epoch, end) == self._not_at:
             return False
@@ -36,7 +39,10 @@ class PrimaryEnd:
         return False
 
     async def _flushed(self, epoch: int) -> int | None:
-        """The end of the primary's WAL. After an error or in a new epoch, the primary is looked up again."""
+        """Return the position up to which the primary has flushed its WAL, or None if it does not answer.
+
+        After an error or in a new epoch, the primary is looked up again.
+        """
         dsn, self._dsn = self._dsn if epoch == self._epoch else "", ""
         with suppress(ThreefoldError, TimeoutError):
             if not dsn:

@@ -15,7 +15,7 @@ _MAX_TABLES_NAMED: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class AlertRules:
-    """The settings of [alerts] with the same names."""
+    """The limits from which a transaction is a mass change: the settings of [alerts] with the same names."""
 
     rows: int
     table_rows: int
@@ -24,10 +24,15 @@ class AlertRules:
 
     @property
     def min_rows(self) -> int:
+        """Return the fewest changed rows that can break a limit, below which a transaction needs no check."""
         return min(self.rows, self.table_rows)
 
     def broken_by(self, tables: Iterable[TableCounts], sizes: Mapping[str, int]) -> str:
-        """``replaced``, ``rows`` or ``table_percent``; empty for an ordinary change. Inserts do not count."""
+        """Return the name of the rule that a transaction with these counts breaks, or "" for an ordinary change.
+
+        The rules are ``replaced`` for a truncated or dropped table, ``rows`` and ``table_percent``. ``sizes`` has the
+        estimated rows of each table. Inserts do not count.
+        """
         watched = [each for each in tables if not self._ignores(each.table)]
         changed = {each.table: each.updated + each.deleted for each in watched}
         if any(each.replaced for each in watched):
@@ -40,12 +45,16 @@ class AlertRules:
         return ""
 
     def _ignores(self, table: str) -> bool:
+        """Tell whether a pattern of ``ignore`` matches the table. A pattern without a dot applies in any schema."""
         bare = table.partition(".")[2]
         return any(fnmatchcase(table if "." in pattern else bare, pattern) for pattern in self.ignore)
 
 
 def describe_change(change: ChangeSummary) -> str:
-    """``public.orders: 1 200 updated; public.items: 3 deleted``. Tables with only inserts come last."""
+    """Summarise a transaction for an alert, as in "public.orders: 1,200 updated; public.items: 3 deleted".
+
+    Up to three tables are named, and those with only inserts come last.
+    """
     tables = sorted(change.tables, key=lambda each: (not each.replaced, -each.updated - each.deleted))
     parts = [f"{each.table}: {describe_counts(each)}" for each in tables[:_MAX_TABLES_NAMED]]
     others = len(tables) - len(parts)

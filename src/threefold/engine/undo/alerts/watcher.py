@@ -55,13 +55,14 @@ class WatchHealth:
     until: float = 0.0
 
     def not_ready(self) -> str:
+        """Return why the watcher is not working: its last error, or that it is behind. Returns "" if it works."""
         behind = self.clock.monotonic() > self.until
         return self.trouble or ("the watcher has not reached the end of the log" if behind else "")
 
 
 @dataclass(frozen=True, slots=True)
 class WatchSetup:
-    """``command_options``: the suffix of each undo command."""
+    """The settings and dependencies of the watcher. ``command_options`` is appended to each alert's undo command."""
 
     stores: Mapping[str, ObjectStore]
     keyring: Keyring
@@ -76,7 +77,11 @@ class WatchSetup:
 
 
 async def watch_log(setup: WatchSetup, health: WatchHealth) -> None:
-    """Watch until cancelled. Returns after an error that new settings or keys may solve. Raises as `read_state`."""
+    """Watch the log for mass changes until cancelled, continuing from the beacon of the previous watcher.
+
+    Returns after an error that new settings or keys may solve. Raises Unavailable or BadInput if the beacon cannot be
+    read.
+    """
     state = await read_state(setup.stores, setup.keyring)
     state = state or WatchState(since=(setup.clock.now() - _FIRST_LOOKBACK).isoformat())
     state.machine, state.pid, state.interval_s, state.stopped = this_machine(), os.getpid(), setup.interval_s, False
@@ -91,6 +96,8 @@ async def watch_log(setup: WatchSetup, health: WatchHealth) -> None:
 
 
 class _Watcher:
+    """The three tasks of one run of the watcher, with the state that they share."""
+
     def __init__(self, setup: WatchSetup, state: WatchState, health: WatchHealth) -> None:
         self._health = health
         self._setup, self._state, self._clock, self._report = setup, state, setup.clock, setup.report
@@ -101,6 +108,7 @@ class _Watcher:
         self._unreadable: set[str] = set()
 
     async def run(self) -> None:
+        """Check the log at each interval, while publishing and delivering, until an error needs a new setup."""
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(self._publish()), group.create_task(self._deliver())]
             while await self._try_check():
@@ -110,7 +118,10 @@ class _Watcher:
                 task.cancel()
 
     async def _try_check(self) -> bool:
-        """Returns whether to continue with this setup."""
+        """Check the log once, and record the success or the error for the beacon and the health endpoint.
+
+        Returns whether to continue with this setup, which is False after an error that is not temporary.
+        """
         began = self._clock.now()
         try:
             await self._check()
@@ -129,6 +140,7 @@ class _Watcher:
         return True
 
     def _warn_of_unreadable(self) -> None:
+        """Log a warning for each database whose table names have become unreadable since the last check."""
         for database, error in self._detector.unreadable.items():
             if database not in self._unreadable:
                 facts = {"database": database, "reason": error.message, "hint": error.hint}
@@ -136,7 +148,10 @@ class _Watcher:
         self._unreadable = set(self._detector.unreadable)
 
     def _mark(self, alerts: list[Alert]) -> None:
-        """Existing marks stay if this machine's audit has none."""
+        """Add to the alerts what the audit says about their transactions, such as that one was taken back.
+
+        Existing marks stay if this machine's audit has none.
+        """
         entries = self._setup.read_audit() if alerts else []
         for alert in alerts:
             marks = list(audit_marks(entries, alert.transaction, alert.database, datetime.fromisoformat(alert.at)))
@@ -145,6 +160,7 @@ class _Watcher:
                 self._changed.set()
 
     def _fail(self, error: ThreefoldError, *, temporary: bool) -> None:
+        """Record a failed check, log it if the error is new, and make the next check open the log again."""
         self._detector.restart()
         self._follower.reset()
         self._health.trouble = error.message
@@ -159,6 +175,10 @@ class _Watcher:
             self._changed.set()
 
     async def _check(self) -> None:
+        """Check all commits from the watcher's position to the end of the log, also in earlier parts.
+
+        The first watcher begins at the time ``since`` of its state.
+        """
         state, log = self._state, await self._follower.newest()
         if not state.timeline:
             state.position = int(await LogScanner(log, NoProgress()).position_at(datetime.fromisoformat(state.since)))
@@ -170,6 +190,7 @@ class _Watcher:
             await self._scan(log, newest=True)
 
     async def _scan(self, log: OpenLog, *, newest: bool) -> None:
+        """Check the unchecked commits in one part of the log. Pruned WAL is skipped with a warning."""
         self._enter(log.extent)
         scanner = LogScanner(log, NoProgress())
         unchecked = max(self._state.position, scanner.start)
@@ -187,6 +208,7 @@ class _Watcher:
             self._report("some changes are not checked: their log is pruned", level="warning", until=str(scanner.start))
 
     async def _raise_alerts(self, scanner: LogScanner, extent: LogExtent, *, newest: bool) -> None:
+        """Raise an alert for each mass change after the watcher's position, and advance the position behind them."""
         async with aclosing(self._detector.scan(scanner, self._state.position)) as steps:
             async for position, found in steps:
                 for each in found:
@@ -194,7 +216,10 @@ class _Watcher:
                 self._state.position = position
 
     def _enter(self, extent: LogExtent) -> None:
-        """Continue at the start of a new part, or at the fork of a new timeline if that is earlier."""
+        """Move the watcher's position to fit the part and the timeline of the log that is about to be checked.
+
+        It continues at the start of a new part, or at the fork of a new timeline if that is earlier than the position.
+        """
         state = self._state
         if extent.part != state.part:
             state.position = int(extent.start)
@@ -208,7 +233,11 @@ class _Watcher:
         state.part, state.timeline = extent.part, extent.timeline
 
     def _alert(self, found: MassChange, extent: LogExtent, *, newest: bool) -> Alert:
-        """An alert in an earlier part has no command: its transaction's id may be another one's in the newest part."""
+        """Build the alert for a mass change, with the command that previews its undo.
+
+        An alert in an earlier part has no command, because its transaction's id may be another one's in the newest
+        part.
+        """
         change = found.change
         return Alert(
             id=f"{extent.system_identifier:x}-{change.transaction}-{found.commit:x}",
@@ -224,6 +253,10 @@ class _Watcher:
         )
 
     def _raise(self, alert: Alert) -> None:
+        """Log a new alert and queue it for the beacon and the delivery, unless it is already known.
+
+        Beyond the newest `_MAX_SHOWN` alerts only undelivered ones are kept, and at most `_MAX_PENDING` in all.
+        """
         if any(each.id == alert.id for each in self._state.alerts):
             return
         facts = {"transaction": alert.transaction, "database": alert.database, "committed": alert.at}
@@ -242,6 +275,7 @@ class _Watcher:
         self._raised.set()
 
     async def _publish(self) -> None:
+        """Write the watcher's beacon after each change of its state and at regular intervals, until cancelled."""
         while True:
             self._changed.clear()
             self._state.idle_s = self._follower.idle_s
@@ -256,7 +290,10 @@ class _Watcher:
                     await self._changed.wait()
 
     async def _deliver(self) -> None:
-        """Send the alert with the fewest attempts first, so that one that is rejected does not block the others."""
+        """Send the pending alerts, and retry failed ones after a growing pause, until cancelled.
+
+        The alert with the fewest attempts is sent first, so that one that is rejected does not block the others.
+        """
         attempts: Counter[str] = Counter()
         pause = 1.0
         while self._setup.send is not None:
@@ -275,6 +312,7 @@ class _Watcher:
                 pause = min(2 * pause, _MAX_RETRY_PAUSE_S)
 
     async def _send(self, send: SendAlert, alert: Alert) -> bool:
+        """Try once to deliver an alert, record and log the result, and return whether it was accepted."""
         trouble = await send(alert, self._clock.now())
         if not trouble:
             self._report("alert delivered", transaction=alert.transaction)

@@ -33,7 +33,10 @@ _Entry = TypeVar("_Entry", tuple[int, CountedTransaction], tuple[int, int, Count
 
 @dataclass(frozen=True, slots=True)
 class _Period:
-    """The commits in [first_commit, end) have all their records after ``start``."""
+    """A period as positions in the log: it has the commits from ``first_commit`` up to ``end``.
+
+    Reading begins at ``start``, because these transactions have all their records after it.
+    """
 
     start: int
     first_commit: int
@@ -41,7 +44,10 @@ class _Period:
 
 
 class _Ranking:
-    """The largest and the newest transactions of one pass. ``final``: all names that can be found are known."""
+    """Collects the largest and the newest transactions during one pass over the log.
+
+    ``final`` says that all names of tables that can be found are known, so that no transaction waits for one.
+    """
 
     def __init__(self, names: ServerNames, period: _Period, table: str | None, limit: int, *, final: bool) -> None:
         self.counter = wal_readers.ChangeCounter(period.first_commit)
@@ -57,6 +63,7 @@ class _Ranking:
         self._newest: list[tuple[int, CountedTransaction]] = []  # a heap by the position of the commit
 
     def take_batch(self) -> None:
+        """Take the transactions that the counter has found since the last call, and keep the largest and the newest."""
         batch = self.counter.take()
         self._names.learn(batch, self.counter.magic)
         self.total += batch.matches
@@ -70,12 +77,13 @@ class _Ranking:
             self._decide(transaction)
 
     def lacks_names(self) -> bool:
+        """Tell whether a deferred transaction still has a table without a name, so that a search is worthwhile."""
         while self._unnamed and self._names.counts(self._unnamed[-1], self.counter).complete:
             self._unnamed.pop()
         return bool(self._unnamed)
 
     def finish(self) -> tuple[list[CountedTransaction], list[CountedTransaction]]:
-        """The largest and the newest transactions, each in this order."""
+        """Rank the deferred transactions too, and return two lists: the largest first, and the newest first."""
         self._final = True
         for transaction in self._deferred:
             self._decide(transaction)
@@ -83,6 +91,7 @@ class _Ranking:
         return [each for _, _, each in largest], [each for _, each in newest]
 
     def _decide(self, transaction: CountedTransaction) -> None:
+        """Rank a transaction that the counter could not judge by itself, or defer it while a name is missing."""
         known = self._names.assign_roles(transaction, self._table, final=self._final or self.overflowed)
         counts = self._names.counts(transaction, self.counter) if known else None
         if counts is None or not (counts.complete or self._final):
@@ -96,6 +105,7 @@ class _Ranking:
             _keep(self._newest, (transaction.start, transaction), self._limit)
 
     def _defer(self, transaction: CountedTransaction) -> None:
+        """Keep a transaction until its tables have names. If too many wait, set ``overflowed`` for a second pass."""
         self.overflowed = len(self._deferred) >= _MAX_DEFERRED
         if not self.overflowed:
             self._deferred.append(transaction)
@@ -104,7 +114,7 @@ class _Ranking:
 
 
 def _keep(heap: list[_Entry], entry: _Entry, limit: int) -> None:
-    """Add an entry to a heap that keeps the highest ones."""
+    """Add an entry to a heap that keeps only the ``limit`` highest entries."""
     if len(heap) < limit:
         heappush(heap, entry)
     else:
@@ -114,9 +124,10 @@ def _keep(heap: list[_Entry], entry: _Entry, limit: int) -> None:
 def _choose_listed(
     largest: list[CountedTransaction], newest: list[CountedTransaction], limit: int, too_old: Callable[[int], bool]
 ) -> list[CountedTransaction]:
-    """The transactions that people see, the newest first. Those that are too old for an undo are therefore last.
+    """Choose up to ``limit`` transactions to show to people, and return them with the newest first.
 
-    Up to half of the places go to the largest ones: on a busy server, newer work would soon hide a mass change.
+    Up to half of the places go to the largest ones that are not too old for an undo: on a busy server, newer work would
+    soon hide a mass change. The newest ones get the other places.
     """
     large = [each for each in largest if not too_old(each.start)][: limit // 2]
     chosen = list({each.start: each for each in [*large, *newest]}.values())[:limit]
@@ -124,10 +135,17 @@ def _choose_listed(
 
 
 class _ChangeReader:
+    """Reads a period of the log, once or twice, to rank its transactions."""
+
     def __init__(self, scanner: LogScanner, names: ServerNames, progress: Progress) -> None:
         self._scanner, self._names, self._progress = scanner, names, progress
 
     async def rank(self, since: datetime, until: datetime | None, typed: str | None, limit: int) -> _Ranking:
+        """Count the transactions of a period, optionally only those of the table ``typed``, and return their ranking.
+
+        The log is read a second time if the table's name was found only in the log, or if too many transactions had to
+        wait for names.
+        """
         period = await self._find_period(since, until)
         table = None
         with suppress(BadInput):  # the log may still name a dropped table
@@ -143,18 +161,24 @@ class _ChangeReader:
         return await self._count(_Ranking(self._names, period, table, limit, final=True), period)
 
     async def _find_period(self, since: datetime, until: datetime | None) -> _Period:
+        """Translate the times of a period into positions in the log. Without ``until``, it lasts to the log's end."""
         self._progress.step("find-period", "finding the period in the log")
         first = await self._scanner.position_at(since)
         end = self._scanner.end if until is None else await self._scanner.position_at(until)
         return _Period(await self._scanner.open_since(first) if first < end else end, first, end)
 
     def _choose(self, typed: str | None) -> str | None:
+        """Resolve the table name that the user has typed, if any, to the name under which its rows are counted.
+
+        A partition counts under its root table. Raises BadInput for an unknown or ambiguous name.
+        """
         if typed is None:
             return None
         tables = {name: root for each in self._names.databases.values() for name, root in each.tables().items()}
         return tables[choose_table(typed, tables)]
 
     async def _count(self, ranking: _Ranking, period: _Period) -> _Ranking:
+        """Read the period's WAL once, feed its transactions into ``ranking``, and return that ranking."""
         self._progress.step("read-log", "reading the log", total=period.end - period.start)
         async with aclosing(self._scanner.feed(ranking.counter, period.start, period.end)) as slices:
             async for size in slices:
@@ -174,7 +198,11 @@ async def list_changes(
     limit: int,
     too_old: Callable[[int], bool] = lambda _commit_lsn: False,
 ) -> ChangeList:
-    """The transactions that commit after ``since`` and up to ``until``. Raises BadInput, Unavailable."""
+    """List the largest and the newest transactions that commit after ``since`` and up to ``until``.
+
+    With ``table``, only those that change it count. ``too_old`` tells from a commit's LSN that it cannot be undone.
+    Raises BadInput or Unavailable.
+    """
     if until is not None and until <= since:
         raise BadInput("invalid period: it ends before it begins", hint="give a --since that is earlier than --until")
     if limit < 1:
@@ -188,6 +216,7 @@ async def list_changes(
     counter, (by_size, by_time) = ranking.counter, ranking.finish()
 
     def summary(each: CountedTransaction) -> ChangeSummary:
+        """Describe a counted transaction for the list, with its tables' names and whether it is too old."""
         return replace(names.summary(each, names.counts(each, counter)), too_old=too_old(each.start))
 
     largest, listed = (
@@ -202,6 +231,7 @@ async def list_changes(
 
 
 def _unnamed_note(database: str, names: ServerNames) -> str:
+    """Return the note that explains why some tables of ``database`` have no name in the list."""
     if error := names.unreadable.get(database):
         return f"cannot read the table names of {database}: {error.message}; {error.hint}"
     reason = "they were dropped or rewritten, and the log does not name them"

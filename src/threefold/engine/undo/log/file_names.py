@@ -23,7 +23,10 @@ _REWRITE_TABLE: Final = re.compile(r"pg_temp_(\d+)")
 
 
 class FileNames:
-    """``sizes``: the estimated rows of each live table."""
+    """Knows which table each relation file of one database belongs to.
+
+    ``sizes`` has the estimated rows of each live table.
+    """
 
     def __init__(self, database: str) -> None:
         self.database = database
@@ -36,9 +39,11 @@ class FileNames:
         self._rows: dict[int, int] = {}  # by file
 
     def __len__(self) -> int:
+        """Count the known relations and files, as a measure of the memory that the names take."""
         return len(self._relations) + len(self._owners)
 
     def add_catalog(self, schemas: Mapping[int, str], rows: list[ClassRow]) -> None:
+        """Learn the schemas and relations from a reading of the live catalog, and take the tables' sizes from it."""
         self._schemas |= schemas
         for row in rows:
             self._relations[row.oid] = row
@@ -50,6 +55,7 @@ class FileNames:
                 self.sizes[table] += row.rows
 
     def add_logged(self, rows: Iterable[ClassRow]) -> None:
+        """Learn relations and files from rows of pg_class in the log. A name from the live catalog is kept."""
         for row in rows:
             rewrite = _REWRITE_TABLE.fullmatch(row.name)
             if not rewrite and row.oid not in self._in_catalog:
@@ -73,36 +79,46 @@ class FileNames:
             self._connect(steps.dropped_files[-1], created[0])  # a rewrite creates its table first and drops it last
 
     def owner(self, file: int) -> int:
-        """The OID of the file's relation. For an unknown file, `table` does not know it."""
+        """Return the OID of the relation to which a file belongs.
+
+        For an unknown file it is the number of its earliest known file, because a relation's first file has its OID as
+        number. `table` may not know that OID.
+        """
         first = self._first_files.get(file, file)
         return self._owners.get(file) or self._owners.get(first, first)
 
     def table(self, oid: int) -> str | None:
-        """``schema.table``, of the root for a partition. Empty: not a user's table. None: unknown."""
+        """Return the name of the table with this OID as schema.table, and for a partition that of its root.
+
+        Returns "" for a relation that is not a user's table, and None for an unknown one.
+        """
         row = self._relations.get(oid)
         if oid < FIRST_USER_OID or (row is not None and not row.is_table):
             return ""
         return None if row is None else self._name(self._relations.get(row.root, row))
 
     def tables(self) -> dict[str, str]:
-        """The name of each table and partition, and the name under which it counts."""
+        """Map the name of each known table and partition to the name of the table under which it counts."""
         return {self._name(row): table for row in self._relations.values() if (table := self.table(row.oid))}
 
     def rows(self, file: int) -> int:
-        """The highest estimate of the file's rows; 0: none."""
+        """Return the highest known estimate of the rows in a file, or 0 if there is none."""
         return self._rows.get(file, 0)
 
     def _name(self, row: ClassRow) -> str:
+        """Return a relation's name as schema.name, with a placeholder for a schema that is not known."""
         missing = "(dropped schema)" if self._schemas else "(unknown schema)"
         return f"{self._schemas.get(row.namespace, missing)}.{row.name}"
 
     def _add_file(self, row: ClassRow, oid: int) -> None:
+        """Record that the file in a row of pg_class, and its predecessors, belong to the relation ``oid``."""
         if row.file:
             self._owners[row.file] = oid
             self._owners.setdefault(self._first_files.get(row.file, row.file), oid)
             self._rows[row.file] = max(self.rows(row.file), row.rows)
 
     def _connect(self, old: int, new: int) -> None:
+        """Record that the file ``new`` has replaced the file ``old``, so that both belong to the same relation."""
         first = self._first_files[new] = self._first_files.get(old, old)
         if owner := self._owners.get(new):
             self._owners.setdefault(first, owner)

@@ -24,7 +24,10 @@ _OVERLAP_BYTES: Final = 3 * PAGE_BYTES  # for the record that crosses the end of
 async def search_names(
     scanner: LogScanner, names: ServerNames, start: int, end: int, lacks_names: Callable[[], bool]
 ) -> None:
-    """Read on from ``end`` and then back from ``start``, as long as names are missing."""
+    """Search the log around the range from ``start`` to ``end`` for missing table names, and add them to ``names``.
+
+    It reads on from ``end`` and then back from ``start``, up to 1 GiB each way, as long as ``lacks_names`` is true.
+    """
     earliest = max(scanner.start, start - _MAX_SEARCH_BYTES)
     before = [(stop - _STEP_BYTES, stop + _OVERLAP_BYTES) for stop in range(start, earliest, -_STEP_BYTES)]
     for first, stop in [(end, end + _MAX_SEARCH_BYTES), *before]:

@@ -27,12 +27,15 @@ from threefold.postgres.wal.layout import PAGE_BYTES
 WINDOW_BYTES: Final = 16 * 2**20  # a segment of the log, which the stores return as a whole
 _SINGLE_WINDOWS: Final = 16
 _SLICE_BYTES: Final = 2**20  # parsed in one call; it limits the size of a batch and the delay of other tasks
-_COMMIT_DISORDER_US: Final = 1_000_000  # a commit takes its time before its position in the log
+_COMMIT_DISORDER_US: Final = 1_000_000  # a commit gets its time stamp before its position, so the orders can differ
 
 
 @dataclass
 class LoggedTransaction:
-    """A committed transaction with its committed subtransactions. ``rows``: in the log's order, without data."""
+    """What the log has of one committed transaction and its committed subtransactions.
+
+    ``rows`` has the changed rows' addresses in the log's order, without their values.
+    """
 
     commit: TransactionEnd
     rows: Iterable[RowEvent]
@@ -41,18 +44,22 @@ class LoggedTransaction:
 
 
 def full_xid(xid: int, next_xid: int) -> int:
-    """The id of 64 bits that ends in ``xid`` and is nearest to ``next_xid``, the server's pg_snapshot_xmax."""
+    """Extend a transaction id of 32 bits from the WAL to the id of 64 bits that users see.
+
+    The result ends in ``xid`` and is nearest to ``next_xid``, the server's pg_snapshot_xmax.
+    """
     nearest = next_xid + (xid - next_xid + 2**31) % 2**32 - 2**31
     return nearest if nearest >= 0 else xid
 
 
 class _CompactRows:
-    """Row events in 32 bytes each."""
+    """A list of row events that takes only 32 bytes for each, for transactions with very many rows."""
 
     def __init__(self) -> None:
         self._numbers = array("Q")
 
     def append(self, row: RowEvent) -> None:
+        """Store a row event as four numbers, without its WAL record."""
         self._numbers.extend((row.xid << 1 | row.moved, row.database << 32 | row.file, row.old, row.new))
 
     def __len__(self) -> int:
@@ -65,9 +72,10 @@ class _CompactRows:
 
 
 class LogScanner:
-    """All methods raise Damaged, Unavailable and NotFound as `OpenLog.read` does.
+    """Searches and reads one part of the log, in windows of 16 MiB.
 
-    The log's extent includes pruned WAL. So ``start`` moves on when a segment is found missing.
+    All methods raise Damaged, Unavailable and NotFound as `OpenLog.read` does. The log's extent includes pruned WAL, so
+    ``start`` moves on when a segment is found missing.
     """
 
     def __init__(self, log: OpenLog, progress: Progress) -> None:
@@ -79,7 +87,10 @@ class LogScanner:
         self.bytes_read = 0
 
     async def position_at(self, moment: datetime) -> Lsn:
-        """The start of the first commit later than ``moment``, or else the end of the last complete record."""
+        """Find the position in the log that corresponds to ``moment``: the start of the first commit after it.
+
+        Without such a commit, it is the end of the last complete record.
+        """
         window = await self._window_before(moment)
         finder = wal_readers.PositionFinder(to_microseconds(moment))
         async with aclosing(self.feed(finder, window * WINDOW_BYTES, self.end, searching=True)) as slices:
@@ -90,7 +101,10 @@ class LogScanner:
         return Lsn(max(self.start, finder.end if finder.end <= self.end else finder.start))
 
     async def last_end(self, moment: datetime, position: Lsn) -> int:
-        """The end of the last commit or abort up to ``moment``, whose `position_at` is given; 0 if the log has none."""
+        """Return the LSN at the end of the last commit or abort up to ``moment``, or 0 if the log has none.
+
+        ``position`` is the result of `position_at` for that moment.
+        """
         found, reader, window = 0, wal_readers.EventReader(), await self._window_before(moment)
         async with aclosing(self.feed(reader, window * WINDOW_BYTES, position)) as slices:
             async for _ in slices:
@@ -99,18 +113,18 @@ class LogScanner:
         return found
 
     async def begins_after(self, moment: datetime) -> datetime | None:
-        """The time of the log's first commit or abort, if that is later than ``moment``."""
+        """Return the time of the log's first commit or abort if the log begins after ``moment``, or else None."""
         first = await self._window_before(moment)
         window = await self._next_with_ends(max(first, self.start // WINDOW_BYTES), self.end // WINDOW_BYTES)
         time = to_datetime((await self._window(window)).first_time)
         return time if time > moment else None
 
     async def skip_pruned(self) -> None:
-        """After a NotFound, move ``start`` past the missing segments, by bisection."""
+        """Move ``start`` past all pruned segments, by bisection. Call it after a NotFound."""
         await self._last_window(lambda _: False, self.end)
 
     async def events(self, start: Lsn, end: Lsn | None = None) -> AsyncGenerator[list[HeapEvent], None]:
-        """Batches of the events of the records that lie within [start, end), in order. Advances the progress."""
+        """Yield the events of the records from ``start`` up to ``end`` in ordered batches, and advance the progress."""
         reader = wal_readers.EventReader()
         async with aclosing(self.feed(reader, start, self.end if end is None else end)) as slices:
             async for size in slices:
@@ -119,14 +133,17 @@ class LogScanner:
                     yield batch
 
     async def open_since(self, position: Lsn) -> Lsn:
-        """An LSN at or before the first record of each transaction that is open at ``position``, or the log's start."""
+        """Return an LSN from which reading finds all records of the transactions that are open at ``position``.
+
+        Returns the log's start if no later position is known to be early enough.
+        """
         mark = await self._last_mark(lambda each: each.oldest_running != 0 and each.position <= position, position)
         return (await self._before_xid(mark.oldest_running, mark.position) if mark else None) or self.start
 
     async def transaction(self, xid: int) -> LoggedTransaction | None:
-        """Read the top-level transaction with this id of 32 bits. None: the log has no commit of it.
+        """Find the top-level transaction with this id of 32 bits in the log, and read its events.
 
-        Raises Refused if the log does not reach back to its first record.
+        Returns None if the log has no commit of it. Raises Refused if the log does not reach back to its first record.
         """
         self._progress.step("find-transaction", "finding the transaction in the log")
         start = await self._before_xid(xid, self.end)
@@ -147,9 +164,10 @@ class LogScanner:
     async def feed(
         self, decoder: HeapDecoder, start: int, end: int, *, searching: bool = False
     ) -> AsyncGenerator[int, None]:
-        """Pass the records within [start, end) to the decoder, in a thread. Yields the size of each parsed slice.
+        """Pass the records from ``start`` up to ``end`` to ``decoder``, and yield the size of each parsed slice.
 
-        ``searching``: the caller probably stops early, so the first windows are read without reading ahead.
+        The decoder runs in a thread. ``searching`` says that the caller probably stops early, so the first windows are
+        read without reading ahead.
         """
         start, end = max(start, self.start), min(end, self.end)
         if start >= end:
@@ -171,6 +189,7 @@ class LogScanner:
             await chunks.aclose()
 
     async def _read(self, start: int, end: int, single_windows: int) -> AsyncGenerator[bytes, None]:
+        """Yield the WAL from ``start`` to ``end``, requesting the first ``single_windows`` windows one at a time."""
         borders = range(start - start % WINDOW_BYTES + WINDOW_BYTES, end, WINDOW_BYTES)[:single_windows]
         for first, stop in pairwise([start, *borders, end]):
             chunks = self._log.read(Lsn(first), Lsn(stop))
@@ -182,6 +201,10 @@ class LogScanner:
                     await chunks.aclose()
 
     async def _collect(self, xid: int, xids: set[int], start: int, end: int) -> LoggedTransaction | None:
+        """Collect the rows, locks and new files of the transactions ``xids``, from ``start`` until ``xid`` ends.
+
+        Returns None if ``xid`` was aborted, or has no commit before ``end``.
+        """
         reader, rows = wal_readers.EventReader(xids), _CompactRows()
         locks: list[LockEvent] = []
         created: list[FileCreated] = []
@@ -202,7 +225,10 @@ class LogScanner:
         return None
 
     async def _before_xid(self, xid: int, limit: int) -> Lsn | None:
-        """A position up to ``limit`` before which ``xid`` and later ids have no record. None: the log has none."""
+        """Find a position up to ``limit`` before which transaction ``xid`` and later ones have no record.
+
+        Returns None if the log does not reach back to such a position.
+        """
         window = await self._last_window(lambda found: precedes(found.newest_xid, xid), limit)
         mark = await self._last_mark(
             lambda each: not precedes(xid, each.next_xid) and self.start <= each.position <= limit,
@@ -211,7 +237,10 @@ class LogScanner:
         return Lsn(mark.position) if mark else None
 
     async def _last_mark(self, accept: Callable[[XidMark], bool], position: int) -> XidMark | None:
-        """The last accepted mark in the window of ``position`` or before it."""
+        """Search backwards from the window of ``position`` for the last mark that ``accept`` approves, or return None.
+
+        A mark (`XidMark`) tells which transaction ids were in use at a position.
+        """
         for window in range(position // WINDOW_BYTES, self.start // WINDOW_BYTES - 1, -1):
             if marks := [mark for mark in (await self._window(window)).marks if accept(mark)]:
                 return max(marks)
@@ -220,11 +249,16 @@ class LogScanner:
         return None
 
     async def _window_before(self, moment: datetime) -> int:
+        """Return the number of a window from which reading on finds every commit after ``moment``."""
         time = to_microseconds(moment) - _COMMIT_DISORDER_US
         return await self._last_window(lambda found: found.first_time <= time, self.end)
 
     async def _last_window(self, is_early: Callable[[PositionFinder], bool], limit: int) -> int:
-        """The last window up to ``limit`` in which transactions end and that is early, or one before the log."""
+        """Search for the last window up to ``limit`` in which transactions end and for which ``is_early`` holds.
+
+        Returns its number. A pruned window counts as early. If no window is early, the number before the log's first
+        window is returned.
+        """
         low, high, step = self.start // WINDOW_BYTES - 1, limit // WINDOW_BYTES + 1, 1
         while high - low > 1:
             middle = max(high - step, (low + high) // 2)
@@ -237,17 +271,21 @@ class LogScanner:
         return low
 
     async def _next_with_ends(self, first: int, stop: int) -> int:
-        """The first window in [first, stop) in which a transaction ends, or that is pruned; else ``stop``."""
+        """Return the first window from ``first`` on that is pruned or in which a transaction ends, or else ``stop``."""
         for window in range(first, stop):
             if (await self._window(window)).first_time or self._is_pruned(window):
                 return window
         return stop
 
     def _is_pruned(self, window: int) -> bool:
+        """Tell whether the window with this number lies before the part of the log that is known to be kept."""
         return window < self.start // WINDOW_BYTES
 
     async def _window(self, number: int) -> PositionFinder:
-        """Parse a window. A record that crosses its border is missed, so that a search ends at an earlier position."""
+        """Return what a search needs to know about one window of the log, which is read and parsed only once.
+
+        A record that crosses the window's border is missed, so that a search ends at an earlier position.
+        """
         if number not in self._windows:
             finder = wal_readers.PositionFinder()
             with suppress(NotFound):

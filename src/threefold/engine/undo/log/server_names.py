@@ -41,7 +41,10 @@ _SETTINGS: Final = {"search_path": "pg_catalog", "statement_timeout": "30s"}
 
 
 class ServerNames:
-    """``unreadable``: for each database whose catalog cannot be read, the reason."""
+    """Knows the names of a server's databases, and of the tables to which their relation files belong.
+
+    ``unreadable`` has the reason for each database whose catalog cannot be read.
+    """
 
     def __init__(self) -> None:
         self.databases: dict[int, FileNames] = {}
@@ -65,21 +68,26 @@ class ServerNames:
                     await self._read_other(live, oid, name)
 
     def of(self, database: int) -> FileNames:
+        """Return the names within the database with this OID. An unknown database is added as a dropped one."""
         if database not in self.databases:
             self.databases[database] = FileNames(f"(dropped database {database})")
         return self.databases[database]
 
     def size(self) -> int:
-        """The number of known relations and files."""
+        """Count the known relations and files of all databases."""
         return sum(map(len, self.databases.values()))
 
     def prepare(self, counter: ChangeCounter) -> None:
-        """Tell a counter the files of pg_class, which VACUUM FULL changes."""
+        """Tell a counter which files hold pg_class, so that it collects their rows. VACUUM FULL changes these files."""
         for database, file in self._pg_class_files.items():
             counter.file_of(database, file).is_pg_class = True
 
     def learn(self, batch: CountedBatch, magic: int) -> None:
-        """Take the names from a batch, and remove its transactions in excluded databases."""
+        """Learn names from the pg_class rows and schema changes in a batch of counted WAL.
+
+        The batch's undecided transactions in excluded databases are removed from it. ``magic`` is that of the WAL's
+        pages.
+        """
         for database, compression, data in batch.pg_class:
             if self._includes(database):
                 self.of(database).add_logged(class_rows(decompress_image(compression, data), magic))
@@ -92,9 +100,10 @@ class ServerNames:
         batch.undecided = [each for each in batch.undecided if self._includes(each.database)]
 
     def assign_roles(self, transaction: CountedTransaction, selected: str | None, *, final: bool) -> bool:
-        """Let the counter decide later transactions in these files. Returns whether all files have a role.
+        """Mark each file of a transaction as ignored, counted or selected, and return whether all have such a role.
 
-        ``selected``: a table, or None for all. ``final``: no more names will be found, so unknown files count.
+        The counter can then judge later transactions in these files by itself. ``selected`` is the wanted table, or
+        None for all. ``final`` says that no more names will be found, so that unknown files get a role too.
         """
         names = self.of(transaction.database)
         for file in transaction.files:
@@ -103,18 +112,22 @@ class ServerNames:
         return all(file.role != UNKNOWN for file in transaction.files)
 
     def counts(self, transaction: CountedTransaction, counter: ChangeCounter) -> NamedCounts:
+        """Return a transaction's numbers of changed rows by table, with the names that are known so far."""
         database = transaction.database
         return name_counts(transaction, self.of(database), lambda file: counter.file_of(database, file).added)
 
     def summary(self, transaction: CountedTransaction, counts: NamedCounts) -> ChangeSummary:
+        """Describe a counted transaction for users: its full id, time, database, counts, and the undo command."""
         xid, at = full_xid(transaction.xid, self._next_xid), to_datetime(transaction.microseconds)
         database = self.of(transaction.database).database
         return ChangeSummary(xid, at, database, counts.rows, counts.tables, f"threefold records undo {xid}")
 
     def _includes(self, database: int) -> bool:
+        """Tell whether changes in the database with this OID count: any database, or only the one the user named."""
         return database != 0 and self._only_database in {0, database}
 
     async def _read_other(self, live: LiveDatabase, oid: int, name: str) -> None:
+        """Connect to another database of the server and read its names. A failure is recorded in ``unreadable``."""
         try:
             async with live.session(name) as session:
                 await self._read_catalog(live, session, oid)
@@ -124,6 +137,7 @@ class ServerNames:
             self.unreadable.pop(name, None)
 
     async def _read_catalog(self, live: LiveDatabase, session: Session, oid: int) -> None:
+        """Read the schemas and relations of the session's database, whose OID is ``oid``, into the known names."""
         await session.configure(_SETTINGS)
         schemas = dict(await session.rows("SELECT oid, nspname FROM pg_namespace"))
         relations = await session.rows(_RELATIONS.format(internal=live.internal_tables))

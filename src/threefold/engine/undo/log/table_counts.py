@@ -20,7 +20,11 @@ _ASSUMED_ROWS: Final = 1000  # ranks a truncated or dropped table without an est
 
 @dataclass(frozen=True, slots=True)
 class NamedCounts:
-    """``rows`` includes the estimates for replaced tables. ``complete``: all tables have their names."""
+    """A transaction's numbers of changed rows by table.
+
+    ``rows`` is their sum, with the estimates for truncated or dropped tables. ``rank`` orders transactions by size, and
+    assumes `_ASSUMED_ROWS` for such a table without an estimate. ``complete`` says that all tables have their names.
+    """
 
     tables: tuple[TableCounts, ...]
     rows: int
@@ -29,7 +33,10 @@ class NamedCounts:
 
 
 def name_counts(transaction: CountedTransaction, names: FileNames, added: Callable[[int], int]) -> NamedCounts:
-    """``added``: the number of rows that the log has added to a file."""
+    """Turn a transaction's counts by relation file into counts by table, including truncated and dropped tables.
+
+    ``added`` gives the number of rows that the log has added to a file, which estimates the size of such a table.
+    """
     steps = transaction.schema or SchemaSteps()
     files: defaultdict[str, list[FileCounts]] = defaultdict(list)
     replaced = _truncated(steps, names) | _dropped(steps, names)
@@ -51,22 +58,28 @@ def name_counts(transaction: CountedTransaction, names: FileNames, added: Callab
 
 
 def changed_rows(counts: TableCounts) -> int:
+    """Return the total of a table's inserted, updated and deleted rows."""
     return counts.inserted + counts.updated + counts.deleted
 
 
 def describe_counts(counts: TableCounts) -> str:
-    """``1,200 updated, 3 deleted``."""
+    """Put one table's counts into words, as in "1,200 updated, 3 deleted"."""
     numbers = {"updated": counts.updated, "deleted": counts.deleted, "inserted": counts.inserted}
     parts = [f"{number:,} {action}" for action, number in numbers.items() if number]
     return ", ".join(["truncated or dropped", *parts] if counts.replaced else parts)
 
 
 def _label(oid: int, names: FileNames) -> str:
+    """Return the table name to show for a relation: a placeholder if it is unknown, "" if it is no user's table."""
     table = names.table(oid)
     return f"(unknown relation {oid})" if table is None else table
 
 
 def _sum(table: str, files: list[FileCounts], transient: set[int], replaced: bool) -> TableCounts:
+    """Add up the counts of a table's files. A row that moved between partitions counts as one update.
+
+    Inserts into the ``transient`` files, whose relation the transaction both created and dropped, do not count.
+    """
     moved = sum(each.moved for each in files)
     inserted = sum(each.inserted for each in files if each.file.number not in transient)
     updated = sum(each.updated for each in files)
@@ -74,6 +87,7 @@ def _sum(table: str, files: list[FileCounts], transient: set[int], replaced: boo
 
 
 def _truncated(steps: SchemaSteps, names: FileNames) -> set[int]:
+    """Infer from the files that a transaction created and dropped which tables it truncated, and return their OIDs."""
     if not steps.dropped_files:
         return set()
     created, locked = set(steps.created), set(steps.locked)
@@ -85,6 +99,7 @@ def _truncated(steps: SchemaSteps, names: FileNames) -> set[int]:
 
 
 def _dropped(steps: SchemaSteps, names: FileNames) -> set[int]:
+    """Return the OIDs of the tables that existed before the transaction and that it has dropped."""
     dropped = steps.dropped_relations.difference(steps.created)
     # Views and temporary tables have no file in the log. An unknown relation counts only if a file may be its own.
     unknown_file = any(names.table(names.owner(file)) is None for file in steps.dropped_files)

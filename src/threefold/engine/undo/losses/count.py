@@ -30,20 +30,26 @@ from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.revisions import original
 
-_MAX_BYTES_BEFORE_FORK: Final = 2**30  # for the first records of long transactions
+_MAX_BYTES_BEFORE_FORK: Final = 2**30  # how far back the first records of long transactions are read
 _COMPARED_SEGMENTS: Final = 2  # a part begins in the segment that its primary was writing
-_MAX_COMPARED_BYTES: Final = 2**26  # they are in memory, and a segment can have 1 GB
+_MAX_COMPARED_BYTES: Final = 2**26  # the compared WAL is in memory, and a segment can have 1 GB
 _NAMES_TIMEOUT_S: Final = 30.0
 
 
 class LossCounter:
+    """Counts which commits of an earlier part of the log the next primary lacks."""
+
     def __init__(self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> None:
         self._stores = stores
         self._keyring = keyring
         self._clock = clock
 
     async def count(self, part: EarlierPart, later: Sequence[int], conninfo: Callable[[], str]) -> LossCount:
-        """``later``: the numbers of the parts after it. Raises Unavailable, Damaged, NotFound."""
+        """Count the transactions and rows of ``part`` that the primary of the next part lacks.
+
+        ``later`` has the numbers of the parts after it. ``conninfo`` gives the primary, for the names of its tables.
+        Nothing is counted if a person chose the position of the fork. Raises Unavailable, Damaged or NotFound.
+        """
         old, new = [
             await read_extent(self._stores, self._keyring, self._clock, part=each) for each in (part.number, later[0])
         ]
@@ -65,7 +71,11 @@ class LossCounter:
                 await scanner.skip_pruned()
 
     async def _compare(self, old: Extent, new: Extent, fork: Fork, *, grows: bool) -> Fork:
-        """An earlier fork, if the WAL that both parts have before ``fork`` differs. ``grows``: ``new`` does."""
+        """Refine the fork between two parts of the log, by comparing the WAL that both have before it.
+
+        If that WAL differs, an earlier fork is returned. ``grows`` says that ``new`` is the newest part. Unavailable is
+        then raised while it is too short for the comparison.
+        """
         start, size = new.start, old.segment_size
         wanted = min(fork.at, start + _COMPARED_SEGMENTS * size, start + _MAX_COMPARED_BYTES)
         if not old.start <= start < wanted:
@@ -79,6 +89,7 @@ class LossCounter:
         return replace(fork, exact=True) if end == fork.at else fork
 
     async def _command(self, old: Extent) -> str:
+        """Return the command that recovers a copy with the lost commits, or "" if the part has no usable snapshot."""
         catalogue = await Vault(self._stores, self._keyring, self._clock).catalogue()
         usable = usable_snapshots(catalogue.summaries, old)
         if not usable:
@@ -87,15 +98,20 @@ class LossCounter:
         return f"threefold recover --snapshot {original(snapshot.id)} --to {old.end} --into lost --start --port 5433"
 
     def _open(self, extent: Extent) -> OpenLog:
+        """Return a reader of the WAL in the part of the log that ``extent`` describes."""
         return opened_log(self._stores, self._keyring, self._clock, lambda _: None, extent)
 
 
 async def _read(log: OpenLog, start: Lsn, end: Lsn) -> bytes:
+    """Read the log's WAL from ``start`` up to ``end`` into memory."""
     return b"".join([data async for _, _, data in log.read(start, end)])
 
 
 async def _read_names(conninfo: Callable[[], str]) -> ServerNames:
-    """Without an answer, tables have the names that the log gives them, or their numbers."""
+    """Read the names of the tables from the primary's catalogs, as far as it answers in time.
+
+    Without an answer, tables have the names that the log gives them, or their numbers.
+    """
     names = ServerNames()
     with suppress(ThreefoldError, TimeoutError):
         async with asyncio.timeout(_NAMES_TIMEOUT_S):
@@ -104,6 +120,7 @@ async def _read_names(conninfo: Callable[[], str]) -> ServerNames:
 
 
 async def _tally(scanner: LogScanner, names: ServerNames, fork: Fork) -> LossCount:
+    """Read a part of the log from shortly before ``fork`` to its end, and count the commits after the fork."""
     first = await scanner.open_since(fork.at) if fork.at > scanner.start else scanner.start
     start = max(first, scanner.start, fork.at - _MAX_BYTES_BEFORE_FORK)
     tally = LossTally(names, start, fork)

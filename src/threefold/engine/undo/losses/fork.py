@@ -26,7 +26,11 @@ _TARGET_REACHED: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Fork:
-    """The next primary lacks the records from ``at`` on. Unless ``exact``, it may lack earlier ones too."""
+    """The position ``at`` from which on the next primary lacks the records of a part of the log.
+
+    Unless ``exact``, it may lack earlier ones too. ``deliberate`` says that a person chose the position, as the target
+    of a recovery.
+    """
 
     at: Lsn
     exact: bool = True
@@ -34,7 +38,11 @@ class Fork:
 
 
 def fork_of_timelines(old: History, end: Lsn, timeline: int, history_file: bytes | None) -> Fork:
-    """The fork of a part with the history ``old`` that ends at ``end``, and a server on ``timeline``."""
+    """Find from the timeline histories where a new primary on ``timeline`` leaves a part of the log.
+
+    The part has the history ``old`` and ends at ``end``. ``history_file`` is that of the new primary. If the histories
+    do not part before ``end``, the fork is at ``end`` and is not exact.
+    """
     new = parse_history(timeline, history_file)
     shared = 0
     while shared < min(len(old.switches), len(new.switches)) and _step(old, shared) == _step(new, shared):
@@ -45,9 +53,10 @@ def fork_of_timelines(old: History, end: Lsn, timeline: int, history_file: bytes
 
 
 def fork_of_wal(old: bytes, new: bytes, start: Lsn, segment_size: int) -> Fork:
-    """The fork of two different copies of the WAL from ``start`` on, which is the start of a page.
+    """Find where two different copies of the WAL part: at the end of the last record that they have in common.
 
-    One common record proves a common history up to it: it has the position of the previous one, and a checksum.
+    Both begin at ``start``, which is the start of a page. One common record proves a common history up to it, because
+    it has the position of the previous one, and a checksum. Without one, the fork is at ``start`` and is not exact.
     """
     common = bisect_left(range(len(old)), True, key=lambda last: old[: last + 1] != new[: last + 1])
     finder = PositionFinder()
@@ -57,10 +66,14 @@ def fork_of_wal(old: bytes, new: bytes, start: Lsn, segment_size: int) -> Fork:
 
 
 def _step(history: History, index: int) -> tuple[int, Lsn, int]:
-    """The parent, the position and the child of a switch."""
+    """Return one timeline switch of a history for comparison: the old timeline, the position, the new timeline."""
     timelines = [*(each.timeline for each in history.switches), history.timeline]
     return timelines[index], history.switches[index].at, timelines[index + 1]
 
 
 def _is_chosen(switch: TimelineSwitch, chosen: set[int]) -> bool:
+    """Tell whether a timeline ended at a position that a person chose, as the target of a recovery.
+
+    ``chosen`` has the timelines that the history file marks so. PostgreSQL's own reason for the switch counts too.
+    """
     return switch.timeline in chosen or _TARGET_REACHED.match(switch.reason) is not None

@@ -30,7 +30,10 @@ _MAX_TABLES: Final = 1000
 
 
 class LossTally(ChangeCounter):
-    """Reads the WAL from ``start`` on, which is before the fork: a lost transaction may have begun there."""
+    """A WAL decoder that counts the transactions that commit after a fork, and their rows by table.
+
+    It reads the WAL from ``start`` on, which is before the fork, because a lost transaction may have begun there.
+    """
 
     def __init__(self, names: ServerNames, start: int, fork: Fork) -> None:
         super().__init__(fork.at)
@@ -46,11 +49,15 @@ class LossTally(ChangeCounter):
         self._rows: Counter[tuple[str, str]] = Counter()
 
     def feed(self, chunk: bytes) -> None:
+        """Parse the next piece of WAL, and add the rows of the transactions that commit in it to the totals."""
         super().feed(chunk)
         self._add_tables()
 
     def result(self) -> LossCount:
-        """Call it once, at the end of the part."""
+        """Return the count of the loss, in which prepared transactions without an end count as committed.
+
+        Call it once, at the end of the part.
+        """
         prepared = len(self._prepared)
         self.subtransactions, self.dropped_files, self.dropped_relations = (), (), ()
         for xid, microseconds in list(self._prepared.items()):
@@ -72,6 +79,7 @@ class LossTally(ChangeCounter):
         )
 
     def record(self, data: bytes, at: int, length: int) -> None:
+        """Decode one WAL record, and also note writes of data other than rows, and transactions that are prepared."""
         manager = data[at + 17]
         if manager in _OTHER_DATA:
             self._writers.add(uint32(data, at + 4))
@@ -81,22 +89,29 @@ class LossTally(ChangeCounter):
         super().record(data, at, length)
 
     def on_rows(self, xid: int, operation: int, data: bytes, at: int, length: int) -> None:
+        """Count a record's rows, and note that its transaction has written data, unless they are planner statistics."""
         super().on_rows(xid, operation, data, at, length)
         if self.file not in _STATISTICS:
             self._writers.add(xid)
 
     def on_relation(self, event: LockEvent | FileCreated) -> None:
+        """Note a lock or a new file.
+
+        For a file created after the fork, discard the new primary's name for its number.
+        """
         super().on_relation(event)
         if isinstance(event, FileCreated) and self.start >= self._fork.at:
             self._names_of(event.database).forget(event.file)  # the new primary may have used the number again
 
     def on_mark(self, mark: XidMark) -> None:
+        """Learn from a mark of running transactions from which id on transactions were read completely."""
         super().on_mark(mark)
         known = self._complete_from
         if mark.position >= self._start and (known is None or precedes(mark.next_xid, known)):
             self._complete_from = mark.next_xid
 
     def on_end(self, xid: int, committed: bool, microseconds: int) -> None:
+        """Count a commit after the fork as lost if its transaction wrote data, or may not have been read completely."""
         super().on_end(xid, committed, microseconds)
         xids = {xid, *self.subtransactions}
         wrote = not xids.isdisjoint(self._writers)
@@ -110,9 +125,11 @@ class LossTally(ChangeCounter):
             self._times = min(times), max(times)
 
     def _names_of(self, database: int) -> FileNames:
+        """Return the table names of the database with this OID. An unknown database is named by its OID."""
         return self._names.databases.setdefault(database, FileNames(f"with OID {database}"))
 
     def _add_tables(self) -> None:
+        """Take the transactions that have committed since the last call, and add their rows to the totals by table."""
         batch = self.take()
         for database in {each.database for each in batch.undecided} | {each for each, _, _ in batch.pg_class}:
             self._names_of(database)
@@ -124,6 +141,7 @@ class LossTally(ChangeCounter):
                 self._add_table(self._names_of(transaction.database).database, counts)
 
     def _add_table(self, database: str, counts: TableCounts) -> None:
+        """Add one lost transaction's counts for a table to that table's totals."""
         key = database, counts.table
         before = self._tables.get(key) or LostTable(*key)
         self._rows[key] += changed_rows(counts)

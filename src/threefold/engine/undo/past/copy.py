@@ -74,7 +74,11 @@ _REPLAYED: Final = "SELECT (pg_last_wal_replay_lsn() - '0/0')::int8"
 
 
 def _settings(major: int, segment_size: int, timeline: int) -> dict[str, str]:
-    """PostgreSQL's defaults are too low for large WAL segments, and for a subscriber with many replication origins."""
+    """Return the past copy's PostgreSQL settings, for a replay along ``timeline``.
+
+    Some are raised, because the defaults are too low for large WAL segments, and for a subscriber with many replication
+    origins.
+    """
     two_segments = 2 * segment_size // 2**20
     return {
         **_SETTINGS,
@@ -95,10 +99,10 @@ class SnapshotPending(Unavailable, kind="Unavailable"):
 
 @dataclass(frozen=True, slots=True)
 class Login:
-    """How to read the past of a live database.
+    """How to log in to the past copy of a live database.
 
-    ``roles``: superusers first, because the writing role may be newer than the past. ``settings``: those of the live
-    session that change a value's text.
+    ``roles`` are the live server's superusers, which are tried in turn, because the writing role may be newer than the
+    past. ``settings`` are those of the live session that change a value's text.
     """
 
     database: str
@@ -108,6 +112,11 @@ class Login:
 
 
 class PastCopy:
+    """One temporary read-only PostgreSQL, restored from a snapshot, whose replay stands at a chosen position.
+
+    ``wanted`` has the numbers of the relation files that it was asked to have, and ``left_out`` those that it lacks.
+    """
+
     def __init__(self, folder: TemporaryCopy, binaries: Binaries, plan: Plan, log: OpenLog, clock: Clock) -> None:
         self.folder = folder
         self.log = log
@@ -125,6 +134,7 @@ class PastCopy:
 
     @property
     def position(self) -> int:
+        """Return the LSN up to which the copy was given the log. After `advance`, it has replayed that far."""
         return self._wal.end
 
     async def create(self, vault: Vault, wanted: frozenset[int], database: str, progress: Progress) -> None:
@@ -154,6 +164,7 @@ class PastCopy:
         await self._start()
 
     def _write_settings(self) -> None:
+        """Replace the original's settings files, so that the copy starts as an isolated standby with local logins."""
         data, extent = self.folder.data, self.log.extent
         files = dict.fromkeys(["postgresql.auto.conf", "pg_ident.conf", "standby.signal"], "")
         files["postgresql.conf"] = conf_lines(
@@ -169,11 +180,15 @@ class PastCopy:
         write_histories(data / "pg_wal", extent.history_files)
 
     async def _start(self) -> None:
+        """Start the copy's server with the limits that the replay needs, without waiting until it is ready."""
         self._server.settings = self._limits = self._needed_limits()
         await self._server.start(wait=False)
 
     def _needed_limits(self) -> dict[str, str]:
-        """A standby stops replaying where the primary had higher limits."""
+        """Return the limits, such as max_connections, with which the copy must run to continue its replay.
+
+        A standby stops replaying where the primary had higher limits. No limit is lowered.
+        """
         return {
             name: max(value, self._limits.get(name, "0"), key=int)
             for name, value in read_limits(self.folder.data).items()
@@ -193,6 +208,11 @@ class PastCopy:
         await asyncio.to_thread(self._invalid_pages.check, lambda _, number: number in self.left_out)
 
     async def _wait_for(self, end: int, login: Login) -> None:
+        """Wait until the copy has replayed the log up to ``end``, and restart it if it needs higher limits.
+
+        Raises Unavailable if the server ends or makes no progress, and SnapshotPending if it cannot open at this
+        position.
+        """
         last, since = 0, self._clock.monotonic()
         log = ReplayLog(self._server.log_file)
         while (replayed := await self._replayed(login, log)) < end:
@@ -208,11 +228,16 @@ class PastCopy:
             await self._clock.sleep(_POLL_S)
 
     def _failure(self) -> Unavailable:
+        """Build the error for a copy that has failed, with the end of its server's log as the cause."""
         cause = self._server.log_tail() or "its replay makes no progress"
         return Unavailable(f"the past copy has failed: {cause}", hint=WHOLE_RECOVERY_HINT)
 
     async def _replayed(self, login: Login, log: ReplayLog) -> int:
-        """0: the server accepts no connections yet. The role or the database for them may be later in the log."""
+        """Ask the copy up to which LSN it has replayed, and return 0 while it cannot be asked.
+
+        The role or the database for the connection may be later in the log. So a failed login is raised only once
+        ``log`` shows that all WAL is replayed.
+        """
         if self._monitor is None and not self._server.ready():
             return 0
         exhausted = self._monitor is None and log.is_exhausted()
@@ -229,7 +254,11 @@ class PastCopy:
 
     @asynccontextmanager
     async def session(self, login: Login) -> AsyncIterator[Session]:
-        """Raises NotFound if the database did not exist at this position, and NotFetched."""
+        """Open a session with the past of the database that ``login`` names, at the copy's present position.
+
+        Raises NotFound if the database did not exist there, and NotFetched if the copy lacks a file that is needed. A
+        query on a table that was locked there raises TableLocked.
+        """
         query = "SELECT datname FROM pg_database WHERE oid = $1 OR datname = $2 ORDER BY oid <> $1"
         try:
             name = self._monitor and await self._monitor.value(query, login.database_oid, login.database)
@@ -252,6 +281,7 @@ class PastCopy:
             raise Unavailable(f"cannot read the past copy: {error_text(error)}", hint=WHOLE_RECOVERY_HINT) from error
 
     async def _connect(self, login: Login, *databases: str) -> Session:
+        """Connect to the first of these ``databases`` that admits one of the login's roles. Raises Unavailable."""
         options = _SESSION + (_SESSION_SINCE_17 if self._server.binaries.major >= 17 else "")
         where = {"host": str(self.folder.data), "hostaddr": "", "port": _PORT, "target_session_attrs": "any"}
         causes = []
@@ -264,10 +294,12 @@ class PastCopy:
         raise Unavailable(f"cannot connect to the past copy: {causes[0]}", hint=WHOLE_RECOVERY_HINT)
 
     async def _close_monitor(self) -> None:
+        """Close the session by which the progress of the replay is watched, if it is open."""
         monitor, self._monitor = self._monitor, None
         if monitor:
             await monitor.close()
 
     async def stop(self) -> None:
+        """Stop the copy's server at once, without a checkpoint. Its folder stays."""
         await self._close_monitor()
         await self._server.stop("immediate")

@@ -18,7 +18,10 @@ _SHUTDOWN_S: Final = 10.0
 
 
 def create_folder(work_dir: Path) -> TemporaryCopy:
-    """A new, locked folder. Raises BadInput, OSError."""
+    """Create and lock a new folder for a past copy in ``work_dir``.
+
+    Raises BadInput if the path is too long for a socket, and OSError.
+    """
     work_dir = work_dir.resolve()
     if len(os.fsencode(work_dir)) > _MAX_PATH_BYTES:
         raise BadInput(f"{work_dir} is longer than {_MAX_PATH_BYTES} bytes, too long for a socket", hint=WORK_DIR_HINT)
@@ -37,5 +40,6 @@ def remove_abandoned(work_dir: Path) -> None:
 
 
 def _locked(path: Path) -> TemporaryCopy | None:
+    """Lock a past copy's folder for this process and return it, or None if another process has or removed it."""
     folder = TemporaryCopy(path.parent, path.name, shutdown_s=_SHUTDOWN_S)
     return folder if folder.lock(WORK_DIR_HINT) else None

@@ -29,7 +29,7 @@ _FIRST_USER_FILE: Final = 16384
 
 
 class _Effect(Enum):
-    """What an open transaction may have done."""
+    """What an open transaction may have done that could matter to the followed row."""
 
     CHANGES_ROW = auto()
     INSERTS_KEY = auto()
@@ -38,7 +38,10 @@ class _Effect(Enum):
 
 
 class HistoryReader:
-    """``table``: as it is now. ``next_xid``: of the live server."""
+    """Follows one row through the log, and collects its ``versions``.
+
+    ``table`` is the table as it is now. ``next_xid`` is the live server's, and completes the ids in the log to 64 bits.
+    """
 
     def __init__(
         self, copy: PastCopy, login: Login, rules: ApplicationRules, table: Table, key: str, next_xid: int
@@ -51,11 +54,14 @@ class HistoryReader:
         self._row = RowReader(copy, login, rules, table, key)
         self._state: RowState | None = None
         self._known = False  # false while the table is locked or the database does not exist
-        self._always_locked = True  # at each read so far
+        self._always_locked = True  # whether the table was locked at each read so far
         self._effects: dict[int, set[_Effect]] = defaultdict(set)
 
     async def read(self, scanner: LogScanner, since: datetime, progress: Progress) -> None:
-        """Read from the copy's position, which is that of ``since``, to the log's end."""
+        """Collect the row's versions from the copy's position, which is that of ``since``, to the log's end.
+
+        It stops at `MAX_VERSIONS`.
+        """
         start = await scanner.open_since(Lsn(self._copy.position))
         progress.step("history", "following the row through the log", total=scanner.end - start)
         async with aclosing(self._row), aclosing(scanner.events(start)) as batches:
@@ -71,6 +77,7 @@ class HistoryReader:
                         self._note(event)
 
     def _note(self, event: RowEvent | LockEvent | FileCreated) -> None:
+        """Note whether an event's transaction may have changed the row, created its key or changed the schema."""
         if not self._known or isinstance(event, FileCreated):
             self._effects[event.xid].add(_Effect.CHANGES_ROW)
         if not isinstance(event, RowEvent) or event.file < _FIRST_USER_FILE:
@@ -81,7 +88,10 @@ class HistoryReader:
             self._effects[event.xid].add(_Effect.ASSIGNS_KEY if event.old else _Effect.INSERTS_KEY)
 
     async def _end_transaction(self, end: TransactionEnd, since: datetime) -> None:
-        """An abort is examined only while the table is locked, because it may release the lock."""
+        """Examine the row after a transaction's end, if the transaction may have changed or created it.
+
+        An abort is examined only while the table is locked, because it may release the lock.
+        """
         effects = {each for xid in (end.xid, *end.subtransactions) for each in self._effects.pop(xid, ())}
         if end.end <= self._copy.position or (self._known and not end.committed):
             return
@@ -92,7 +102,11 @@ class HistoryReader:
             await self._examine(end, since, inserts=_Effect.INSERTS_KEY in effects)
 
     async def _examine(self, end: TransactionEnd, since: datetime, *, inserts: bool) -> None:
-        """After a lock at ``since``, the row counts as existing unless the lock's owner has inserted it."""
+        """Move the copy past the transaction's ``end``, read the row, and add a version if it has changed.
+
+        ``inserts`` says that the transaction may have inserted the key. If the table was locked from ``since`` until
+        now, the row counts as having existed, unless the lock's owner has inserted it.
+        """
         old, first = self._state, self._always_locked
         await self._copy.advance(end.end, self._login)
         await self._read_state()
@@ -103,6 +117,7 @@ class HistoryReader:
             self._add_version(old, end.at, full_xid(end.xid, self._next_xid))
 
     async def _read_state(self) -> None:
+        """Read the row at the copy's position. Its state is unknown if its table is locked or its database absent."""
         self._known = False
         try:
             self._state, self._known = await self._row.read(), True
@@ -114,11 +129,13 @@ class HistoryReader:
         self.erased |= bool(self._state and self._state.erased)
 
     def _add_version(self, old: RowState | None, at: datetime, transaction: int | None) -> None:
+        """Add a version to the history if the row's present state differs from ``old``."""
         if version := _version(old, self._state, at, transaction):
             self.versions.append(version)
 
 
 def _version(old: RowState | None, new: RowState | None, at: datetime, transaction: int | None) -> RowVersion | None:
+    """Describe the change between two states of a row as a version, or return None if nothing has changed."""
     if new is None:
         return RowVersion("deleted", at, transaction, {}) if old else None
     if old is None:

@@ -20,7 +20,10 @@ _LOGGED_TUPLE_HEADER: Final = 5  # the end of the tuple's header
 
 
 class KeyFilter:
-    """``same_order``: the rows are stored in the order of these columns. A partition may have another one."""
+    """Picks the WAL records that may give a row one ``key``, so that a history examines few commits.
+
+    ``same_order`` says that the rows are stored in the order of these columns. A partition may have another order.
+    """
 
     def __init__(self, key: Mapping[Column, str], *, same_order: bool) -> None:
         self._parts = [_stored(column, value) for column, value in key.items()]
@@ -28,6 +31,10 @@ class KeyFilter:
         self._decoder = HeapDecoder()
 
     def accepts(self, event: RowEvent) -> bool:
+        """Tell whether a row event may create a row with the key, by searching its WAL record for the key's bytes.
+
+        It may also accept a record for another key, and accepts any new row whose record is not available.
+        """
         if not event.new or event.data is None:
             return bool(event.new)
         if not self._has_parts(event.data):
@@ -39,10 +46,15 @@ class KeyFilter:
         return values is None or (values.startswith(self._prefix) and self._has_parts(values))
 
     def _has_parts(self, data: bytes) -> bool:
+        """Tell whether ``data`` contains the stored bytes of each of the key's values."""
         return all(part in data for part in self._parts)
 
     def _new_values(self, record: bytes, main: int, item: int) -> bytes | None:
-        """The new row without its header. None for an update or a multi-insert without a page image."""
+        """Extract the stored values of the new row, without its header, from a WAL record.
+
+        ``main`` is the offset of the record's main data, and ``item`` the row's number in its page. Returns None for an
+        update or a multi-insert without a page image.
+        """
         payload, image_bytes = self._decoder.payload, self._decoder.image_bytes
         if image_bytes:
             pointer = uint32(record, payload + _PAGE_HEADER + 4 * (item - 1))
@@ -56,7 +68,7 @@ class KeyFilter:
 
 
 def _stored(column: Column, value: str) -> bytes:
-    """Bytes that a row with this value contains; empty if the stored form is unknown."""
+    """Return bytes that every stored row with this value contains, or b"" if the stored form is unknown."""
     with suppress(ValueError, OverflowError):
         if column.type in INTEGERS:
             return int(value).to_bytes(int(column.type[-1]), "little", signed=True)
@@ -68,7 +80,7 @@ def _stored(column: Column, value: str) -> bytes:
 
 
 def _leading_bytes(key: Mapping[Column, str]) -> bytes:
-    """The beginning of the row's values, as far as the table's first columns are integers of the key."""
+    """Return the bytes with which the row's values begin, as far as the first columns are integers of the key."""
     prefix = b""
     for number, column in enumerate(sorted(key, key=lambda each: each.number), start=1):
         part = _stored(column, key[column])

@@ -44,13 +44,17 @@ class Stored:
 
     @property
     def first_moment(self) -> datetime:
-        """The log is kept from the oldest snapshot on. Its time is rounded down to a second, as times are shown."""
+        """Return the earliest moment that a question can ask about: the end of the oldest usable snapshot.
+
+        The log is kept from that snapshot on. The time is rounded down to a second, as times are shown.
+        """
         return self._oldest().stopped.replace(microsecond=0)
 
     async def position_at(self, moment: datetime) -> int:
-        """The earliest position with the state of this moment. Raises Refused.
+        """Return the earliest position in the log at which the database has its state of ``moment``.
 
-        The records up to the next commit are left out: they may lock a table, or delete the files of a database.
+        The records up to the next commit are left out, because they may lock a table or delete the files of a database.
+        Raises Refused if the log does not reach back that far.
         """
         if moment < self.first_moment:
             raise self._too_early(f"give {iso(self.first_moment)} or a later time")
@@ -63,14 +67,14 @@ class Stored:
         )
 
     def plan(self, position: int) -> Plan:
-        """Raises Refused."""
+        """Choose the snapshot and the WAL that lead to ``position``. Raises Refused if it precedes all snapshots."""
         try:
             return choose(self.snapshots, self.log.extent, Position(Lsn(position)))
         except BadInput:
             raise self._too_early("only later transactions can be taken back") from None
 
     def older_plan(self, plan: Plan) -> Plan | None:
-        """The plan for the same position from the preceding snapshot, if there is one."""
+        """Return a plan for the same position from the preceding snapshot, or None if there is none."""
         older = [each for each in self.snapshots if each.stop < plan.snapshot.stop]
         try:
             return choose(older, self.log.extent, plan.target)
@@ -78,10 +82,11 @@ class Stored:
             return None
 
     def _oldest(self) -> Summary:
-        """The oldest usable snapshot, which is the one for a target of unknown position. Raises NotFound."""
+        """Return the oldest usable snapshot, which is the one for a target of unknown position. Raises NotFound."""
         return choose(self.snapshots, self.log.extent, RestorePoint("")).snapshot
 
     def _too_early(self, advice: str) -> Refused:
+        """Build the error for a moment before the oldest snapshot, which names the earliest possible moment."""
         return Refused(
             f"the log does not reach back that far: the earliest moment is {iso(self.first_moment)}",
             hint=advice,
@@ -89,6 +94,8 @@ class Stored:
 
 
 class Past:
+    """Opens the log and the snapshots for questions about the past, and keeps one past copy between questions."""
+
     def __init__(
         self,
         stores: Mapping[str, ObjectStore],
@@ -105,9 +112,11 @@ class Past:
         self._copy: PastCopy | None = None
 
     async def open_log(self, progress: Progress) -> OpenLog:
+        """Open the newest part of the log in the stores, up to its present end."""
         return await open_quorum_log(self._stores, self._keyring, self.clock, progress.note)
 
     async def open(self, progress: Progress) -> Stored:
+        """Open the log and list the snapshots, as the basis for one question."""
         vault = Vault(self._stores, self._keyring, self.clock, note=progress.note)
         catalogue, log = await asyncio.gather(vault.catalogue(), self.open_log(progress))
         return Stored(log, vault, catalogue.summaries, LogScanner(log, progress))
@@ -121,9 +130,10 @@ class Past:
         files: frozenset[int],
         progress: Progress,
     ) -> T:
-        """Ask the copy at this position. ``files``: those that the question probably needs.
+        """Run ``question`` on a past copy that stands at ``position``, and return its result.
 
-        If it needs others, it is asked again with a new copy: a file cannot join a replay that has begun.
+        ``files`` are the relation files that the question probably needs. If it needs others, it is run again with a
+        new copy, because a file cannot join a replay that has begun.
         """
         copies = 0
         while True:
@@ -138,7 +148,10 @@ class Past:
     async def _at(
         self, stored: Stored, position: int, login: Login, files: frozenset[int], progress: Progress
     ) -> PastCopy:
-        """The copy is restored anew if it lacks files, is past the position, or a newer snapshot lies in between."""
+        """Return a past copy that stands at ``position`` and has these ``files``.
+
+        If the copy cannot open from the nearest snapshot, the preceding snapshots are tried.
+        """
         plan = stored.plan(position)
         while True:
             try:
@@ -152,6 +165,11 @@ class Past:
     async def _follow(
         self, stored: Stored, plan: Plan, login: Login, files: frozenset[int], progress: Progress
     ) -> PastCopy:
+        """Advance the kept copy to the end of ``plan``, or restore a new one, and return it.
+
+        The copy is restored anew if it lacks files, is past the position, or a newer snapshot lies in between. After
+        any failure it is removed.
+        """
         copy = self._copy if self._copy and _continues(self._copy, stored.log, plan) else None
         try:
             if copy is None or files & copy.left_out:
@@ -167,11 +185,13 @@ class Past:
         return copy
 
     def _new_copy(self, stored: Stored, plan: Plan) -> PastCopy:
+        """Create the folder and the object for a new past copy, with the PostgreSQL version of the plan's snapshot."""
         binaries = self._find_binaries(plan.snapshot.major)
         with disk_errors(self._work_dir):
             return PastCopy(create_folder(self._work_dir), binaries, plan, stored.log, self.clock)
 
     async def release(self) -> None:
+        """Stop the past copy, if there is one, and remove its folder."""
         copy, self._copy = self._copy, None
         if copy:
             try:
@@ -180,9 +200,11 @@ class Past:
                 await asyncio.to_thread(copy.folder.remove)
 
     async def remove_abandoned(self) -> None:
+        """Remove the past copies that ended processes have left in the work folder."""
         await asyncio.to_thread(remove_abandoned, self._work_dir)
 
 
 def _continues(copy: PastCopy, log: OpenLog, plan: Plan) -> bool:
+    """Tell whether an existing copy can serve ``plan`` by replaying on: it has the same history, and is in range."""
     same_history = (copy.log.extent.part, copy.log.extent.timeline) == (log.extent.part, log.extent.timeline)
     return same_history and plan.start <= copy.position <= plan.end

@@ -15,6 +15,8 @@ from threefold.kernel.errors import NotFound
 
 
 class RecordImages:
+    """Collects for a restore the past values of chosen records and of their descendants, as images of deleted rows."""
+
     def __init__(self, past: Session, live: Catalog, rules: ApplicationRules, folder: Path) -> None:
         self.tables: dict[Table, TableImages] = {}
         self.searched: set[ForeignKey] = set()
@@ -26,7 +28,10 @@ class RecordImages:
         self._waiting: list[tuple[Table, Heap, list[int]]] = []
 
     async def read(self, table: Table, keys: Sequence[str]) -> None:
-        """Raises NotFound if one of the records did not exist."""
+        """Read the rows of ``table`` with these typed ``keys``, and all rows that referenced them, into ``tables``.
+
+        Raises NotFound if one of the records did not exist.
+        """
         for typed in keys:
             if not await self._past.value(f"SELECT true FROM {table.only} t WHERE {has_key(table, typed)}"):
                 raise NotFound(
@@ -42,6 +47,7 @@ class RecordImages:
                     await self._add(key.child, references_one_of(key, heap, tids))
 
     async def _add(self, table: Table, condition: str) -> None:
+        """Read the rows of ``table`` that match ``condition`` and are new, and queue them to find their children."""
         if table not in self.tables:
             self.tables[table] = TableImages(table, self._live.counterpart(table), self._folder)
         for heap in table.heaps:

@@ -20,6 +20,8 @@ from threefold.engine.undo.tables import Table, same_columns, shortened
 
 @dataclass(frozen=True, slots=True)
 class RowState:
+    """One row at one position of the past copy: its address, the transaction that wrote it, and its values."""
+
     address: tuple[int, int]  # file, tid
     xmin: int
     erased: bool
@@ -28,7 +30,10 @@ class RowState:
 
 
 class RowReader:
-    """``table``: as it is now. ``files`` and ``key_filter`` describe it at the last read."""
+    """Reads the row with one key from the past copy, again at each position that the copy reaches.
+
+    ``table`` is the table as it is now. ``files`` and ``key_filter`` describe it as it was at the last read.
+    """
 
     def __init__(self, copy: PastCopy, login: Login, rules: ApplicationRules, table: Table, key: str) -> None:
         self._copy = copy
@@ -45,7 +50,10 @@ class RowReader:
         self.key_filter = KeyFilter({}, same_order=False)
 
     async def read(self) -> RowState | None:
-        """Raises TableLocked, or NotFound if the database does not exist."""
+        """Return the row as it is at the copy's present position, or None if it does not exist there.
+
+        Raises TableLocked, or NotFound if the database does not exist.
+        """
         if self._session:
             with suppress(psycopg.Error):  # the replay may have ended the session; other errors occur again below
                 return await self._select(self._session)
@@ -59,11 +67,12 @@ class RowReader:
         return state
 
     async def aclose(self) -> None:
-        """The next read connects and describes the table again."""
+        """Close the session, so that the next read connects and describes the table again."""
         self._session = None
         await self._stack.aclose()
 
     async def _describe(self, session: Session) -> None:
+        """Look the table up in the copy's catalog, and derive its files, the key's filter and the row's query."""
         table = (await read_catalog(session, like=self._live)).counterpart(self._live)
         self.files, self._query = set(), ""
         if table is None:
@@ -77,6 +86,7 @@ class RowReader:
             self._names, self._query = list(table.columns), self._query_for(table, [column.name for column in key])
 
     def _query_for(self, table: Table, key_columns: list[str]) -> str:
+        """Return the query for the row's address, its xmin, whether it is erased, and its values with their hashes."""
         texts = table.text_by_name
         return f"""
             SELECT pg_relation_filenode(t.tableoid), t.ctid::text, t.xmin::text, {self._rules.erased(texts) or "false"},
@@ -85,6 +95,7 @@ class RowReader:
             FROM {table.only} t WHERE {has_key(table, self._key, key_columns)}"""
 
     async def _select(self, session: Session) -> RowState | None:
+        """Run the prepared query and return the row's state, or None if the row or its table does not exist."""
         if not self._query or not (rows := await session.rows(self._query)):
             return None
         file, tid, xmin, erased, *lists = rows[0]

@@ -24,7 +24,7 @@ _PARALLEL: Final = {"parallel_setup_cost": "0", "parallel_tuple_cost": "0"}
 
 
 def search_words(text: str) -> list[str]:
-    """Raises BadInput."""
+    """Split a search text into its words. Raises BadInput if it is empty, too long, or has a NUL character."""
     words = unicodedata.normalize("NFC", text).split()
     if not words or len(text) > _MAX_CHARACTERS or "\0" in text:
         raise BadInput(f"invalid search text: 1 to {_MAX_CHARACTERS} characters are required", hint="search for a name")
@@ -39,7 +39,10 @@ async def search(
     limit: int,
     progress: Progress,
 ) -> tuple[list[Match], list[str]]:
-    """Up to ``limit`` rows, and notes. If no row has the words as typed, a second pass allows accents."""
+    """Search these tables of the past copy for up to ``limit`` rows with all ``words``, and return them with notes.
+
+    If no row has the words as typed, a second pass allows accents.
+    """
     await past.configure(_PARALLEL)
     found, notes = await _search_tables(past, tables, WordMatch(words), rules, limit, progress)
     if found or not re.search("[A-Za-z]", "".join(words)) or await past.value("SHOW server_encoding") != "UTF8":
@@ -50,7 +53,10 @@ async def search(
 async def _search_tables(
     past: Session, tables: Sequence[Table], words: WordMatch, rules: ApplicationRules, limit: int, progress: Progress
 ) -> tuple[list[Match], list[str]]:
-    """Tables that others reference come first: they hold the records."""
+    """Make one pass over the tables for up to ``limit`` matching rows, and return them with notes.
+
+    Tables that others reference come first, because they hold the records. A locked table is skipped with a note.
+    """
     found: list[Match] = []
     locked = []
     heaps = [(table, heap) for table in sorted(tables, key=lambda each: -len(each.referrers)) for heap in table.heaps]
@@ -70,6 +76,7 @@ async def _search_tables(
 async def _search_heap(
     past: Session, table: Table, heap: Heap, words: WordMatch, rules: ApplicationRules, limit: int
 ) -> list[Match]:
+    """Return up to ``limit`` rows of one table or partition that contain all words and are not erased."""
     columns = [column for column in table.columns.values() if words.applies_to(column)]
     if not columns or not limit:
         return []

@@ -27,13 +27,18 @@ from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Manifest
 
 LARGE_OBJECTS: Final = (2613, 2683)  # pg_largeobject and its index, which no question reads
-SPARE_BYTES: Final = 16 * 2**20  # the smallest relations cost less than another replay for the next question
+SPARE_BYTES: Final = 16 * 2**20  # restoring the smallest relations costs less than a replay for the next question
 _PG_CLASS: Final = 1259
 _PARALLEL_DATABASES: Final = 16
 _REWRITE_TABLE: Final = re.compile(r"pg_temp_(\d+)")
 
 
 async def files_to_leave_out(vault: Vault, manifest: Manifest, wanted: AbstractSet[int]) -> frozenset[int]:
+    """Return the numbers of the snapshot's relation files that the past copy does not restore.
+
+    These are the files of users' relations that are not ``wanted``, except the smallest ones up to `SPARE_BYTES` in
+    all.
+    """
     sizes: Counter[int] = Counter()
     for file in manifest.files:
         number = number_of(file)
@@ -46,11 +51,13 @@ async def files_to_leave_out(vault: Vault, manifest: Manifest, wanted: AbstractS
 
 
 async def _user_files(catalogs: SnapshotCatalogs, major: int) -> set[int]:
+    """Read pg_class of each database in the snapshot, and return the file numbers that only users' relations have."""
     of_users: set[int] = set()
     of_catalogs: set[int] = set()
     folders = iter(catalogs.database_folders())
 
     async def read() -> None:
+        """Take databases from the shared list, and sort their file numbers into users' relations and catalogs."""
         for folder in folders:
             mapped = await catalogs.mapped(folder)
             of_catalogs.update(mapped.values())
@@ -63,9 +70,13 @@ async def _user_files(catalogs: SnapshotCatalogs, major: int) -> set[int]:
 
 
 def _owner(row: ClassRow) -> int:
-    """VACUUM FULL writes the new file as a table that is named after the OID."""
+    """Return the OID of the relation to which the file in a row of pg_class really belongs.
+
+    VACUUM FULL writes the new file as a table that is named after that OID, ``pg_temp_<OID>``.
+    """
     return int(rewrite[1]) if (rewrite := _REWRITE_TABLE.fullmatch(row.name)) else row.oid
 
 
 def _is_user_data(number: int) -> bool:
+    """Tell whether an OID or a file number is in the range of users' relations, or belongs to large objects."""
     return number >= FIRST_USER_OID or number in LARGE_OBJECTS

@@ -31,7 +31,10 @@ _WITHOUT_INDEXES: Final = dict.fromkeys(
 
 @dataclass
 class SortOrderGuard:
-    """``other_timeline``: the log passes a promotion, after which another machine may have rebuilt the indexes."""
+    """Switches off the indexes in sessions of a past copy where they may be sorted for another machine.
+
+    ``other_timeline`` says that the log passes a promotion, after which another machine may have rebuilt the indexes.
+    """
 
     machine: MachineCheck
     other_timeline: bool
@@ -42,6 +45,7 @@ class SortOrderGuard:
         """Switch the indexes off in this session, if a collation of its database may behave differently here."""
 
         async def rows(query: str) -> list[dict[str, Any]]:
+            """Run a query of the collation reader in the past copy, and return its rows as dictionaries."""
             try:
                 cursor = await session.connection.execute(query.encode())
             except psycopg.Error as error:

@@ -24,6 +24,8 @@ from threefold.postgres.wal.heap_events import LockEvent
 
 
 class TransactionImages:
+    """The BEFORE and AFTER values of all rows of one transaction. `read` fills ``tables`` and ``notes``."""
+
     def __init__(self, logged: LoggedTransaction, login: Login, live: Catalog, rules: ApplicationRules) -> None:
         self.tables: dict[str, TableImages] = {}
         self.notes: list[str] = []
@@ -36,16 +38,24 @@ class TransactionImages:
 
     @property
     def first_position(self) -> int:
-        """Where the copy has to be for `read`."""
+        """Return the LSN at which the past copy has to stand before `read` is called.
+
+        It is the start of the commit record, or the transaction's first lock if it has replaced or dropped files.
+        """
         return min((lock.start for lock in self._first_locks()), default=self._logged.commit.start)
 
     def _first_locks(self) -> list[LockEvent]:
+        """Return the transaction's first lock on each relation, if it has dropped a file that existed before it.
+
+        The old rows of a truncated, dropped or rewritten table can be read just before that lock.
+        """
         locks: dict[int, LockEvent] = {}
         for lock in self._logged.locks if self._dropped - self._created else ():
             locks.setdefault(lock.relation, lock)
         return list(locks.values())
 
     async def read(self, copy: PastCopy, progress: Progress) -> None:
+        """Move the past copy through the transaction's commit, and read the images of all rows that it changed."""
         for lock in self._first_locks():
             await self._read_replaced(copy, lock, progress)
         await copy.advance(self._logged.commit.start, self._login)
@@ -56,6 +66,7 @@ class TransactionImages:
                 await self._read_changes(copy, (before, after), progress)
 
     async def _read_replaced(self, copy: PastCopy, lock: LockEvent, progress: Progress) -> None:
+        """Read all old rows of a table just before ``lock``, if the transaction truncates, drops or rewrites it."""
         await copy.advance(lock.start, self._login)
         async with copy.session(self._login) as session:
             file = await session.value(
@@ -69,6 +80,7 @@ class TransactionImages:
                     images.add(row, None)
 
     async def _read_changes(self, copy: PastCopy, sides: Sequence[Session], progress: Progress) -> None:
+        """Read the images of the changed rows in every table. ``sides`` are the sessions that see BEFORE and AFTER."""
         catalog = await read_catalog(sides[1])
         files = {file: table for file, (table, _) in catalog.by_file.items() if file not in self._created}
         pairs = pair_rows((row for row in self._logged.rows if row.database == self._login.database_oid), files)
@@ -87,7 +99,10 @@ class TransactionImages:
     async def _read_reassigned(
         self, copy: PastCopy, after: Session, catalog: Catalog, pairs: Mapping[Table, RowPairs]
     ) -> None:
-        """Read the unchanged rows that reference a changed key: they had another parent (write/moved_keys.py)."""
+        """Add the unchanged rows that reference a key which the transaction gave to another row.
+
+        They had another parent before, although their values are the same (write/moved_keys.py).
+        """
         for table in catalog:
             conditions = [
                 references_one_of(key, heap, tids)
@@ -118,6 +133,7 @@ class TransactionImages:
                     images.add_if_equal(row)
 
     async def _note_schema_changes(self, sides: Sequence[Session]) -> None:
+        """Add a note if the columns of a table that the transaction locked differ before and after its commit."""
         query = """SELECT attrelid, attnum, attname, atttypid, atttypmod
             FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
             WHERE attrelid = ANY ($1::oid[]) AND relpersistence = 'p' AND relkind IN ('r', 'p') ORDER BY 1, 2"""
@@ -126,7 +142,10 @@ class TransactionImages:
             self.notes.append("the transaction also changed tables or columns; schema changes are not taken back")
 
     def _images(self, copy: PastCopy, table: Table) -> TableImages | None:
-        """None: the table is left out. Raises Refused if its old and its new rows have different columns."""
+        """Return the collection of images for ``table``, creating it if necessary, or None if it is never set back.
+
+        Raises Refused if the table's old and new rows have different columns.
+        """
         if not (table.columns and self._rules.writes(table)):
             return None
         if table.name not in self.tables:

@@ -19,6 +19,8 @@ _READ_BYTES = 2 * SEGMENT_BYTES
 
 
 class PastWal:
+    """Feeds a past copy with WAL, so that its replay stops at a chosen record. ``end`` is how far it has written."""
+
     def __init__(self, pg_wal: Path, segment_size: int, history: History, owner: Account, start: Lsn) -> None:
         self.end = int(start)
         self._folder = pg_wal
@@ -29,7 +31,7 @@ class PastWal:
         self._buffer_start = int(start)
 
     async def extend(self, log: OpenLog, position: int, progress: Progress) -> None:
-        """``position``: the start or the end of a record."""
+        """Fetch the log and write it into pg_wal exactly up to ``position``, the start or the end of a record."""
         read = self._buffer_start + len(self._buffer)
         if read >= position:
             progress.advance(await asyncio.to_thread(self._write, position))
@@ -41,7 +43,11 @@ class PastWal:
                 progress.advance(await asyncio.to_thread(self._receive, data, position))
 
     def _receive(self, data: bytes, position: int) -> int:
-        """The last page is held back, because a record in it may have to be rewritten when it is complete."""
+        """Take in fetched WAL, write it up to ``position`` at most, and return the number of bytes written.
+
+        The paths of new tablespaces are rewritten to stay inside the copy. Until the position is reached, the last page
+        is held back, because a record in it may have to be rewritten when it is complete.
+        """
         self._buffer += data
         keep_tablespaces_inside(self._buffer, start=self._buffer_start, segment_size=self._size)
         read = self._buffer_start + len(self._buffer)
@@ -49,6 +55,7 @@ class PastWal:
         return self._write(min(position, read) if complete else read - PAGE_BYTES)
 
     def _write(self, until: int) -> int:
+        """Write the buffered WAL up to the LSN ``until``, drop the finished pages, and return the bytes written."""
         began = self.end
         if until > began:
             self._append(memoryview(self._buffer)[began - self._buffer_start : until - self._buffer_start])
@@ -58,6 +65,7 @@ class PastWal:
         return self.end - began
 
     def _append(self, data: memoryview) -> None:
+        """Write WAL at ``end`` into the segment files that it belongs to, and advance ``end``."""
         for at, piece in split(self.end, data, self._size):
             with self._segment(at // self._size).open("r+b") as file:
                 file.seek(at % self._size)
@@ -65,7 +73,10 @@ class PastWal:
             self.end += len(piece)
 
     def _segment(self, number: int) -> Path:
-        """The server replays while the segment is written, so the file gets its name first. It is never synced."""
+        """Return the path of the WAL segment with this number, and create it filled with zeros if it is missing.
+
+        The server replays while the segment is written, so the file gets its name first. It is never synced.
+        """
         timeline = timeline_at(self._history, (number + 1) * self._size - 1)
         path = self._folder / segment_name(timeline, number, self._size)
         if not path.exists():

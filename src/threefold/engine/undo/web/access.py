@@ -18,14 +18,14 @@ _MIN_TOKEN_LENGTH: Final = 16
 
 @dataclass(frozen=True, slots=True)
 class AccessSecrets:
-    """None turns the pages or the API off."""
+    """The secret path of the pages' access link, and the API's bearer token. None turns the pages or the API off."""
 
     page_path: str | None = field(repr=False)
     api_token: str | None = field(repr=False)
 
 
 def checked_token(token: str) -> str:
-    """Raises BadInput."""
+    """Return the configured API token if it is long enough and is ASCII without spaces, or else raise BadInput."""
     if not re.fullmatch(rf"[!-~]{{{_MIN_TOKEN_LENGTH},}}", token):
         raise BadInput(
             f"invalid [records] token: it needs at least {_MIN_TOKEN_LENGTH} ASCII characters without spaces",
@@ -35,6 +35,7 @@ def checked_token(token: str) -> str:
 
 
 async def deny(secrets: AccessSecrets, request: Request) -> Response | None:
+    """Check a request's origin, secret and size, and return the response that refuses it, or None to admit it."""
     is_api = request.scope["path"].startswith(f"{API_PREFIX}/")
     denial = (
         check_origin(request, Exposure(), "threefold records serve", "use 127.0.0.1 or localhost")
@@ -47,6 +48,7 @@ async def deny(secrets: AccessSecrets, request: Request) -> Response | None:
 
 
 def _check_token(request: Request, secret: str | None) -> Denial | None:
+    """Return a denial unless the API request has the right bearer token."""
     scheme, _, token = request.headers.get("authorization", "").partition(" ")
     if scheme.lower() == "bearer" and matches(token, secret):
         return None
@@ -55,6 +57,7 @@ def _check_token(request: Request, secret: str | None) -> Denial | None:
 
 
 def _check_link(request: Request, secret: str | None) -> Denial | None:
+    """Return a denial unless the path of the page request begins with the secret of the access link."""
     if matches(split_link(request)[0], secret):
         return None
     hint = "open the link that `threefold records serve` printed; each start prints a new one"
@@ -62,5 +65,6 @@ def _check_link(request: Request, secret: str | None) -> Denial | None:
 
 
 def _as_json(denial: Denial) -> Response:
+    """Turn a denial into the API's JSON error response."""
     headers = {"WWW-Authenticate": "Bearer"} if denial.status == 401 else None
     return JSONResponse({"kind": "Refused", "error": denial.message, "hint": denial.hint}, denial.status, headers)

@@ -39,6 +39,7 @@ class _Start(_Body):
 
 
 def api_router(backend: LoginBackend) -> APIRouter:
+    """Build the routes of the JSON API, each of which passes its request on to ``backend``."""
     router = APIRouter(prefix=API_PREFIX)
 
     @router.post("/jobs")

@@ -15,7 +15,7 @@ from threefold.ui.web.undo.backend import Json
 
 @dataclass(slots=True)
 class JobProgress:
-    """Implements `Progress`, and keeps the current step."""
+    """The `Progress` of a job, which keeps the current step and the notes for the pages and the API."""
 
     text: str = "waiting for an earlier request"
     done: int = 0
@@ -23,18 +23,23 @@ class JobProgress:
     notes: list[str] = field(default_factory=list)
 
     def step(self, name: str, text: str, *, total: int | None = None, unit: str = "bytes") -> None:
+        """Begin the next step of the job, and show ``text`` for it with a progress of zero."""
         del name, unit
         self.text, self.done, self.total = text, 0, total
 
     def advance(self, amount: int) -> None:
+        """Add ``amount`` to the work that is done in the current step."""
         self.done += amount
 
     def note(self, text: str) -> None:
+        """Keep a remark for the user, which is shown with the job."""
         self.notes.append(text)
 
 
 @dataclass(slots=True)
 class Job:
+    """One query, preview or apply that runs in the background, with its progress and its result or error."""
+
     id: str
     kind: str
     fields: dict[str, str]  # as they were typed
@@ -53,6 +58,7 @@ class Job:
     change: LoggedChange | None = None  # from the job that asked for this login
 
     def as_json(self) -> Json:
+        """Return the job as the API and the pages see it. It contains no password."""
         return {
             "id": self.id,
             "kind": self.kind,
@@ -69,21 +75,24 @@ class Job:
 
 
 def error_json(error: ThreefoldError) -> Json:
+    """Return an error in the API's format: its kind, its message and its hint."""
     return {"kind": error.kind, "error": error.message, "hint": error.hint}
 
 
 def _login_json(error: ThreefoldError) -> Json:
+    """Return the field ``login`` for an error that another database login can solve, or else nothing."""
     if not isinstance(error, NeedsLogin):
         return {}
     return {"login": {"role": error.role, "remedy": error.remedy, "change": error.change and to_json(error.change)}}
 
 
 def to_json(result: Any) -> Json:
-    """A dataclass of undo/results.py, with the types that a JSON parser returns."""
+    """Convert a dataclass of undo/results.py to a dictionary with the types that a JSON parser returns."""
     return asdict(result, dict_factory=lambda pairs: {name: _json_value(value) for name, value in pairs})
 
 
 def _json_value(value: object) -> object:
+    """Convert a field's value for JSON: a time becomes ISO 8601 text, and a tuple a list."""
     if isinstance(value, datetime):
         return value.isoformat()
     return list(value) if isinstance(value, tuple) else value

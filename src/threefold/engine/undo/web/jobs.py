@@ -41,7 +41,10 @@ JOBS = Metric("threefold_records_jobs", "Searches, previews and undos that run o
 
 
 class JobRunner:
-    """Implements `LoginBackend`. ``database`` limits the audit list, whose file all databases share."""
+    """Runs the jobs of the pages and the API, as their `LoginBackend`.
+
+    ``database`` limits the audit list, whose file all databases share.
+    """
 
     def __init__(self, service: OnDemandService, clock: Clock, report: Report, database: str | None = None) -> None:
         self._database = database
@@ -55,6 +58,11 @@ class JobRunner:
         self._last_used = clock.monotonic()
 
     async def start(self, kind: str, fields: Texts, author: Texts, after: str = "") -> Json:
+        """Start a query or a preview from a form's ``fields``, and return its job.
+
+        The job uses the login of the job ``after``, if that still has one. Invalid fields give a failed job. If the
+        same request is already running, as after a double click, that job is returned.
+        """
         job = Job(self._clock.new_id(), kind, dict(fields), Author(**author), self._clock.now())
         login = self._logins.use(after)
         for other in map(self._find, self._tasks):
@@ -72,6 +80,10 @@ class JobRunner:
         return await self._wait_briefly(job)
 
     async def log_in(self, job_id: str, role: str, password: str, author: Texts) -> Json:
+        """Repeat a job that has failed for lack of a login, with this role and password, and return the new job.
+
+        An apply is repeated as a preview. Raises Refused if the job needs no login.
+        """
         failed = self._find(job_id)
         if not isinstance(failed.error, NeedsLogin) or failed.query is None:
             raise Refused("this request needs no login", hint="start the request again")
@@ -86,17 +98,25 @@ class JobRunner:
         return await self._wait_briefly(job)
 
     async def job(self, job_id: str) -> Json:
+        """Return the present state of a job. Raises NotFound if it is unknown or has expired."""
         return self._find(job_id).as_json()
 
     def finished_preview(self, preview_id: str) -> tuple[Job, UndoRequest | RestoreRequest]:
-        """Raises NotFound, Refused."""
+        """Return a finished preview's job and its request, which may then be applied.
+
+        Raises NotFound if the job has expired, and Refused if it is not a finished preview.
+        """
         preview = self._find(preview_id)
         if preview.applies or preview.state != "done" or not isinstance(preview.query, _WRITES):
             raise Refused("only a finished preview can be applied", hint="preview the undo or the restore first")
         return preview, preview.query
 
     async def apply(self, preview_id: str, author: Texts, around: _Around = nullcontext) -> Json:
-        """The apply runs inside ``around``, which receives its job."""
+        """Start the job that really writes what a finished preview has shown, and return that job.
+
+        A repeated call returns the job of the first one. The apply runs inside the context ``around``, which receives
+        its job.
+        """
         preview, request = self.finished_preview(preview_id)
         if preview.apply_job is None:
             job = Job(
@@ -109,6 +129,7 @@ class JobRunner:
         return await self._wait_briefly(self._find(preview.apply_job))
 
     async def cancel(self, job_id: str) -> Json:
+        """Cancel a query or a preview, and return its job. Raises Refused for an apply."""
         job = self._find(job_id)
         if job.applies:
             raise Refused("an apply cannot be cancelled", hint="wait for its result, then take it back")
@@ -116,11 +137,13 @@ class JobRunner:
         return await self._wait_briefly(job)
 
     async def audit(self) -> list[Json]:
+        """Return the newest applied undos and restores from the audit file, the newest first."""
         service = await self._service.get()
         entries = [entry for entry in service.audit() if self._database in {None, entry.database}]
         return [to_json(entry) for entry in entries[:_MAX_AUDIT_ENTRIES]]
 
     def samples(self) -> list[Sample]:
+        """Return the metric of how many jobs are running or waiting."""
         return [JOBS.of(sum(job.ended is None for job in self._jobs.values()))]
 
     async def run_cleanup(self) -> None:
@@ -145,6 +168,7 @@ class JobRunner:
         await asyncio.gather(*self._tasks.values(), return_exceptions=True)
 
     def _find(self, job_id: str) -> Job:
+        """Return the job with this id. Raises NotFound if it has expired or the service was restarted."""
         if job_id not in self._jobs:
             raise NotFound(
                 "this result has expired, or the records service was restarted",
@@ -153,6 +177,7 @@ class JobRunner:
         return self._jobs[job_id]
 
     def _launch(self, job: Job, query: Query, around: _Around = nullcontext) -> None:
+        """Register a job and start its task. Raises Refused if `MAX_RUNNING` jobs are already running or waiting."""
         if len(self._tasks) >= MAX_RUNNING:
             raise Refused(f"{MAX_RUNNING} requests are already waiting", hint="try again when they have finished")
         job.query = query
@@ -161,15 +186,21 @@ class JobRunner:
         task.add_done_callback(partial(self._finish, job))
 
     def _cancel(self, job_id: str) -> None:
+        """Cancel a job's task, unless it has ended or is being cancelled already."""
         task = self._tasks.get(job_id)
         if task is not None and not task.cancelling():  # a second cancellation would interrupt its cleanup
             task.cancel()
 
     async def _run_inside(self, around: _Around, job: Job, query: Query) -> None:
+        """Run a job within the context that ``around`` creates for it."""
         with around(job):
             await self._run(job, query)
 
     async def _run(self, job: Job, query: Query) -> None:
+        """Wait for the job's turn, run its query on the records service, and store the result in the job.
+
+        After a cancellation or damaged data, the service is closed, so that the next job opens it anew.
+        """
         async with self._lock:
             job.progress.step("start", "starting")
             began, login = self._clock.monotonic(), self._logins.use(job.id)
@@ -183,6 +214,10 @@ class JobRunner:
                 raise
 
     def _finish(self, job: Job, task: asyncio.Task[None]) -> None:
+        """Record how a job's task has ended: done, failed or cancelled.
+
+        The job's login is dropped if it did not suffice, or if the apply is done.
+        """
         del self._tasks[job.id]
         job.ended = self._last_used = self._clock.monotonic()
         if task.cancelled():
@@ -199,6 +234,11 @@ class JobRunner:
         self._report("job ended", kind=job.kind, applies=job.applies, state=job.state)
 
     def _explain(self, error: BaseException) -> ThreefoldError:
+        """Return the error to keep in a failed job and show to the user.
+
+        A known error loses its traceback and causes, which could hold a password. Any other is logged, and shown as
+        "internal error".
+        """
         if isinstance(error, ThreefoldError):
             error.__cause__ = error.__context__ = None  # their frames would keep a password as long as the job
             return error.with_traceback(None)
@@ -206,17 +246,20 @@ class JobRunner:
         return ThreefoldError("internal error", hint="the server's log has the details")
 
     async def _wait_briefly(self, job: Job) -> Json:
+        """Give a job half a second to end, so that a quick one needs no progress page, and return its JSON."""
         if task := self._tasks.get(job.id):
             await asyncio.wait({task}, timeout=_QUICK_RESULT_S)
         return job.as_json()
 
     async def _close_service(self) -> None:
+        """Close the records service, which removes its past copy. A failure is only logged."""
         try:
             await self._service.close()
         except (ThreefoldError, OSError) as error:
             self._report("cannot remove the past copy", level="error", reason=str(error))
 
     def _drop_old_results(self) -> None:
+        """Discard the finished jobs that are older than `RESULT_LIFETIME_S`, or beyond the newest `_MAX_FINISHED`."""
         finished = sorted(((job.ended, job.id) for job in self._jobs.values() if job.ended is not None), reverse=True)
         for rank, (ended, job_id) in enumerate(finished):
             if rank >= _MAX_FINISHED or self._clock.monotonic() - ended >= RESULT_LIFETIME_S:

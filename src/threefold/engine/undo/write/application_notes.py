@@ -16,7 +16,11 @@ _NAMED_COLUMNS: Final = 3
 
 
 def application_notes(plans: Mapping[Stage, TablePlan], left_to_triggers: Mapping[Stage, Columns]) -> list[str]:
-    """The note is given for every write, because a history cannot be recognised. Stamps are known by their names."""
+    """Return a note that the application's own history and time stamps miss this write, or [] if nothing is written.
+
+    The note is given for every write, because a history cannot be recognised. It names the columns that look like time
+    stamps, and says whether they were set back or are unchanged.
+    """
     written = {stage: plan for stage, plan in plans.items() if any(plan.outcomes[each] for each in WRITES)}
     if not written:
         return []
@@ -39,7 +43,10 @@ def application_notes(plans: Mapping[Stage, TablePlan], left_to_triggers: Mappin
 
 
 def _stamps(stage: Stage) -> list[str]:
-    """The times and numbers that look like marks of the last change, unless the table's triggers use them."""
+    """Return the time and number columns whose names suggest a mark of the last change, such as ``updated_at``.
+
+    Columns that the table's triggers mention are omitted, and so are those that name an author.
+    """
     triggers = " ".join(" ".join([each.source, *each.arguments]) for each in stage.table.triggers).lower()
     return [
         name
@@ -50,5 +57,6 @@ def _stamps(stage: Stage) -> list[str]:
 
 
 def _listed(names: list[str]) -> str:
+    """Join the first three column names for a note, and add how many more there are."""
     more = f" and {len(names) - _NAMED_COLUMNS} more" if len(names) > _NAMED_COLUMNS else ""
     return ", ".join(names[:_NAMED_COLUMNS]) + more

@@ -29,6 +29,8 @@ _DEFERRABLE_TRIGGERS: Final = """
 
 @dataclass(slots=True)
 class MergeResult:
+    """What `merge` has done: each table's finished plan, the columns that it left to triggers, and notes."""
+
     plans: dict[Stage, TablePlan]
     left_to_triggers: dict[Stage, Columns]
     notes: list[str]
@@ -37,17 +39,24 @@ class MergeResult:
 
 @dataclass(frozen=True, slots=True)
 class _Comparison:
-    states: Mapping[int, str]  # of the updated rows that exist
+    """How the live rows of one table compare with their images, before anything is written."""
+
+    states: Mapping[int, str]  # the columns' states of the updated rows that exist
     back: set[int]  # deleted rows that exist again as they were
-    unchanged: Mapping[int, bool] | None  # of the created rows that exist; None: they are to be kept
+    unchanged: Mapping[int, bool] | None  # whether each existing created row is unchanged; None: all are kept
 
     @property
     def removable(self) -> set[int]:
+        """Return the created rows that may be removed, because they are still as the transaction left them."""
         return {row for row, same in (self.unchanged or {}).items() if same}
 
 
 async def merge(live: LiveRows, stages: Sequence[Stage], removing: Sequence[Stage]) -> MergeResult:
-    """Write the chosen rows in the open transaction. ``removing``: the stages whose created rows are removed."""
+    """Apply the rule of the undo to the chosen rows of all ``stages``, and write them in the open transaction.
+
+    ``removing`` are the stages whose created rows are removed. If a counter that a trigger keeps cannot get its old
+    value, the write is rolled back and repeated with that counter at its default (returned_rows.py).
+    """
     compared = {stage: await _compare(live, stage, remove=stage in removing) for stage in stages}
     states = {stage: each.states for stage, each in compared.items()}
     effects = await TriggerTrial(live, states, {stage: each.removable for stage, each in compared.items()}).run()
@@ -78,7 +87,12 @@ async def merge(live: LiveRows, stages: Sequence[Stage], removing: Sequence[Stag
 
 
 async def _correct(live: LiveRows, stage: Stage, plan: TablePlan, restarted: Mapping[int, Columns]) -> list[str]:
-    """Compare the written rows with their old values. Describes those in which triggers insist on others."""
+    """Repair what triggers have changed in the written rows of one table, and describe what cannot be repaired.
+
+    Returned rows get their old values again, except in the ``restarted`` counters. An update that a trigger has
+    reverted counts as rejected. The result is empty, or has one text that names the columns in which triggers insist on
+    other values.
+    """
     altered = await returned_rows.write_old_values(live, stage, plan, restarted)
     altered |= await side_effects.read_back(live, stage, plan)
     if not altered:
@@ -88,6 +102,11 @@ async def _correct(live: LiveRows, stage: Stage, plan: TablePlan, restarted: Map
 
 
 async def _compare(live: LiveRows, stage: Stage, *, remove: bool) -> _Comparison:
+    """Lock the live rows that the transaction updated in one table, and compare the chosen rows with their images.
+
+    With ``remove``, the created rows are locked and compared too. Updated rows that no longer exist are added to
+    ``stage.gone``.
+    """
     updated = stage.chosen(UPDATED) - stage.gone if stage.gone else stage.chosen(UPDATED)
     states = await live.read(stage, updated, statements.column_states(stage), "NO KEY UPDATE")
     stage.gone |= updated - states.keys()
@@ -101,12 +120,14 @@ async def _compare(live: LiveRows, stage: Stage, *, remove: bool) -> _Comparison
 
 
 async def _as_before(live: LiveRows, stage: Stage, deleted: set[int]) -> set[int]:
+    """Return those of the ``deleted`` rows that exist again in the live table with their old values."""
     columns = [name for name in stage.writable if name not in stage.insert_values]
     found = await live.read(stage, deleted, statements.equals(stage, columns, stage.before))
     return {row for row, equal in found.items() if equal}
 
 
 def _plan(stage: Stage, compared: _Comparison, effects: TriggerEffects) -> TablePlan:
+    """Turn the comparison of one table's rows into the plan of what to update, insert and remove."""
     plan = TablePlan()
     plan.outcomes[Outcome.ERASED] = stage.erased
     plan.outcomes[Outcome.ALREADY_BACK] |= stage.back
@@ -122,11 +143,11 @@ def _plan(stage: Stage, compared: _Comparison, effects: TriggerEffects) -> Table
 async def _write(
     live: LiveRows, compared: Mapping[Stage, _Comparison], effects: TriggerEffects
 ) -> dict[Stage, TablePlan]:
-    """Returns the plans, parents first.
+    """Plan and write the rows of all tables, and return the plans with their outcomes, parents first.
 
-    Constraints are checked after each statement, so that a row can be skipped. Deferrable triggers wait for the end:
-    they check conditions over several tables. If one fails there, the write is repeated without deferring, which finds
-    the row.
+    Constraints are checked after each statement, so that a row can be skipped. Deferrable triggers wait for the end,
+    because they check conditions over several tables. If one fails there, the write is repeated without deferring,
+    which finds the row.
     """
     for deferrable in (await live.session.value(_DEFERRABLE_TRIGGERS), None):
         plans = {stage: _plan(stage, each, effects) for stage, each in compared.items()}
@@ -145,6 +166,10 @@ async def _write(
 
 
 async def _new_parent_notes(live: LiveRows, plans: Mapping[Stage, TablePlan]) -> list[str]:
+    """Return notes on written rows that now reference another row, because it has taken their parent's key.
+
+    For example, customer 7 cannot return because a new customer has the id 7, and the returning orders reference it.
+    """
     notes = []
     for stage, plan in plans.items():
         taken = plan.outcomes[Outcome.KEY_TAKEN] & stage.rows[DELETED]
@@ -163,12 +188,13 @@ async def _new_parent_notes(live: LiveRows, plans: Mapping[Stage, TablePlan]) ->
 
 
 def _relinked(stage: Stage, plan: TablePlan) -> set[int]:
-    """The rows in which a reference was set back."""
+    """Return the rows of one table in which the write has set a reference to a staged parent back."""
     references = {name for key, _ in stage.parents for name in key.columns}
     return {row for row, columns in plan.written.items() if columns & references}
 
 
 def _restart_note(stage: Stage, rows: Mapping[int, Columns]) -> str:
+    """Return the note that asks the user to check the counters that triggers have computed anew in these rows."""
     columns = ", ".join(sorted(NO_COLUMNS.union(*rows.values())))
     return (
         f"check {columns} in {len(rows)} of the returned rows of {stage.table.name}: some of their related rows are "

@@ -19,17 +19,19 @@ from threefold.kernel.errors import BadInput
 
 
 class AuditFile:
+    """The local file that records every applied undo and restore, as lines of JSON."""
+
     def __init__(self, path: Path, clock: Clock) -> None:
         self.clock = clock
         self._path = path
 
     def check(self) -> None:
-        """Raise BadInput unless the file can be written."""
+        """Check that the audit file can be written, creating it if necessary, and raise BadInput if not."""
         with self._opened():
             pass
 
     def append(self, entry: AuditEntry) -> None:
-        """Returns after fsync. Raises BadInput."""
+        """Append an entry to the audit file, and return only after fsync. Raises BadInput."""
         line = json.dumps({**asdict(entry), "at": entry.at.isoformat()}).encode() + b"\n"
         with self._opened() as file:
             size = os.fstat(file).st_size
@@ -40,7 +42,10 @@ class AuditFile:
             os.fsync(file)
 
     def read(self) -> list[AuditEntry]:
-        """The writes, newest first."""
+        """Return the recorded writes, the newest first.
+
+        The line that confirms a commit replaces the line from before it. Damaged lines are skipped.
+        """
         entries = {}
         for line in self._path.read_bytes().splitlines() if self._path.exists() else ():
             with suppress(ValueError, TypeError, KeyError):
@@ -51,6 +56,7 @@ class AuditFile:
 
     @contextmanager
     def _opened(self) -> Iterator[int]:
+        """Open or create the audit file for appending, and yield its descriptor. Any OSError becomes BadInput."""
         try:
             file = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_APPEND, 0o600)
             try:

@@ -30,7 +30,7 @@ from threefold.storage.files.version import Kind, Version, shown
 
 _EXAMPLES: Final = 20
 _STATES: Final = {
-    Fault.MISSING: FileState.LOST,  # until it is found in the stores
+    Fault.MISSING: FileState.LOST,  # a missing file counts as lost until it is found in the stores
     Fault.SIZE: FileState.DIFFERENT,
     Fault.CHECKSUM: FileState.DIFFERENT,
     Fault.OUTSIDE: FileState.UNKNOWN,
@@ -41,7 +41,10 @@ _STATES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class GoneFiles:
-    """``at``: when the rows had their files. ``wanted``: the user has asked for the restore."""
+    """Checks whether the files of returning rows still exist, and restores the gone ones on request.
+
+    ``at`` is when the rows had their files. ``wanted`` says that the user has asked for the restore.
+    """
 
     sets: Sequence[ReferencedSet]
     at: datetime
@@ -49,7 +52,7 @@ class GoneFiles:
     progress: Progress
 
     def notes(self) -> list[str]:
-        """For a write that inserts rows again."""
+        """Return a note on the sets that cannot be checked without `references`, for a write that inserts rows."""
         unchecked = [
             each.name for each in self.sets if not (each.references or any(map(os.path.isfile, each.paths[:1])))
         ]
@@ -59,7 +62,12 @@ class GoneFiles:
         return [f"the rows' files in {listed} were not checked, because [[files]] has no `references`"]
 
     async def settle(self, returned: Returned, *, apply: bool, limit: int | None) -> FilesReport | None:
-        """None: no file is gone. A problem is only reported, unless it prevents a wanted restore."""
+        """Check the files of one set that the write brings back into use, and restore the gone ones if that is wanted.
+
+        Files are restored only with ``apply``. Returns the set's report with up to ``limit`` examples of each state, or
+        None if all files are in order. A problem is only reported, unless it prevents a wanted restore: then it is
+        raised.
+        """
         files, states = returned.files, dict[Reference, FileState]()
         try:
             if returned.error:
@@ -79,6 +87,11 @@ class GoneFiles:
     async def _find(
         self, files: ReferencedSet, references: list[Reference], states: dict[Reference, FileState], *, restore: bool
     ) -> None:
+        """Record in ``states`` each referenced file that is missing or differs, and look for gone ones in the stores.
+
+        With ``restore``, the files that are found there are written to the set's folder and checked again. Raises
+        ThreefoldError if one cannot be written.
+        """
         if not references:
             return
         self.progress.step("check-files", f"looking for the rows' files in {files.name}")
@@ -111,13 +124,18 @@ class GoneFiles:
 
 
 def _faulty(folder: Folder, references: Sequence[Reference]) -> dict[Reference, FileState]:
+    """Examine the referenced files in ``folder``, and return the state of each that is not as its row says."""
     return {each: _STATES[fault] for each in references if (fault := folder.examine(each))}
 
 
 async def _versions_for(
     catalogue: Catalogue, moment: Moment, folder: Folder, reference: Reference
 ) -> dict[bytes, Version]:
-    """The gone links that lead to the row's file, and the file if it is gone too. Empty if the stores lack one."""
+    """Return the stored versions that have to be restored, by path, so that a row finds its gone file again.
+
+    They are the gone links that lead to the file, and the file itself if it is gone too. The result is empty if the
+    stores lack one of them.
+    """
     found, path = dict[bytes, Version](), folder.resolve(reference.path)
     while path and path not in found and (version := await _version_for(catalogue, moment, path, reference)):
         found[path] = version
@@ -130,9 +148,10 @@ async def _versions_for(
 
 
 async def _version_for(catalogue: Catalogue, moment: Moment, path: bytes, reference: Reference) -> Version | None:
-    """The version that the row describes. The path may have been overwritten before the row changed.
+    """Find the stored version of ``path`` that fits the size and checksum in the row, or return None.
 
-    With a checksum, any stored content can be verified. Without one, the version has to be of the same history.
+    The version of ``moment`` is tried first, but the path may have been overwritten before the row changed. With a
+    checksum, any stored content can be verified. Without one, the version has to be an earlier one of the same history.
     """
     chosen, others = version_at(catalogue, moment, path), catalogue.versions(path)
     if chosen and chosen.kind is Kind.LINK:
@@ -155,6 +174,7 @@ async def _version_for(catalogue: Catalogue, moment: Moment, path: bytes, refere
 
 
 async def _digest(catalogue: Catalogue, version: Version, algorithm: str) -> bytes:
+    """Read a stored version of a file from the stores, and return its checksum by this ``algorithm``."""
     digest = hashlib.new(algorithm, usedforsecurity=False)
     for name in version.chunks:
         digest.update(*await catalogue.stores.chunks([(name, catalogue.place(name))]))
@@ -162,6 +182,7 @@ async def _digest(catalogue: Catalogue, version: Version, algorithm: str) -> byt
 
 
 def _report(name: str, states: Mapping[Reference, FileState], limit: int | None, problem: str = "") -> FilesReport:
+    """Build the report on one set: the number of files in each state, and up to ``limit`` examples of each."""
     counts, examples = Counter[str](), []
     for path, state in dict.fromkeys((reference.path, state) for reference, state in states.items()):
         counts[state.value] += 1

@@ -21,7 +21,10 @@ _EXAMPLES: Final = 20
 
 
 async def left_out(live: LiveRows, stage: Stage, limit: int | None) -> LeftOut | None:
-    """Call it after the write, whose cascades and triggers may have set some of the rows back."""
+    """Report the rows of one table that the user did not choose and that are still as the transaction left them.
+
+    Returns None if there are none. Call it after the write, whose cascades and triggers may have set some rows back.
+    """
     rows = stage.left_out - await _settled(live, stage)
     if not rows:
         return None
@@ -36,11 +39,15 @@ async def left_out(live: LiveRows, stage: Stage, limit: int | None) -> LeftOut |
 
 
 async def _settled(live: LiveRows, stage: Stage) -> set[int]:
-    """The rows that are no longer as the transaction left them. Rows that cannot be compared are not among them."""
+    """Return the rows that were not chosen but need no mention, because they have changed since the transaction.
+
+    Rows that cannot be compared are not among them.
+    """
     settled: set[int] = set()
     reassigned = set[int]().union(*stage.reassigned.values())
 
     async def compare() -> None:
+        """Compare the rows that were not chosen with the live rows, and collect those that have changed since."""
         as_after = f"""CASE s.kind WHEN '{UPDATED}' THEN strpos({statements.column_states(stage)}, '{AS_AFTER}') > 0
             WHEN '{DELETED}' THEN NOT ({statements.equals(stage, stage.writable, stage.before)}) ELSE true END"""
         found = await live.read(stage, stage.left_out, as_after)
@@ -52,5 +59,6 @@ async def _settled(live: LiveRows, stage: Stage) -> set[int]:
 
 
 def _example_query(stage: Stage, rows: list[int]) -> str:
+    """Return the query for the key and the label of these rows, which the report shows as left out."""
     key = ", ".join(map(stage.original, stage.key))
     return f"SELECT ARRAY[{key}]::text[], {label(stage, stage.after)} FROM {stage.sql} s WHERE {among(rows)} ORDER BY n"

@@ -18,11 +18,13 @@ Parts = dict[tuple[Stage, Columns], list[int]]
 
 
 async def write_linked(live: LiveRows, plans: Mapping[Stage, TablePlan], blocked: Batch) -> None:
+    """Set back ``blocked`` rows that reference each other, each connected group within one statement."""
     if families := await _families(live, blocked):
         await _write(live, plans, families)
 
 
 async def _families(live: LiveRows, blocked: Batch) -> list[Family]:
+    """Group the ``blocked`` rows that were connected by references before the transaction. Lone rows are omitted."""
     links = defaultdict(list)
     for child, rows in blocked.items():
         for key, parent in child.parents:
@@ -39,7 +41,10 @@ async def _families(live: LiveRows, blocked: Batch) -> list[Family]:
 
 
 async def _write(live: LiveRows, plans: Mapping[Stage, TablePlan], families: Sequence[Family]) -> None:
-    """A family that fails, for example because a newer row references its key, is found by halving."""
+    """Set back these groups of connected rows in one statement, and record the written rows in ``plans``.
+
+    A group that fails, for example because a newer row references its key, is found by halving and stays unwritten.
+    """
     parts: Parts = defaultdict(list)
     for stage, row in (member for family in families for member in family):
         parts[stage, plans[stage].to_update[row]].append(row)
@@ -52,15 +57,21 @@ async def _write(live: LiveRows, plans: Mapping[Stage, TablePlan], families: Seq
 
 
 async def _write_parts(live: LiveRows, plans: Mapping[Stage, TablePlan], parts: Parts) -> None:
-    """Raises SuppressedError if a row would end under another parent than its old or its present one."""
+    """Set back the rows of several tables in one statement, and check that each keeps the right parent.
+
+    ``parts`` has the rows for each stage and set of columns. Raises SuppressedError if a row would end under another
+    parent than its old or its present one.
+    """
 
     def together(key: ForeignKey) -> Batch:
+        """Return the rows whose reference by the foreign key ``key`` this same statement sets back."""
         batch: Batch = defaultdict(list)
         for (stage, columns), rows in parts.items():
             batch[stage] += rows if columns & key.columns.keys() else []
         return batch
 
     async def require_none(screens: Iterable[screening.Screen]) -> None:
+        """Run these screening queries, and raise SuppressedError if one of them finds a row."""
         for query, obstacle in screens:
             if await live.session.column(query):
                 raise SuppressedError(obstacle.reason)

@@ -15,6 +15,12 @@ from threefold.engine.undo.write.statements import digest, equals, follow_keys, 
 
 
 async def locate(session: Session, stage: Stage) -> None:
+    """Find the live row of each staged row in a table without a key, or in one whose keys the transaction changed.
+
+    Without a key, rows are matched by their values, and their addresses are recorded. With changed keys, a row that is
+    under its old key again is recorded with that key. Rows that are found to be as before, or gone, are noted in
+    ``stage.back`` and ``stage.gone``.
+    """
     if not stage.key:
         await session.run(_assign_addresses(stage))
         if stage.rows[UPDATED] and await session.value(_has_all_old_rows(stage)) and not await _carried(session, stage):
@@ -28,13 +34,19 @@ async def locate(session: Session, stage: Stage) -> None:
 
 
 async def _carried(session: Session, stage: Stage) -> bool:
-    """Whether the rows are still as the transaction left them, and a cascade of the undo may change them."""
+    """Tell whether all updated rows are still as the transaction left them, and a cascade of the undo may change them.
+
+    Such rows of a table without a key must not count as set back already.
+    """
     missing = f"SELECT true FROM {stage.sql} WHERE kind = '{UPDATED}' AND tid IS NULL LIMIT 1"
     return bool(stage.moving_parents) and not await session.value(missing)
 
 
 def _displaced(stage: Stage, at_old_key: list[int]) -> str:
-    """The other updated rows whose key one of these has, or a deleted row that is back."""
+    """Return a query for the updated rows that are gone, although a live row has the key that they had afterwards.
+
+    That live row is one of the rows ``at_old_key``, or a deleted row that is back.
+    """
     key, (before, after, live) = digest(map(stage.current, stage.key)), _digests(stage)
     others = f"s.kind = '{UPDATED}' AND NOT {among(at_old_key)}"
     return f"""SELECT n FROM {stage.sql} s
@@ -44,11 +56,16 @@ def _displaced(stage: Stage, at_old_key: list[int]) -> str:
 
 
 def _digests(stage: Stage) -> list[str]:
+    """Return SQL for three hashes of a whole row: of its BEFORE image, its AFTER image, and its live values."""
     return [digest(map(side, stage.places)) for side in (stage.before, stage.after, stage.live)]
 
 
 def _assign_addresses(stage: Stage) -> str:
-    """Locks the rows. Equal rows are counted: the untouched ones are matched first, and the deleted ones last."""
+    """Return the statement that matches staged rows to live rows by their values, in a table without a key.
+
+    It locks the live rows, and records their addresses in the stage. Equal rows are counted: the untouched ones are
+    matched first, and the deleted ones last.
+    """
     before, after, live = _digests(stage)
     order = f"strpos('{UNTOUCHED}{UPDATED}{INSERTED}{DELETED}', kind), n"
     staged = numbered("n, kind", f"CASE kind WHEN '{DELETED}' THEN {before} ELSE {after} END", f"{stage.sql} s", order)
@@ -62,7 +79,10 @@ def _assign_addresses(stage: Stage) -> str:
 
 
 def _has_all_old_rows(stage: Stage) -> str:
-    """Whether no old row is missing, and the other rows have none of the updated rows' values."""
+    """Return a query that tells whether a table without a key is already as it was before the transaction.
+
+    It is if no old row is missing, and no further row has the values that the transaction gave an updated row.
+    """
     before, after, live = _digests(stage)
     return f"""
         SELECT bool_and(surplus >= 0 AND (surplus = 0 OR NOT wrong)) FROM (
@@ -75,12 +95,15 @@ def _has_all_old_rows(stage: Stage) -> str:
 
 
 def _at_old_key(stage: Stage) -> str:
-    """The rows that are under their old key and not under their new one, judged by their unchanged columns.
+    """Return a query for the rows whose key the transaction changed, and that are under their old key again.
 
-    These are all rows if each has all of its old values under its old key.
+    A row counts if it is under its old key and not under its new one, judged by its unchanged columns, and no other
+    moved row is found there. All rows count if each has all of its old values under its old key, unless all are also
+    found under their new keys.
     """
 
     def found(side: Callable[[str], str], *more: str) -> str:
+        """Return the SQL condition that a live row has the key of this ``side`` and the row's unchanged values."""
         same = [stage.table.columns[name].equals(stage.cast(name, side(name))) for name in stage.key]
         same += [
             f"({stage.before(name)} IS DISTINCT FROM {stage.after(name)} "

@@ -35,7 +35,11 @@ from threefold.engine.undo.write.stage import Batch, Stage, among
 
 
 def different_rows(stage: Stage) -> str:
-    """The condition that the deleted row ``c`` had another parent than a created row with its key has."""
+    """Return the SQL condition that the deleted row ``c`` is another row than a created one with the same key.
+
+    That is so if its key includes a reference to a parent that the transaction has deleted or given another key. The
+    created row then has another parent.
+    """
     had = (
         f"EXISTS (SELECT FROM {parent.sql} p WHERE (p.kind = '{DELETED}' OR {_moved(key, parent)}) "
         f"AND {references(key, stage, parent, Stage.before)})"
@@ -46,9 +50,10 @@ def different_rows(stage: Stage) -> str:
 
 
 def has_moved_parent(stage: Stage) -> str:
-    """The condition that the old reference of row ``s`` is the new key of a parent."""
+    """Return the SQL condition that the old reference of row ``s`` is the key that a parent has got since."""
 
     def side(each: Stage, name: str, alias: str) -> str:
+        """Return SQL for the BEFORE value of a column of the child ``s``, or for the AFTER value of a parent's."""
         return each.before(name, alias) if alias == "s" else each.after(name, alias)
 
     found = (
@@ -61,7 +66,12 @@ def has_moved_parent(stage: Stage) -> str:
 
 
 async def find_reassigned(session: Session, stage: Stage) -> None:
-    """Fill in ``reassigned``, and count the columns that a cascade will write as changed."""
+    """Find the rows whose reference kept its value while the transaction gave that key to another parent.
+
+    For example, after customers 1 and 2 have exchanged their ids, an order that still has customer_id 1 belongs to the
+    other customer. Such rows become updated rows, and are recorded in ``stage.reassigned``. The columns that a cascade
+    will write count as changed.
+    """
     carried: set[str] = set()
     for key, parent in stage.moving_parents:
         for own, other in key.columns.items() if key.on_update == "c" else ():
@@ -84,7 +94,11 @@ async def find_reassigned(session: Session, stage: Stage) -> None:
 
 
 async def mark_reassigned(live: LiveRows, stage: Stage, states: dict[int, str]) -> None:
-    """Give the reassigned columns a state (merge.py): it depends on the parent, and not only on the value."""
+    """Correct the state (merge.py) of each reassigned reference in ``states``, which its value alone cannot show.
+
+    A reference with another value than AFTER is newer work. Otherwise it is to be set back if it does not lead to its
+    old parent, and is as before if it does.
+    """
     for name, rows in stage.reassigned.items():
         place, present = stage.changed.index(name), sorted(rows & states.keys())
         astray: set[int] = set()
@@ -96,25 +110,29 @@ async def mark_reassigned(live: LiveRows, stage: Stage, states: dict[int, str]) 
 
 
 def for_insert(plans: Mapping[Stage, TablePlan], stage: Stage, batch: Batch) -> Iterator[Screen]:
+    """Return queries for the rows of ``batch`` that, once inserted, would not reference their old parent."""
     return _screens(plans, stage, f"{stage.sql} s", batch[stage], _written(stage, stage.places))
 
 
 def for_update(plans: Mapping[Stage, TablePlan], columns: Columns, stage: Stage, batch: Batch) -> Iterator[Screen]:
+    """Return queries for the rows of ``batch`` that would miss their old parent if ``columns`` were set back."""
     screens = _screens(plans, stage, stage.joined, batch[stage], _written(stage, columns))
     return ((query, obstacle) for query, obstacle in screens if columns & obstacle.columns)
 
 
 def _written(stage: Stage, columns: Collection[str]) -> Callable[[str], str]:
-    """The values of a row after these columns are set back."""
+    """Return a function that gives the SQL for a column's value in a row once these ``columns`` are set back."""
     return lambda name: stage.cast(name, stage.before(name)) if name in columns else stage.table.columns[name].typed()
 
 
 def _screens(
     plans: Mapping[Stage, TablePlan], stage: Stage, source: str, rows: Sequence[int], value: Callable[[str], str]
 ) -> Iterator[Screen]:
-    """Rows that, with these values, do not reference their old parent ``p``, whose live row is ``o``.
+    """Yield for each foreign key to changed keys a query for the ``rows`` that would miss their old parent.
 
-    That parent has another key now, or it is deleted and replaced, or a moved row has the referenced key.
+    ``value`` gives the SQL for a column's value after the write, and ``source`` is the FROM clause. In the query, ``p``
+    is the staged parent and ``o`` its live row. A row misses its old parent if that has another key now, if it is
+    deleted and replaced, or if a moved row has the referenced key.
     """
     for key, parent in stage.moving_parents:
         columns = parent.table.columns
@@ -138,11 +156,12 @@ def _screens(
 
 
 def _moved(key: ForeignKey, parent: Stage) -> str:
-    """The condition that the transaction has changed the key of ``p``, or that a cascade of the undo does."""
+    """Return the SQL condition that the key of parent ``p`` is changed by the transaction or by the undo's cascade."""
     carried = set[int]().union(*(parent.reassigned.get(name, ()) for name in key.columns.values()))
     return f"({_differs(parent, key.columns.values())} OR {among(carried, 'p')})"
 
 
 def _differs(parent: Stage, columns: Collection[str]) -> str:
+    """Return the SQL condition that the transaction has updated one of these ``columns`` in the staged row ``p``."""
     differ = " OR ".join(f"{parent.before(name, 'p')} IS DISTINCT FROM {parent.after(name, 'p')}" for name in columns)
     return f"p.kind = '{UPDATED}' AND ({differ})"

@@ -23,9 +23,10 @@ from threefold.kernel.sql_text import identifier
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """What is to be written. ``catalog`` and ``table`` describe the live database.
+    """What an undo or a restore is to write: the images of the rows, and the user's choice among them.
 
-    ``restore``: the images are rows of a past moment, and not the changes of a transaction.
+    ``catalog`` and ``table`` describe the live database. ``restore`` says that the images are rows of a past moment,
+    and not the changes of a transaction.
     """
 
     images: Sequence[TableImages]
@@ -37,12 +38,17 @@ class Scope:
 
     @property
     def live_tables(self) -> dict[TableImages, Table]:
+        """Return the live table for the images of each table that still exists."""
         return {each: live for each in self.images if (live := self.catalog.counterpart(each.table))}
 
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
-    """``removing``: the stages whose created rows are removed. ``replaced``: truncated or newly created tables."""
+    """The stages that are ready to be written, parents first, and notes for the report.
+
+    ``removing`` are the stages whose created rows are removed. ``replaced`` are those of truncated or newly created
+    tables.
+    """
 
     stages: Sequence[Stage]
     removing: Sequence[Stage]
@@ -51,7 +57,10 @@ class Prepared:
 
 
 async def prepare(live: LiveRows, scope: Scope, rules: ApplicationRules) -> Prepared:
-    """Raises BadInput if the choice matches no row, Refused if rows cannot be compared or written."""
+    """Load the images into stages, choose the rows to write, find their live rows, and check that they can be written.
+
+    Raises BadInput if the choice matches no row, and Refused if rows cannot be compared or written.
+    """
     session = live.session
     sources = {await staging.load(session, images, table): images for images, table in scope.live_tables.items()}
     link(sources)
@@ -84,7 +93,7 @@ async def prepare(live: LiveRows, scope: Scope, rules: ApplicationRules) -> Prep
 
 
 async def _separate_tenants(session: Session, stages: Sequence[Stage]) -> None:
-    """Where several schemas have tables of the same name, each table's triggers search its own schema first."""
+    """Make each table's triggers search its own schema first, if several staged tables have the same name."""
     if len({stage.table.relation for stage in stages}) < len(stages):
         path = await session.value("SHOW search_path")
         for stage in stages:
@@ -92,11 +101,15 @@ async def _separate_tenants(session: Session, stages: Sequence[Stage]) -> None:
 
 
 def _kinds(stage: Stage, *, remove: bool) -> list[str]:
+    """Return the kinds of changes that the write takes back in one table. Inserts count only with ``remove``."""
     return [kind for kind in (UPDATED, DELETED, INSERTED) if stage.chosen(kind) and (remove or kind != INSERTED)]
 
 
 def _notes(scope: Scope, stages: Sequence[Stage], removing: Sequence[Stage]) -> Iterator[str]:
-    """One note of each kind, however many tables it concerns."""
+    """Yield the report's notes on dropped tables and columns, emptied tables, kept logs and slow searches.
+
+    There is one note of each kind, however many tables it concerns.
+    """
     tables = scope.live_tables
     if dropped := [each for each in scope.images if each.rows and each not in tables]:
         names, rows = ", ".join(each.table.name for each in dropped), sum(each.rows for each in dropped)
@@ -116,6 +129,7 @@ def _notes(scope: Scope, stages: Sequence[Stage], removing: Sequence[Stage]) -> 
 
 
 def _dropped_columns(past: Table, live: Table) -> str:
+    """Name for a note the columns that the table had then and has no longer. Returns "" if there are none."""
     kept = {column.name for column in same_columns(past, live).values()}
     gone = ", ".join(name for name in past.columns if name not in kept)
     return gone and f"{gone} of {live.name}"

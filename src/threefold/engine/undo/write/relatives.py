@@ -14,6 +14,10 @@ Side = Callable[[Stage, str, str], str]
 
 
 def references(key: ForeignKey, child: Stage, parent: Stage, side: Side, alias: str = "c") -> str:
+    """Return the SQL condition that the staged row ``alias`` references the staged parent ``p`` by ``key``.
+
+    ``side`` chooses the images that are compared, such as `Stage.before`.
+    """
     return " AND ".join(
         f"{child.cast(own, side(child, own, alias))} = {parent.cast(other, side(parent, other, 'p'))}"
         + parent.table.columns[other].collate
@@ -22,7 +26,7 @@ def references(key: ForeignKey, child: Stage, parent: Stage, side: Side, alias: 
 
 
 def _neighbours(stage: Stage, rows: Collection[int], side: Side, *, up: bool) -> list[tuple[Stage, str]]:
-    """For each foreign key, the other stage and a query for the parents (``up``) or the children of the rows."""
+    """Return for each foreign key the other stage, and a query for the parents (``up``) or children of ``rows``."""
     own, wanted = "cp" if up else "pc"
     queries = []
     for key, other in stage.parents if up else stage.children:
@@ -33,7 +37,10 @@ def _neighbours(stage: Stage, rows: Collection[int], side: Side, *, up: bool) ->
 
 
 async def related(session: Session, source: Stage, rows: Collection[int], target: Stage) -> set[int]:
-    """The parents and children of the rows in another stage; all of its rows if no foreign key connects the two."""
+    """Return the rows of ``target`` that are parents or children of these ``rows``, before or after the transaction.
+
+    If no foreign key connects the two stages, all rows of ``target`` are returned.
+    """
     queries = [
         query
         for side in (Stage.before, Stage.after)
@@ -47,9 +54,9 @@ async def related(session: Session, source: Stage, rows: Collection[int], target
 async def deleted_relatives(
     session: Session, stage: Stage, rows: set[int], *, up: bool, kinds: str = DELETED
 ) -> dict[Stage, set[int]]:
-    """The deleted ancestors (``up``) or descendants that the rows had before the transaction.
+    """Return by stage the deleted ancestors (``up``) or descendants that ``rows`` had before the transaction.
 
-    ``kinds``: the kinds of rows to follow, if these are more than the deleted ones.
+    ``kinds`` names the kinds of rows to follow and return, if these are more than the deleted ones.
     """
     found: dict[Stage, set[int]] = defaultdict(set)
     waiting = [(stage, rows)] if rows else []

@@ -36,7 +36,11 @@ _SKIP: Final = f"""
 async def table_report(
     live: LiveRows, stage: Stage, plan: TablePlan, left: Columns, *, values: bool, limit: int | None = None
 ) -> TableReport:
-    """``values``: add example rows, up to ``limit`` for each outcome."""
+    """Build the report on one table after its write: the number of rows with each outcome, and examples.
+
+    ``left`` are the columns that were left to triggers. Examples are added only with ``values``, up to ``limit`` for
+    each outcome.
+    """
     examples = []
     for outcome in Outcome if values else ():
         number = limit or (_WRITTEN_EXAMPLES if outcome in WRITES else _SKIPPED_EXAMPLES)
@@ -49,6 +53,7 @@ async def table_report(
 
 
 def _example(stage: Stage, plan: TablePlan, found: tuple[Any, ...], outcome: Outcome, left: Columns) -> ExampleRow:
+    """Turn one result of `_example_query` into an example row, with only the columns whose values differ."""
     row, kind, present, key, text, *lists = found
     written = plan.written.get(row, NO_COLUMNS)
     values = []
@@ -74,6 +79,7 @@ def _example(stage: Stage, plan: TablePlan, found: tuple[Any, ...], outcome: Out
 
 
 def _example_query(stage: Stage, rows: list[int]) -> str:
+    """Return the query for the examples of a report: each row's key, label, and BEFORE, AFTER and live values."""
     key = ", ".join(map(stage.original, stage.key))
     sides = (
         f"ARRAY[{', '.join(map(side, stage.writable))}]::text[]" for side in (stage.before, stage.after, stage.live)
@@ -87,15 +93,19 @@ def _example_query(stage: Stage, rows: list[int]) -> str:
 
 
 def _excerpt(text: str) -> str:
-    """A value that does not share the skipped prefix is shown from its beginning."""
+    """Return SQL that shortens a value for an example, so that the place where long values differ is visible.
+
+    The prefix that the values share is skipped. A value that does not share it is shown from its beginning.
+    """
     return f"""CASE WHEN d.skip > 0 AND left({text}, d.skip) = left(v.b, d.skip)
         THEN '...' || {shortened(f"substr({text}, d.skip + 1)")} ELSE {shortened(text)} END"""
 
 
 def label(stage: Stage, other: Callable[[str], str]) -> str:
-    """SQL for a text by which users recognise the row: a name, or else the first text column.
+    """Return SQL for a text by which users recognise a row: a name, or else the first text column.
 
-    ``other``: the side that is read where the stage has no old value.
+    Key columns and columns that look like secrets are not used. ``other`` is the side that is read where the stage has
+    no old value.
     """
     texts = [name for name in stage.writable if stage.table.columns[name].type in TEXTS and name not in stage.key]
     texts = [name for name in texts if not _SECRET_COLUMN.search(name)]

@@ -17,7 +17,10 @@ from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 
 @dataclass
 class Returned:
-    """The new references of a set. ``error``: why they are unknown."""
+    """The files of one set that a write brings back into use.
+
+    ``references`` has them after `read_after`. ``error`` says why they are unknown.
+    """
 
     files: ReferencedSet
     table: str
@@ -26,6 +29,7 @@ class Returned:
     error: ThreefoldError | None = None
 
     async def read_before(self, session: Session) -> None:
+        """Save in a temporary table which files the rows refer to before the write. A failure is kept in ``error``."""
         columns = "path bytea, size bigint, algorithm int, checksum bytea"
         await session.run(f"CREATE TEMPORARY TABLE {self.table} ({columns}) ON COMMIT DROP")
         try:
@@ -36,6 +40,7 @@ class Returned:
             self.error = error
 
     async def read_after(self, session: Session) -> None:
+        """Collect the files that the rows refer to after the write but not before. A failure is kept in ``error``."""
         if self.error:
             return
         try:
@@ -47,7 +52,10 @@ class Returned:
 
 
 async def references_before(session: Session, sets: Sequence[ReferencedSet]) -> list[Returned]:
-    """Call it before the write locks a row. It leaves out the sets of other databases."""
+    """Record for each set which files the rows refer to now, so that those that the write adds can be found.
+
+    Call it before the write locks a row. It omits sets without a reference query, and those of other databases.
+    """
     database = await session.value("SELECT current_database()") if sets else None
     own = (each for each in sets if each.references and each.database == database)
     found = [Returned(each, f"pg_temp.threefold_references_{number}") for number, each in enumerate(own)]

@@ -3,6 +3,11 @@
 A parent returns with its old counter, and the triggers then count its returning children a second time. If all children
 are as they were, the counter is set to its old value again. Otherwise the undo is repeated with the counter at its
 default, so that the triggers count what is there.
+
+For example, a trigger adds each line of an invoice to the invoice's total. A deleted invoice had lines of 30 and 70. It
+returns with its total of 100, and its returning lines raise that to 200, so `write_old_values` writes 100 again. If the
+line of 70 cannot return, because its product is gone, both 100 and the resulting 130 are wrong. Then
+`counters_to_restart` finds the total and `restart_counters` stages it as 0, and the repeated undo leaves it at 30.
 """
 
 from __future__ import annotations
@@ -35,7 +40,12 @@ _DEFAULT: Final = "SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adre
 
 
 async def counters_to_restart(live: LiveRows, plans: Mapping[Stage, TablePlan], effects: TriggerEffects) -> Cells:
-    """The triggers' columns in returned rows of which a descendant is missing or differs."""
+    """Find the values in returned rows that triggers must compute anew, because the old values no longer fit.
+
+    These are the columns that triggers write in a row that was inserted again, if one of its descendants is missing or
+    differs. An example is an invoice's total that a trigger keeps, when one of its lines could not be restored. Returns
+    the columns by stage and row.
+    """
     cells: Cells = defaultdict(dict)
     for (source, target), columns in effects.columns.items():
         if returned := plans[target].outcomes[Outcome.INSERTED_BACK]:
@@ -46,19 +56,28 @@ async def counters_to_restart(live: LiveRows, plans: Mapping[Stage, TablePlan], 
 
 
 async def _not_as_before(live: LiveRows, stage: Stage, plan: TablePlan, left: Mapping[int, Columns]) -> set[int]:
+    """Return the updated and deleted rows of one table that the write has not brought back to their old state.
+
+    Rows that were not chosen are among them. The columns in ``left`` are left to triggers, and may differ.
+    """
     found = await _differing(live, stage, stage.chosen(UPDATED))
     same = {row for row, columns in found.items() if columns <= left.get(row, NO_COLUMNS)}
     return stage.rows[UPDATED] - same | stage.rows[DELETED] - plan.outcomes[Outcome.INSERTED_BACK]
 
 
 async def _differing(live: LiveRows, stage: Stage, rows: Collection[int]) -> dict[int, Columns]:
+    """Return for each of these rows that exists the columns in which its live row differs from its BEFORE image."""
     names = stage.writable
     states = await live.read(stage, rows, statements.states_against_before(stage))
     return {row: with_state(names, found, NEWER) for row, found in states.items()}
 
 
 async def restart_counters(live: LiveRows, cells: Cells) -> None:
-    """Replace the staged numbers by the columns' defaults, or by 0."""
+    """Replace the staged old values of these counters by their columns' defaults, or by 0 without a default.
+
+    The repeated write then inserts, for example, an invoice with a total of 0, to which the trigger adds the lines that
+    return. Columns that are not numbers keep their old values.
+    """
     for stage, rows in cells.items():
         for name in NO_COLUMNS.union(*rows.values()):
             column = stage.table.columns[name]
@@ -71,9 +90,11 @@ async def restart_counters(live: LiveRows, cells: Cells) -> None:
 
 
 async def adopt_recreated(live: LiveRows, stage: Stage, plans: Mapping[Stage, TablePlan]) -> bool:
-    """Count rows as returned that a trigger has created for their returned parent, such as an empty profile.
+    """Count a deleted row as returned if a trigger has created it anew for its returned parent.
 
-    No other transaction can have created them, because only this one sees the parent. Returns whether there were any.
+    An example is an empty profile that a trigger adds for each inserted user. No other transaction can have created
+    such a row, because only this one sees the parent. The row gets its old key here if possible, and its other old
+    values from `write_old_values`. Returns whether there were any such rows.
     """
     plan, adopted = plans[stage], False
     for (key, parent), unique in product(stage.parents, stage.table.uniques):
@@ -101,9 +122,10 @@ async def adopt_recreated(live: LiveRows, stage: Stage, plans: Mapping[Stage, Ta
 async def write_old_values(
     live: LiveRows, stage: Stage, plan: TablePlan, restarted: Mapping[int, Columns]
 ) -> dict[int, Columns]:
-    """Set the columns of returned rows that triggers have changed to their old values.
+    """Give returned rows their old values again in the columns that triggers have changed since the insert.
 
-    Returns those for which triggers do not allow it.
+    The ``restarted`` counters, and the columns that the application's rules fill, are skipped. Returns for each row the
+    columns in which triggers do not allow the old value.
     """
     differing = await _differing(live, stage, plan.outcomes[Outcome.INSERTED_BACK])
     own = frozenset(stage.insert_values)
@@ -118,7 +140,12 @@ async def write_old_values(
 async def write_own_values(
     live: LiveRows, plans: Mapping[Stage, TablePlan], effects: TriggerEffects, states: Mapping[Stage, Mapping[int, str]]
 ) -> None:
-    """Where a trigger has copied a parent's old value to its children, give them their own old values."""
+    """Give children their own old values where a trigger has copied the parent's old value over them.
+
+    For example, a trigger copies an order's status to its lines, but the lines had different ones before. ``states``
+    has the columns' states from before the write, and only a column that then had its AFTER value is written. Time
+    stamps are skipped.
+    """
     for (source, target), columns in effects.columns.items():
         if source is target or all(child is not target for _, child in source.children):
             continue
@@ -136,6 +163,7 @@ async def write_own_values(
 
 
 async def _accepts(live: LiveRows, stage: Stage, row: int, column: str) -> bool:
+    """Try whether one column of a row keeps its old value when that is written, and roll the trial back."""
     async with live.trial():
         await live.attempt(live.update(stage, [row], old_values(stage, [column])))
         return bool((await live.read(stage, [row], statements.equals(stage, [column], stage.before))).get(row))

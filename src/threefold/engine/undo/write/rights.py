@@ -63,11 +63,16 @@ async def check_rights(session: Session, kinds: Mapping[Table, Collection[str]])
 
 
 async def _able_role(session: Session, needed: Mapping[Table, set[str]]) -> str:
+    """Return the name of a role that can log in and has the ``needed`` privileges, to propose it, or ""."""
     pairs = [(table.oid, privilege) for table, privileges in needed.items() for privilege in privileges]
     return await session.value(_ABLE_ROLE, [oid for oid, _ in pairs], [privilege for _, privilege in pairs]) or ""
 
 
 def _needed(kinds: Mapping[Table, Collection[str]]) -> dict[Table, set[str]]:
+    """Return the privileges that are needed on each table to take back these kinds of changes.
+
+    Removing created rows also needs SELECT on the tables that reference them.
+    """
     needed: dict[Table, set[str]] = defaultdict(set)
     for table, changes in kinds.items():
         for kind in changes:

@@ -17,7 +17,10 @@ Screen = tuple[str, Obstacle]  # a query for row numbers, and what these rows me
 
 
 def for_insert(stage: Stage, batch: Batch) -> Iterator[Screen]:
+    """Yield queries for the rows of ``batch`` that cannot be inserted: a unique value is taken, or a parent is gone."""
+
     def value(name: str) -> str:
+        """Return SQL for the value that a column of the returning row gets, which is its BEFORE value."""
         return stage.cast(name, stage.before(name))
 
     rows = f"SELECT s.n FROM {stage.sql} s WHERE {among(batch[stage])}"
@@ -37,7 +40,10 @@ def for_insert(stage: Stage, batch: Batch) -> Iterator[Screen]:
 
 
 def for_update(columns: Columns, stage: Stage, batch: Batch) -> Iterator[Screen]:
+    """Yield queries for the rows whose ``columns`` cannot be set back: a unique value is taken, or a parent is gone."""
+
     def value(name: str) -> str:
+        """Return SQL for a column's value after the update: BEFORE if it is set back, or else the live value."""
         return stage.cast(name, stage.before(name)) if name in columns else stage.table.columns[name].typed()
 
     rows = f"SELECT s.n FROM {stage.joined} WHERE {among(batch[stage])}"
@@ -54,9 +60,10 @@ def for_update(columns: Columns, stage: Stage, batch: Batch) -> Iterator[Screen]
 def for_key_change(
     columns: Columns, stage: Stage, batch: Batch, together: Callable[[ForeignKey], Batch] | None = None
 ) -> Iterator[Screen]:
-    """Rows whose references do not follow them: they would be overwritten, or pass to the next row with the key.
+    """Yield queries for the rows whose key must stay, because other rows reference it without ON UPDATE CASCADE.
 
-    ``together``: rows whose references the same statement sets back.
+    If ``columns`` were set back, those references would be overwritten, or would pass to the next row with the key.
+    ``together`` gives the rows whose references the same statement sets back, which are no obstacle.
     """
     for key in stage.table.referrers:
         overwrites = key.on_update in "nd"
@@ -65,13 +72,13 @@ def for_key_change(
 
 
 def for_removal(stage: Stage, batch: Batch) -> Iterator[Screen]:
-    """Rows that are referenced by a row that stays."""
+    """Yield queries for the rows of ``batch`` that must not be removed, because a row that stays references them."""
     for key in stage.table.referrers:
         yield _referenced(stage, batch, key, _not_among(batch, key))
 
 
 def _not_among(batch: Batch, key: ForeignKey) -> str:
-    """The condition that the referencing row ``o`` is not in the batch."""
+    """Return the SQL condition that the row ``o``, which references by ``key``, is not itself in ``batch``."""
     for child, rows in batch.items():
         if child.table is key.child:
             return f"NOT EXISTS (SELECT FROM {child.sql} c WHERE {among(rows, 'c')} AND {child.match('o', 'c')})"
@@ -79,6 +86,7 @@ def _not_among(batch: Batch, key: ForeignKey) -> str:
 
 
 def _referenced(stage: Stage, batch: Batch, key: ForeignKey, condition: str) -> Screen:
+    """Return the query, and the obstacle, for rows that a live row ``o`` with this ``condition`` references."""
     exists = f"EXISTS (SELECT FROM {key.child.only} o WHERE {key.joins('o', 't')} AND {condition})"
     query = f"SELECT s.n FROM {stage.joined} WHERE {among(batch[stage])} AND {exists}"
     reason = f"a row of {key.child.name} references it"
@@ -86,24 +94,29 @@ def _referenced(stage: Stage, batch: Batch, key: ForeignKey, condition: str) -> 
 
 
 def _exists(table: Table, values: Mapping[str, str], condition: str = "true") -> str:
+    """Return the SQL condition that ``table`` has a live row ``o`` with these column ``values`` and ``condition``."""
     same = " AND ".join(table.columns[name].equals(value, "o") for name, value in values.items())
     return f"EXISTS (SELECT FROM {table.only} o WHERE {same} AND {condition})"
 
 
 def _can_check(key: ForeignKey) -> bool:
+    """Tell whether a query can predict this foreign key's check: it is enforced, and its parent is readable."""
     return key.enforced and key.parent.readable
 
 
 def _lacks_parent(key: ForeignKey, value: Callable[[str], str]) -> str:
+    """Return the SQL condition that a reference with these values has no NULL, and matches no live parent."""
     given = " AND ".join(f"{value(name)} IS NOT NULL" for name in key.columns)
     return f"{given} AND NOT {_exists(key.parent, {other: value(own) for own, other in key.columns.items()})}"
 
 
 def _taken(unique: Unique) -> Obstacle:
+    """Return the obstacle for a row whose old value in this unique index belongs to another row now."""
     reason = f"another row has this {', '.join(unique.columns)} now"
     return Obstacle(Outcome.KEY_TAKEN, reason, frozenset(unique.columns))
 
 
 def _parent_gone(key: ForeignKey) -> Obstacle:
+    """Return the obstacle for a row whose old reference by this foreign key leads to no row now."""
     reason = f"{', '.join(key.columns)} references a row of {key.parent.name} that does not exist"
     return Obstacle(Outcome.PARENT_GONE, reason, frozenset(key.columns))

@@ -23,7 +23,11 @@ _CHANGES_HINT: Final = "without --table and --key, the preview shows what the tr
 async def choose(
     session: Session, stages: Sequence[Stage], table: Table, keys: Sequence[str], rules: ApplicationRules
 ) -> list[str]:
-    """Choose a table's rows, or those with these keys, and the rows that were deleted with them. Returns notes."""
+    """Limit the undo to the rows of ``table``, or those with these ``keys``, and the rows deleted with them.
+
+    All other staged rows are marked as left out. Returns notes on unknown keys and on related rows that stay changed.
+    Raises BadInput if no row matches.
+    """
     stage = next((each for each in stages if each.table is table and each.all_rows), None)
     if stage is None:
         raise BadInput(f"the transaction changed no row of {table.name}", hint=_CHANGES_HINT)
@@ -53,7 +57,10 @@ async def choose(
 
 
 async def _with_keys(session: Session, stage: Stage, keys: Sequence[str]) -> list[tuple[int, ...]]:
-    """(row, the key's place) of the rows that had one of the keys before or after the transaction."""
+    """Find the changed rows that had one of the typed ``keys`` before or after the transaction.
+
+    Returns pairs of a row's number and the index of its key in ``keys``.
+    """
     table = stage.table
     if not stage.has(table.key):
         return []
@@ -61,6 +68,7 @@ async def _with_keys(session: Session, stage: Stage, keys: Sequence[str]) -> lis
     wanted = ", ".join(f"({place}, {key_values(table, key)})" for place, key in enumerate(keys))
 
     def query(side: Callable[[str], str]) -> str:
+        """Return the query for the changed rows that have a wanted key on this ``side``, BEFORE or AFTER."""
         own = ", ".join(stage.cast(name, side(name)) for name in table.key)
         return f"SELECT n, place FROM {stage.sql} s JOIN wanted ON ({own}) = ({names}) WHERE kind <> '{UNTOUCHED}'"
 
@@ -70,6 +78,7 @@ async def _with_keys(session: Session, stage: Stage, keys: Sequence[str]) -> lis
 
 
 async def leave_out_erased(session: Session, stage: Stage, rules: ApplicationRules) -> None:
+    """Exclude from the write the rows that the application has erased on request, and their deleted descendants."""
     erased = set(stage.erased)
     for side in (stage.before, stage.after):
         if condition := rules.erased({name: side(name) for name in stage.places}):
@@ -82,7 +91,11 @@ async def leave_out_erased(session: Session, stage: Stage, rules: ApplicationRul
 
 
 async def take_live_as_after(live: LiveRows, stage: Stage) -> None:
-    """Turn a restore into an undo: a staged row that exists counts as updated from its old values to the live ones."""
+    """Turn a restore into an undo, by taking the live values of each staged row as its AFTER image.
+
+    A restore stages all rows as deleted. One that exists and differs then counts as updated from its old values to the
+    live ones. The live rows are locked.
+    """
     if stage.key and (present := await live.read(stage, stage.rows[DELETED], "true", "NO KEY UPDATE")):
         values = ", ".join(f"{stage.slot('a', name)} = {stage.live(name)}" for name in stage.places)
         await live.session.run(
@@ -93,7 +106,10 @@ async def take_live_as_after(live: LiveRows, stage: Stage) -> None:
 
 
 async def add_newer_children(session: Session, stage: Stage) -> None:
-    """For a restore, stage newer rows that reference the restored ones, because triggers may have counted them."""
+    """Stage for a restore the newer live rows that reference restored rows, because triggers may have counted them.
+
+    They count as created rows, and are never written.
+    """
     if not (stage.table.triggers and stage.table.readable):
         return
     targets = ", ".join(stage.slot("a", name) for name in stage.places)

@@ -20,7 +20,10 @@ _SEQUENCES: Final = """
 
 
 class Behind(NamedTuple):
-    """A sequence that is behind the returned rows. ``statement``: for its owner, if this role may not move it."""
+    """A sequence that is behind ``highest``, the highest number in the returned rows.
+
+    ``statement`` is the SQL that its owner has to run, or "" if this role may move the sequence itself.
+    """
 
     name: str
     highest: int
@@ -30,7 +33,11 @@ class Behind(NamedTuple):
 async def advance_sequences(
     session: Session, stage: Stage, rows: Collection[int], *, emptied: bool, apply: bool
 ) -> list[Behind]:
-    """A sequence is not rolled back, so a preview leaves it as it is."""
+    """Move the table's sequences past the highest numbers in the returned ``rows``, and return those that were behind.
+
+    A sequence is not rolled back, so it is moved only with ``apply``, and not in a preview. A sequence that this role
+    cannot read counts as behind only if the table was ``emptied``.
+    """
     found = []
     for name, sequence, limit, may_set, last in await session.rows(_SEQUENCES, stage.table.oid) if rows else ():
         if name not in stage.places or stage.table.columns[name].type not in INTEGERS or (last is None and not emptied):
@@ -46,6 +53,7 @@ async def advance_sequences(
 
 
 def sequence_notes(sequences: Sequence[Behind]) -> Iterator[str]:
+    """Yield the report's notes on the sequences that are moved, and on those that their owner has to move."""
     if moved := ", ".join(f"{each.name} past {each.highest}" for each in sequences if not each.statement):
         yield f"sequences are moved past the highest returned number: {moved}"
     if statements := " ".join(f"{each.statement};" for each in sequences if each.statement):

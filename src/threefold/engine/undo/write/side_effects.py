@@ -24,7 +24,10 @@ _KEPT: Final = Obstacle(Outcome.REJECTED, "a trigger keeps the present value")
 
 
 async def row_statistics(session: Session, since: RowStatistics | None = None) -> RowStatistics:
-    """What this transaction has written, including writes that were rolled back to a savepoint."""
+    """Return for each table how many rows this transaction has inserted, updated and deleted.
+
+    Writes that were rolled back to a savepoint are included. The earlier result ``since`` is subtracted.
+    """
     return {
         oid: tuple(now - then for now, then in zip(counts, (since or {}).get(oid, (0, 0, 0)), strict=True))
         for oid, *counts in await session.rows(_STATISTICS)
@@ -32,7 +35,11 @@ async def row_statistics(session: Session, since: RowStatistics | None = None) -
 
 
 def unplanned_writes(written: RowStatistics, plans: Mapping[Stage, TablePlan]) -> Iterator[tuple[int, list[str]]]:
-    """(a table's OID, verbs). Where attempts have failed or rows move between partitions, the numbers say nothing."""
+    """Yield each table's OID in which more rows were ``written`` than planned, with verbs such as "insert".
+
+    Triggers or cascades have made these writes. A table is skipped if attempts have failed in it or rows may have moved
+    between its partitions, because the numbers then say nothing.
+    """
     by_oid = {stage.table.oid: (stage.table.partitioned, plan) for stage, plan in plans.items()}
     for oid, counts in written.items():
         partitioned, plan = by_oid.get(oid, (False, TablePlan()))
@@ -47,7 +54,10 @@ def unplanned_writes(written: RowStatistics, plans: Mapping[Stage, TablePlan]) -
 
 
 def unplanned_notes(tables: Iterable[Table], unplanned: Mapping[int, Sequence[str]]) -> list[str]:
-    """One note for all of these tables. ``unplanned``: the result of `unplanned_writes`."""
+    """Return one note on what triggers or cascades have also written in these ``tables``, or [] if nothing.
+
+    ``unplanned`` is the result of `unplanned_writes`.
+    """
     by_verbs = defaultdict(list)
     for table in tables:
         if verbs := unplanned.get(table.oid):
@@ -57,7 +67,11 @@ def unplanned_notes(tables: Iterable[Table], unplanned: Mapping[int, Sequence[st
 
 
 async def read_back(live: LiveRows, stage: Stage, plan: TablePlan) -> dict[int, Columns]:
-    """Count updates as rejected that a trigger has reverted. Returns the columns that it has given a third value."""
+    """Check that the updated rows really have their old values, and correct ``plan`` where a trigger prevented it.
+
+    An update that a trigger has reverted counts as rejected. Returns for each row the columns to which a trigger has
+    given a third value.
+    """
     altered = {}
     for row, states in (await live.read(stage, plan.written, statements.column_states(stage))).items():
         if third := plan.written[row] & with_state(stage.changed, states, NEWER):

@@ -15,7 +15,7 @@ from threefold.kernel.errors import Refused
 
 
 async def load(session: Session, images: TableImages, live: Table) -> Stage:
-    """Create the stage, which ends with the transaction."""
+    """Copy one table's images into a new stage in the live database, which is dropped when the transaction ends."""
     names = list(images.table.columns)
     places = {name: names.index(past.name) for name, past in same_columns(images.table, live).items()}
     stage = Stage(live, f"pg_temp.threefold_{images.table.oid}", places, images.wide)
@@ -30,12 +30,18 @@ async def load(session: Session, images: TableImages, live: Table) -> Stage:
 
 
 async def pair_rows(session: Session, stage: Stage) -> None:
-    """Join the deleted and created rows that are one row. The parents' rows have to be counted first."""
+    """Merge each deleted row with a created row that replaces it, by their key or, without one, their values.
+
+    Call `count_rows` for the parents' stages first.
+    """
     await session.run(_pair_by_key(stage) if stage.key else _cancel_equal_rows(stage))
 
 
 async def _usable_key(session: Session, stage: Stage, images: TableImages) -> tuple[str, ...]:
-    """The first unique index whose columns have a value in every image."""
+    """Choose the columns by which live rows are found: the first unique index with a value in every image.
+
+    Returns () if rows are found by their values. Raises Refused if the images need a key and none fits.
+    """
     for unique in stage.table.uniques:
         if not stage.has(unique.columns):
             continue
@@ -52,7 +58,10 @@ async def _usable_key(session: Session, stage: Stage, images: TableImages) -> tu
 
 
 def _pair_by_key(stage: Stage) -> str:
-    """A row that was deleted and inserted again with the same key is an updated row."""
+    """Return the statement that merges a deleted row and an inserted row with the same key into one updated row.
+
+    If their values are equal, the row counts as untouched.
+    """
     same = " AND ".join(
         f"{stage.cast(c, stage.before(c, 'c'))} = {stage.cast(c, stage.after(c, 'i'))}" for c in stage.key
     )
@@ -69,9 +78,10 @@ def _pair_by_key(stage: Stage) -> str:
 
 
 def _cancel_equal_rows(stage: Stage) -> str:
-    """Without a key, a deleted row and an equal inserted one are one untouched row."""
+    """Return the statement that makes a deleted row and an equal inserted one a single untouched row, without a key."""
 
     def copies(kind: str, side: Callable[[str], str]) -> str:
+        """Return a subquery that numbers the equal rows of this ``kind``, so that each is paired only once."""
         return numbered("n", digest(map(side, stage.places)), f"{stage.sql} s WHERE kind = '{kind}'", "n")
 
     return f"""
@@ -82,7 +92,7 @@ def _cancel_equal_rows(stage: Stage) -> str:
 
 
 async def count_rows(session: Session, stage: Stage) -> None:
-    """Fill in the stage's row numbers and changed columns."""
+    """Read from the stage which rows were updated, deleted and inserted, and which columns changed, into ``stage``."""
     for kind in stage.rows:
         numbers = await session.value(f"SELECT array_agg(n) FROM {stage.sql} WHERE kind = '{kind}'")
         stage.rows[kind] = set(numbers or ())
@@ -93,7 +103,10 @@ async def count_rows(session: Session, stage: Stage) -> None:
 
 
 def check_types(stage: Stage, past: Table, *, whole_rows: bool) -> None:
-    """Raise Refused if the type of a column that is compared or written has changed."""
+    """Raise Refused if the type of a column that is compared or written has changed since the ``past``.
+
+    With ``whole_rows``, or without a key, that is every column. Otherwise it is the key and the changed columns.
+    """
     needed = stage.places if whole_rows or not stage.key else {*stage.key, *stage.changed}
     for name, then in same_columns(past, stage.table).items():
         if name in needed and not then.has_text_of(stage.table.columns[name]):

@@ -10,7 +10,10 @@ from threefold.kernel.sql_text import identifier, literal
 
 
 def column_states(stage: Stage) -> str:
-    """An expression with one letter (merge.py) for each changed column of an updated row."""
+    """Return SQL that compares an updated row with its live row, and gives one letter for each changed column.
+
+    The letter (merge.py) says whether the column is unchanged in this row, or is as AFTER, as BEFORE, or newer.
+    """
     return _letters(
         f"""CASE WHEN {stage.before(name)} IS NOT DISTINCT FROM {stage.after(name)} THEN '{UNCHANGED}'
                  WHEN {stage.live(name)} IS NOT DISTINCT FROM {stage.after(name)} THEN '{AS_AFTER}'
@@ -21,7 +24,10 @@ def column_states(stage: Stage) -> str:
 
 
 def states_against_before(stage: Stage) -> str:
-    """An expression with one letter for each writable column of a row whose whole BEFORE image is staged."""
+    """Return SQL that gives one letter for each writable column: whether the live value is as BEFORE or not.
+
+    The row's whole BEFORE image must be staged.
+    """
     return _letters(
         f"CASE WHEN {equals(stage, [name], stage.before)} THEN '{AS_BEFORE}' ELSE '{NEWER}' END"
         for name in stage.writable
@@ -29,16 +35,17 @@ def states_against_before(stage: Stage) -> str:
 
 
 def _letters(cases: Iterable[str]) -> str:
+    """Return SQL that joins the one-letter results of these CASE expressions into one text."""
     return f"pg_catalog.array_to_string(ARRAY[{', '.join(cases)}]::text[], '')"
 
 
 def equals(stage: Stage, columns: Iterable[str], side: Callable[[str], str]) -> str:
-    """The condition that the live row has the values of an image."""
+    """Return the SQL condition that the live row has the values of one image, ``side``, in these ``columns``."""
     return " AND ".join(f"{stage.live(name)} IS NOT DISTINCT FROM {side(name)}" for name in columns) or "true"
 
 
 def unchanged_since(stage: Stage) -> str:
-    """The condition that a created row has no newer values, also in columns that were added since."""
+    """Return the SQL condition that a created row has no newer values, also in columns that were added since."""
     added = [c for name, c in stage.table.columns.items() if name not in stage.places and not c.generated]
     unset = [
         f"""num_nulls({each.sql()}) = 0
@@ -51,35 +58,42 @@ def unchanged_since(stage: Stage) -> str:
 
 
 def select(stage: Stage, rows: Iterable[int], expression: str, lock: str = "") -> str:
-    """(number, expression) of the rows that exist."""
+    """Return a query for the number of each of these rows that exists, and ``expression``, with an optional lock."""
     return f"SELECT s.n, {expression} FROM {stage.joined} WHERE {among(rows)} {f'FOR {lock} OF t' if lock else ''}"
 
 
 def guard(stage: Stage, columns: Iterable[str]) -> str:
-    """The comparison that an UPDATE repeats, so that it writes only over the transaction's own values."""
+    """Return the condition that these live columns still equal AFTER, so that an UPDATE overwrites no newer work."""
     return equals(stage, columns, stage.after)
 
 
 def update(stage: Stage, rows: Iterable[int], values: Mapping[str, str], condition: str) -> str:
-    """``values``: column → an expression of its new text."""
+    """Return the UPDATE of these rows' live rows where ``condition`` holds, which returns the written rows' numbers.
+
+    ``values`` maps each column to an SQL expression of its new text.
+    """
     assignments = ", ".join(f"{identifier(name)} = {stage.cast(name, text)}" for name, text in sorted(values.items()))
     return f"""UPDATE {stage.table.only} t SET {assignments} FROM {stage.sql} s
         WHERE {among(rows)} AND {stage.match()} AND {condition} RETURNING s.n"""
 
 
 def insert(stage: Stage, rows: Iterable[int], returning: str = "0 AS n") -> str:
-    """Insert deleted rows, or in a trial created ones."""
+    """Return the INSERT that puts deleted rows back into the live table, or in a trial created ones."""
     values = {name: stage.cast(name, stage.original(name)) for name in stage.writable} | stage.insert_values
     return f"""INSERT INTO {stage.table.sql} ({", ".join(map(identifier, values))}) OVERRIDING SYSTEM VALUE
         SELECT {", ".join(values.values())} FROM {stage.sql} s WHERE {among(rows)} ORDER BY s.n RETURNING {returning}"""
 
 
 def delete(stage: Stage, rows: Iterable[int]) -> str:
+    """Return the DELETE of these staged rows' live rows, which returns the deleted rows' numbers."""
     return f"DELETE FROM {stage.table.only} t USING {stage.sql} s WHERE {among(rows)} AND {stage.match()} RETURNING s.n"
 
 
 def together(statements: Sequence[str]) -> str:
-    """One statement that runs all. Foreign keys are checked at its end, so its rows may reference each other."""
+    """Combine several writes into one statement, whose rows may then reference each other.
+
+    Foreign keys are checked at the end of a statement.
+    """
     if len(statements) == 1:
         return statements[0]
     parts = ", ".join(f"part{number} AS ({statement})" for number, statement in enumerate(statements))
@@ -87,7 +101,10 @@ def together(statements: Sequence[str]) -> str:
 
 
 def follow_keys(stage: Stage, rows: Sequence[int], values: Mapping[str, str]) -> Iterator[str]:
-    """Statements that record the new keys after an update: of the rows themselves, and of those that it cascaded to."""
+    """Yield the statements that record in the stages the keys that an update to ``values`` has written.
+
+    They cover the updated rows and the rows that the update cascaded to, so that all can still be found.
+    """
     for child, columns in cascades(stage):
         moved = [f"k{child.places[c]} = {values[p]}" for c, p in columns.items() if c in child.key and p in values]
         if moved:
@@ -103,20 +120,28 @@ def follow_keys(stage: Stage, rows: Sequence[int], values: Mapping[str, str]) ->
 
 
 def follow_addresses(stage: Stage, rows: Iterable[int]) -> str:
-    """Record the addresses of rows without a key after updates. currtid2 follows a row to its newest version."""
+    """Return the statement that records the current addresses of rows without a key, after updates have moved them.
+
+    currtid2 follows a row to its newest version.
+    """
     newest = "currtid2(rel::regclass::text, tid)"
     return f"UPDATE {stage.sql} s SET tid = {newest} WHERE {among(rows)} AND tid <> {newest}"
 
 
 def text_array(texts: Iterable[str]) -> str:
+    """Return SQL for a text array of these SQL expressions."""
     return f"ARRAY[{', '.join(texts)}]::text[]"
 
 
 def digest(texts: Iterable[str]) -> str:
+    """Return SQL for one hash of these text expressions, by which whole rows or keys are compared."""
     return f"sha256(pg_catalog.array_send({text_array(texts)}))"
 
 
 def numbered(columns: str, row_digest: str, source: str, order: str) -> str:
-    """A subquery that numbers the rows with the same digest."""
+    """Return a subquery that numbers the rows of ``source`` with the same digest, as ``copy`` 1, 2, and so on.
+
+    A join on the digest and that number pairs equal rows one to one.
+    """
     return f"""(SELECT *, row_number() OVER (PARTITION BY digest ORDER BY {order}) AS copy
         FROM (SELECT {columns}, {row_digest} AS digest FROM {source}) digested)"""

@@ -21,6 +21,10 @@ _ATTEMPTS: Final = 5  # each leaves out the rows that failed in the one before
 
 
 async def write_swapped(live: LiveRows, stage: Stage, plan: TablePlan) -> None:
+    """Set back the rows of ``plan`` that block each other, because each holds the old unique value of another.
+
+    For example, two rows have exchanged their positions 1 and 2, so neither can be updated first.
+    """
     indexes = [frozenset(unique.columns) for unique in stage.table.uniques if set(unique.columns) <= set(stage.changed)]
     taken = {
         row: obstacle.columns if obstacle.columns in indexes else columns & obstacle.columns
@@ -41,21 +45,27 @@ async def write_swapped(live: LiveRows, stage: Stage, plan: TablePlan) -> None:
 
 
 def _in_each_others_way(stage: Stage, columns: Columns, rows: list[int]) -> str:
+    """Return a query for those ``rows`` whose old value in ``columns`` is the new one of another, or the reverse."""
     before, after = (f"ARRAY[{', '.join(map(side, sorted(columns)))}]" for side in (stage.before, stage.after))
     return f"""WITH r AS (SELECT n, {before} AS old, {after} AS new FROM {stage.sql} s WHERE {among(rows)})
         SELECT n FROM r WHERE old IN (SELECT new FROM r) UNION SELECT n FROM r WHERE new IN (SELECT old FROM r)"""
 
 
 async def _write_in_two_steps(live: LiveRows, stage: Stage, columns: Columns, rows: list[int]) -> list[int]:
-    """Returns the rows that can be written. Unless these are all, nothing is changed."""
+    """Set back exchanged unique values, by first giving the rows temporary values and then their old ones.
+
+    Returns the rows that can be written. Unless these are all of ``rows``, everything is rolled back.
+    """
     written: list[int] = []
     parked: list[int] = []
 
     async def park(name: str, null: bool) -> None:
+        """Give the rows a temporary value in the column ``name``, which frees their unique values."""
         value = await _temporary_value(live, stage, name, null=null)
         parked.extend(await live.update(stage, rows, {name: value}, statements.guard(stage, columns)))
 
     async def write(batch: Batch) -> None:
+        """Give a batch of rows their old values in place of the temporary ones."""
         written.extend(await live.update(stage, batch[stage], old_values(stage, columns)))
 
     async with live.session.connection.transaction():
@@ -69,7 +79,10 @@ async def _write_in_two_steps(live: LiveRows, stage: Stage, columns: Columns, ro
 
 
 async def _temporary_value(live: LiveRows, stage: Stage, name: str, *, null: bool) -> str:
-    """An expression for a value that no other row is likely to have. ``null``: prefer NULL."""
+    """Return SQL for a temporary value of the column ``name`` that no other row is likely to have.
+
+    With ``null`` it is NULL, if the column allows that and is neither a key nor referenced.
+    """
     table, column = stage.table, stage.table.columns[name]
     referenced = any(name in key.columns.values() for key in table.referrers)
     if null and not (column.not_null or referenced or name in stage.key):

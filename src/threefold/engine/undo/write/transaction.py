@@ -30,7 +30,8 @@ from threefold.engine.undo.write.sequences import advance_sequences, sequence_no
 from threefold.engine.undo.write.side_effects import unplanned_notes
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 
-_ATTEMPTS: Final = 6  # after a deadlock, or when a row has moved to another partition during the wait for its lock
+# The write is repeated after a deadlock, or when a row has moved to another partition during the wait for its lock.
+_ATTEMPTS: Final = 6
 # The application's search_path, which triggers rely on: the one that is set for this session's role, for the tables'
 # owner or for the database; then the tables' schemas; then the default; then those of other roles that write
 # the tables. The schemas of extensions come last, for the operators of their types.
@@ -54,17 +55,24 @@ _SEARCH_PATH: Final = """
 
 @dataclass(frozen=True, slots=True)
 class Timeouts:
+    """The time limits of the writing transaction: for the wait for a lock, and for one statement."""
+
     lock: timedelta
     statement: timedelta
 
     def settings(self) -> dict[str, str]:
+        """Return the limits as PostgreSQL's lock_timeout and statement_timeout, in milliseconds."""
         limits = {"lock_timeout": self.lock, "statement_timeout": self.statement}
         return {name: str(min(round(limit.total_seconds() * 1000), 2**31 - 1)) for name, limit in limits.items()}
 
 
 @dataclass(frozen=True, slots=True)
 class WriteOrder:
-    """``action``: its description for the audit. ``transaction`` and ``at``: as in `WriteReport`."""
+    """Everything that the writing transaction needs to carry out one undo or restore, or its preview.
+
+    ``action`` is its description for the audit. ``transaction`` is the one that is taken back, or None for a restore.
+    ``at`` is the time of its commit, or the moment that is restored.
+    """
 
     scope: Scope
     action: str
@@ -79,13 +87,19 @@ class WriteOrder:
 
 @dataclass(frozen=True, slots=True)
 class WriteTransaction:
+    """Runs an undo or a restore as one transaction in the live database, and records it in the audit."""
+
     session: Session
     rules: ApplicationRules
     audit: AuditFile
     timeouts: Timeouts
 
     async def run(self, order: WriteOrder) -> WriteReport:
-        """No row has changed if this raises, unless the message says that the commit is not confirmed."""
+        """Write the rows of ``order``, commit if it is an apply or else roll back, and return the report.
+
+        The transaction is repeated after a deadlock or a serialization failure. No row has changed if this raises,
+        unless the message says that the commit is not confirmed.
+        """
         attempts = _ATTEMPTS
         while True:
             attempts -= 1
@@ -101,6 +115,10 @@ class WriteTransaction:
                     await self.session.connection.rollback()
 
     async def _write(self, order: WriteOrder) -> tuple[WriteReport, list[Returned]]:
+        """Begin the transaction, and stage, compare and write the rows, without ending it.
+
+        Returns the report, and for each set the files that the write brings back into use.
+        """
         session, live = self.session, LiveRows(self.session)
         await session.run("BEGIN ISOLATION LEVEL READ COMMITTED, READ WRITE")
         await session.configure({**self.timeouts.settings(), "work_mem": "32MB"}, local=True)
@@ -117,6 +135,10 @@ class WriteTransaction:
         return report, returned
 
     async def _with_files(self, order: WriteOrder, report: WriteReport, returned: list[Returned]) -> WriteReport:
+        """Check the files of the written rows, restore gone ones if that is wanted, and add the result to the report.
+
+        An apply does this before its commit. A preview is rolled back first.
+        """
         if order.files is None or not report.rows_written:
             return report
         if order.apply:
@@ -128,6 +150,10 @@ class WriteTransaction:
         return replace(report, files=tuple(filter(None, found)), notes=(*report.notes, *notes))
 
     async def _report(self, live: LiveRows, order: WriteOrder, prepared: Prepared, merged: MergeResult) -> WriteReport:
+        """Build the report on the write within its transaction, and move sequences past the returned rows.
+
+        A preview only reports the sequences.
+        """
         tables, sequences, notes = [], [], [*order.notes, *prepared.notes, *merged.notes]
         for stage, plan in merged.plans.items():
             left = merged.left_to_triggers[stage]
@@ -150,6 +176,10 @@ class WriteTransaction:
         return replace(report, summary=summary_of_write(tables, order.scope.catalog))
 
     async def _commit(self, order: WriteOrder, report: WriteReport) -> WriteReport:
+        """Commit the write, with an audit entry before and after, and add the new transaction's id to the report.
+
+        Raises Unavailable if the commit is not confirmed.
+        """
         number = int(await self.session.value("SELECT pg_current_xact_id()::text"))
         now, by = self.audit.clock.now(), order.author.name
         entry = AuditEntry(now, by, report.database, order.action, number, report.rows_written, confirmed=False)
@@ -159,15 +189,19 @@ class WriteTransaction:
                 f"the commit of transaction {number} is not confirmed: {problem}",
                 hint="check `threefold status`, then run the same command again: it writes only what is still missing",
             )
-        with suppress(BadInput):  # the first line records the write
+        with suppress(BadInput):  # the entry from before the commit already records the write
             self.audit.append(replace(entry, confirmed=True))
         return replace(report, new_transaction=number)
 
     async def _send_commit(self) -> str:
-        """Returns why the commit is not confirmed. PostgreSQL only warns if its wait for the stores is cancelled."""
+        """Send COMMIT, and return "" if it is confirmed, or else the reason why it is not.
+
+        Any warning counts as such a reason, because PostgreSQL only warns if its wait for the stores is cancelled.
+        """
         warnings: list[str] = []
 
         def collect(notice: errors.Diagnostic) -> None:
+            """Keep each warning that the server sends during the commit."""
             if notice.severity_nonlocalized == "WARNING":
                 warnings.append(notice.message_primary or "a warning")
 
@@ -183,6 +217,7 @@ class WriteTransaction:
 
 
 def _failure(scope: Scope, error: psycopg.Error) -> ThreefoldError:
+    """Translate a PostgreSQL error that has ended the write into an error for the user, with a hint."""
     tables = error.diag.table_name or ", ".join(table.name for table in scope.live_tables.values())
     message = f"cannot write {tables}: {error_text(error)}"
     if isinstance(error, errors.InsufficientPrivilege):

@@ -18,7 +18,11 @@ _ASSIGNED = re.compile(rf"(?:\bset\b|,)\s*(?:({_NAME})|\(([^()]*)\))\s*=", re.IG
 
 
 def written_columns(trigger: Trigger, table: Table) -> Columns:
-    """The columns in a SET clause for the table, or those among the trigger's arguments together with the table."""
+    """Guess from a trigger's source which columns of ``table`` it writes.
+
+    They are the columns in a SET clause for the table. If the trigger's arguments name the table, the columns among
+    these arguments count too, except the key.
+    """
     names: set[str] = set()
     for target, rest in _WRITE.findall(_COMMENT.sub(" ", trigger.source)):
         if _unquoted(target) == table.relation:
@@ -30,12 +34,17 @@ def written_columns(trigger: Trigger, table: Table) -> Columns:
 
 
 def inserts_into(trigger: Trigger, table: Table) -> bool:
+    """Tell whether the trigger's source has an INSERT or a MERGE into ``table``."""
     writes = _WRITE.finditer(_COMMENT.sub(" ", trigger.source))
     return any(_unquoted(each[1]) == table.relation and not each[0].lower().startswith("update") for each in writes)
 
 
 def returns_after(table: Table, other: Table) -> bool:
-    """Whether insert triggers ask for this order: the other's fill this table, or this one's use the other."""
+    """Tell whether insert triggers require the rows of ``table`` to be inserted after those of ``other``.
+
+    They do if a trigger of ``other`` inserts into ``table``, or if a trigger of ``table`` mentions ``other`` without
+    inserting into it.
+    """
     own, others = ([trigger for trigger in each.triggers if INSERTED in trigger.events] for each in (table, other))
     return any(inserts_into(trigger, table) for trigger in others) or any(
         other.relation in map(_unquoted, re.findall(_NAME, trigger.source)) and not inserts_into(trigger, other)
@@ -44,7 +53,10 @@ def returns_after(table: Table, other: Table) -> bool:
 
 
 def is_log(table: Table, writers: Iterable[Table]) -> bool:
-    """Whether the table is an audit log: triggers of the others only add rows to it, and it references none of them."""
+    """Tell whether ``table`` looks like an audit log that the triggers of the tables ``writers`` keep.
+
+    It does if these triggers only add rows to it, and it references none of the tables whose triggers do.
+    """
     added = False
     for writer in writers:
         for trigger in writer.triggers if writer is not table else ():
@@ -59,6 +71,7 @@ def is_log(table: Table, writers: Iterable[Table]) -> bool:
 
 
 def _unquoted(name: str) -> str:
+    """Return an SQL identifier as PostgreSQL stores it: without its quotes, or else in lower case."""
     if name.startswith('"'):
         return name[1:-1].replace('""', '"')
     return name.encode().lower().decode()  # PostgreSQL folds only ASCII letters

@@ -44,10 +44,11 @@ Hashes = dict[Stage, dict[int, str]]
 
 @dataclass(slots=True)
 class TriggerEffects:
-    """``left``: for each updated row, the columns that are left to triggers.
+    """What the triggers will write during the undo, as the trial has found it.
 
-    ``columns``: (table with the trigger, table that it writes) → columns. ``logs``: tables to which triggers add
-    rows when a change is taken back; their created rows are kept.
+    ``left`` has, for each updated row, the columns that are left to triggers. ``columns`` maps a table with a trigger,
+    and a table that this trigger writes, to the written columns. ``logs`` are the tables to which triggers add rows
+    when a change is taken back. Their created rows are kept.
     """
 
     left: dict[Stage, dict[int, Columns]] = field(default_factory=lambda: defaultdict(dict))
@@ -55,6 +56,7 @@ class TriggerEffects:
     logs: set[Stage] = field(default_factory=set)
 
     def leave(self, stage: Stage, rows: Collection[int], columns: Columns) -> None:
+        """Record that the undo leaves these ``columns`` to triggers, in those of the ``rows`` that were updated."""
         left, extended = self.left[stage], cache(columns.union)
         for row in rows:
             if columns and row in stage.rows[UPDATED]:
@@ -63,7 +65,10 @@ class TriggerEffects:
 
 @dataclass(frozen=True, slots=True)
 class _Finding:
-    """Writing ``rows`` of the source changes columns of the target. ``seen``: the target's rows that changed."""
+    """One effect of a trigger: writing the ``rows`` of the source changes ``columns`` of the target.
+
+    ``seen`` are the target's rows that changed in the trial.
+    """
 
     source: Stage
     rows: set[int]
@@ -73,7 +78,11 @@ class _Finding:
 
 
 class TriggerTrial:
-    """``states``: of the chosen updated rows. ``removable``: the created rows that the undo is to remove."""
+    """Tries the undo's writes on samples of rows and rolls them back, to find out what triggers write.
+
+    ``states`` has the columns' states of the chosen updated rows. ``removable`` has the created rows that the undo is
+    to remove.
+    """
 
     def __init__(
         self, live: LiveRows, states: Mapping[Stage, Mapping[int, str]], removable: Mapping[Stage, set[int]]
@@ -91,6 +100,7 @@ class TriggerTrial:
         self._effects = TriggerEffects()
 
     async def run(self) -> TriggerEffects:
+        """Try inserts, updates and deletes in each table with triggers, roll back, and return what triggers did."""
         sources = [stage for stage in self._stages if stage.table.triggers and stage.all_rows]
         if not sources:
             return self._effects
@@ -112,7 +122,10 @@ class TriggerTrial:
         return self._effects
 
     async def _try_inserts(self, sources: Sequence[Stage]) -> None:
-        """The rows stay for the other trials, which may need them as parents."""
+        """Insert the deleted rows on trial, and note which columns the triggers of the tables ``sources`` change.
+
+        The inserted rows stay for the other trials, which may need them as parents.
+        """
         if not any(self._removable.values()) and not any(self._watched(each) or each.changed for each in sources):
             return
         plans = {stage: TablePlan(to_insert=set(stage.chosen(DELETED))) for stage in self._stages}
@@ -134,6 +147,10 @@ class TriggerTrial:
         await self._live.insert(batch)
 
     async def _try_updates(self, source: Stage) -> None:
+        """Set a sample of one table's updated rows back on trial, and note which columns its triggers change.
+
+        Columns that the triggers set on every update of a row, such as ``updated_at``, are left to them.
+        """
         if not source.changed:
             return
         states = self._states[source]
@@ -142,6 +159,7 @@ class TriggerTrial:
         accepted: set[str] = set()  # a column that only some rows override has to be written
 
         async def write(batch: Batch) -> None:
+            """Set a batch of rows back, and note which columns keep their old value and which a trigger overrides."""
             written = await self._live.update(source, batch[source], old_values(source, source.changed))
             for row, found in (await self._live.read(source, written, statements.column_states(source))).items():
                 overridden.update(with_state(source.changed, found, AS_AFTER + NEWER))
@@ -158,9 +176,10 @@ class TriggerTrial:
         )
 
     async def _stamps(self, source: Stage, sample: list[int], overridden: Sequence[str]) -> Columns:
-        """Those of the overridden columns that also change without being written, such as ``updated_at``.
+        """Find out by a trial which ``overridden`` columns a trigger also changes when they are not written.
 
-        A column whose value a trigger only normalises is not among them: it has to be written.
+        An example is ``updated_at``. A column whose value a trigger only normalises is not among them, because the undo
+        has to write it.
         """
         if not (overridden and sample):
             return NO_COLUMNS
@@ -175,15 +194,22 @@ class TriggerTrial:
         return _differences(overridden, before, after)[0]
 
     async def _try_deletes(self, source: Stage) -> None:
+        """Delete a sample of one table's created rows on trial, and note which columns its triggers change."""
         created = source.rows[INSERTED]
         if created and (self._watched(source) or any(self._removable.values())):
             failed = await self._try(source, _spread(created), self._live.delete)
             if source not in self._possible_logs:
-                await self._try(source, list(failed), self._live.insert)  # those that were deleted since
+                await self._try(
+                    source, list(failed), self._live.insert
+                )  # a delete fails for a row that was deleted since
             self._read_source(source, INSERTED, created - self._removable[source] | failed)
 
     async def _try(self, source: Stage, sample: list[int], action: Action, *, overwrites: bool = False) -> set[int]:
-        """Write the sample, note the effects, and roll back. Returns the rows that could not be written."""
+        """Run ``action`` on a ``sample`` of rows, note what the triggers change, and roll back.
+
+        Returns the rows that could not be written. ``overwrites`` says that the action itself changes the sample's
+        values, which then does not count as an effect.
+        """
         if not sample:
             return set()
         async with self._live.trial():
@@ -195,7 +221,7 @@ class TriggerTrial:
         return {row for _, row, _ in failures}
 
     def _watched(self, source: Stage) -> dict[Stage, tuple[str, ...]]:
-        """The columns in which an effect of the source's triggers matters."""
+        """Return for each table the columns in which an effect of the triggers of ``source`` matters to the undo."""
         watched = {}
         for stage in self._stages:
             names = stage.writable if stage.chosen(DELETED) else stage.changed if stage.chosen(UPDATED) else ()
@@ -207,7 +233,10 @@ class TriggerTrial:
         return watched
 
     async def _hashes(self, source: Stage) -> Hashes:
-        """Locks the rows: a commit of another transaction would look like a trigger's effect."""
+        """Read hashes of the live columns that the triggers of ``source`` may change, to compare them after a trial.
+
+        The rows are locked, because a commit of another transaction would look like a trigger's effect.
+        """
         return {
             stage: await self._live.read(
                 stage, stage.chosen(UPDATED) | stage.chosen(DELETED), _hashes_of(stage, names), _LOCK
@@ -216,6 +245,7 @@ class TriggerTrial:
         }
 
     async def _compare(self, source: Stage, before: Hashes) -> None:
+        """Record each watched column that differs from the hashes ``before`` as an effect of the source's triggers."""
         after = await self._hashes(source)
         for target, names in self._watched(source).items():
             columns, seen = _differences(names, before[target], after[target])
@@ -223,9 +253,10 @@ class TriggerTrial:
                 self._findings.append(_Finding(source, source.all_rows, target, columns, seen))
 
     def _read_source(self, source: Stage, kind: str, rows: set[int]) -> None:
-        """Use the triggers' source for rows whose change is not reversed completely: its effect has to stay.
+        """Infer from the triggers' source code which columns they write for a ``kind`` of change of these ``rows``.
 
-        The source does not tell which branches ran, so it is trusted only for numbers and times.
+        This serves rows whose change is not reversed completely, so that its effect has to stay. The source does not
+        tell which branches ran, so it is trusted only for numbers and times.
         """
         for target, names in self._watched(source).items() if rows else ():
             counters = {name for name in names if target.table.columns[name].category in "ND"}
@@ -234,13 +265,21 @@ class TriggerTrial:
                     self._findings.append(_Finding(source, rows, target, columns, set()))
 
     def _find_version_tables(self, source: Stage) -> None:
-        """Where a trigger closes a row's last version and adds the next, closed versions have to stay closed."""
+        """Leave to triggers the columns by which they close a row's last version in a table of versions.
+
+        Such a trigger of ``source`` closes the last version and adds the next one. Closed versions have to stay closed.
+        """
         for target, trigger in product(self._stages, source.table.triggers if source.changed else ()):
             closes = target is not source and target.rows[INSERTED] and UPDATED in trigger.events
             if closes and inserts_into(trigger, target.table):
                 self._effects.leave(target, target.rows[UPDATED], written_columns(trigger, target.table))
 
     async def _adopt(self, finding: _Finding) -> None:
+        """Turn one finding of the trial into the columns that the undo leaves to triggers.
+
+        They are left in the target's rows that are related to the source's rows, or in all if unrelated ones changed
+        too.
+        """
         source, target, columns = finding.source, finding.target, finding.columns
         if any((other.source, other.target) == (target, source) for other in self._findings):
             # The triggers may copy a value in both directions, so one side has to be written. Counters are numbers.
@@ -251,6 +290,7 @@ class TriggerTrial:
 
 
 def _may_write_itself(stage: Stage) -> bool:
+    """Tell whether a table's triggers may write its own rows: it references itself, or their source says so."""
     table = stage.table
     return any(key.parent is table for key in table.references) or any(
         written_columns(t, table) for t in table.triggers
@@ -258,16 +298,18 @@ def _may_write_itself(stage: Stage) -> bool:
 
 
 def log_notes(stages: Iterable[Stage]) -> list[str]:
+    """Return the note that the created rows of these log tables are kept, or [] if there are no such tables."""
     names = ", ".join(sorted(stage.table.name for stage in stages))
     return [f"the created rows of {names} are kept, because triggers write them as a log"] if names else []
 
 
 def _hashes_of(stage: Stage, names: Sequence[str]) -> str:
+    """Return SQL for a text with one hash for each of these live columns, separated by commas."""
     return f"ARRAY[{', '.join(f'hashtext({stage.live(name)})' for name in names)}]::text"
 
 
 def _differences(names: Sequence[str], before: Mapping[int, str], after: Mapping[int, str]) -> tuple[Columns, set[int]]:
-    """The columns and the rows that differ, of the rows that exist on both sides."""
+    """Compare two readings of column hashes, and return the columns and the rows that differ, of the rows in both."""
     rows = {row for row, hashes in before.items() if after.get(row, hashes) != hashes}
     columns = frozenset(
         name
@@ -279,11 +321,12 @@ def _differences(names: Sequence[str], before: Mapping[int, str], after: Mapping
 
 
 def _spread(rows: Collection[int], count: int = _SAMPLE_ROWS) -> list[int]:
+    """Return a sample of at most ``count`` rows, evenly spread over the row numbers."""
     return sorted(rows)[:: len(rows) // count + 1]
 
 
 def _by_pattern(states: Mapping[int, str]) -> list[int]:
-    """A sample with rows of each pattern, because a trigger may react to one column only."""
+    """Return a sample with rows of each pattern of column states, because a trigger may react to one column only."""
     patterns = defaultdict(list)
     for row, found in states.items():
         patterns[found].append(row)
