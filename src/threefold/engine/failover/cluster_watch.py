@@ -55,7 +55,7 @@ class ClusterWatch:
         """Return what the policy needs to know about the failed site's cluster, or None if it is a plain server.
 
         ``failed_s`` is how long the failure has lasted. If the stored settings name a manager, the nodes are asked only
-        after its grace period. If they name none, the hosts of a DSN with several hosts are asked at once.
+        after its grace period. If they name none, the hosts of a DSN with several hosts are asked immediately.
         """
         self.prepare()
         if self._reading is not None and not self._is_known:

@@ -94,7 +94,7 @@ class SiteEvaluator:
         """Return why a switch needs an operator's consent to a loss of commits, or "" if it needs none.
 
         The stores are asked whether the wait of commits has a limit (``max_wait``), because the settings of another
-        host may have one. The old primary could then go on confirming commits beside its successor.
+        host may have one. The old primary could then go on confirming commits while its successor does.
         """
         declared = await list_declarations(self._deps.stores, self._deps.keyring)
         if not (declared := await declared.completed()).complete:

@@ -58,7 +58,7 @@ class SiteRole:
         self.name = "preparing"  # the role in the beacon
 
     async def run(self) -> None:
-        """Act on the journal five times a second, and at once when it changes, until cancelled.
+        """Act on the journal five times a second, and immediately when it changes, until cancelled.
 
         An error is published, logged and retried. Only `Refused` before the first successful round is raised: the data
         directory then holds a database on which the operator must decide.

@@ -32,7 +32,7 @@ class UpgradeHold:
         """Return why the agent must not act, or "" if no upgrade is in progress.
 
         Stores that do not answer are a reason too. The notice of an upgrade is cached for `_REREAD_S`, but the answer
-        that the agent may act is always read anew.
+        that the agent may act always comes from a new read.
         """
         if not self._reason or self._clock.monotonic() - self._read_at > _REREAD_S:
             try:

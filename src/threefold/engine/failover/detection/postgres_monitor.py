@@ -258,7 +258,7 @@ class PostgresMonitor:
         """Close the session that was set aside with an unanswered query, once it is no longer needed.
 
         It is needed while there is no new session and it still proves that the host runs; ``anyway`` overrides that. If
-        its query has been answered meanwhile and there is no new session, it is used for queries again.
+        its query has been answered by now and there is no new session, it is used for queries again.
         """
         if self._replaced is None:
             return

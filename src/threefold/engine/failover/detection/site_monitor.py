@@ -47,7 +47,7 @@ class SiteMonitor:
 
 
 def representative(hosts: Sequence[PostgresObservation], primary: int) -> int:
-    """Choose the host whose observation stands for the whole site, and return its index.
+    """Choose the host whose observation represents the whole site, and return its index.
 
     It is the writable host with the newest timeline. Without one, it is the last known ``primary`` while that runs, and
     otherwise the host that answers best. So a site is lost only when all of its hosts are: a replica that answers may

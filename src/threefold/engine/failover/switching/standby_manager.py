@@ -181,7 +181,7 @@ class StandbyManager:
         self.held_up("")
 
     async def _rebuild_after(self, error: ThreefoldError) -> None:
-        """Restore the standby anew from the stores, because ``error`` shows that it cannot continue."""
+        """Restore the standby from the stores again, because ``error`` shows that it cannot continue."""
         self._report("rebuilding the standby", level="warning", reason=error.message)
         self.held_up(f"it is being rebuilt: {error.message}")
         self._prepared, self._rebuild = False, True

@@ -277,8 +277,8 @@ async def _promotion_point(deps: SwitchDeps, switch: Switch, log: Extent | None)
 async def _completed(deps: SwitchDeps, switch: Switch, copy: StandbyCopy, log: Extent | None) -> dict[str, Any]:
     """Bring the standby and the copies of the files to the log's end, and return the facts about the files.
 
-    Failures are retried. A planned switch is abandoned after `STOP_TIMEOUT_S`, or at once if only its source has some
-    files, so that the source can continue. Raises AbandonedError.
+    Failures are retried. A planned switch is abandoned after `STOP_TIMEOUT_S`, or immediately if only its source has
+    some files, so that the source can continue. Raises AbandonedError.
     """
     until = deps.clock.monotonic() + STOP_TIMEOUT_S
     while True:
@@ -318,7 +318,7 @@ async def _completed_files(deps: SwitchDeps, switch: Switch, copy: StandbyCopy) 
 
 
 async def _promoting(deps: SwitchDeps, switch: Switch, files: Mapping[str, Any]) -> Switch:
-    """Decide the step ``promoting`` for this machine's data folder, which makes this site active for good.
+    """Decide the step ``promoting`` for this machine's data folder, which makes this site active irrevocably.
 
     Raises Refused if the step that was decided names another machine's folder, and AbandonedError.
     """

@@ -17,7 +17,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal import readers as wal_readers
 from threefold.postgres.wal.heap_counts import ChangeCounter, CountedTransaction
 
-_MAX_NEW_NAMES: Final = 200_000  # all names are read anew after so many: temporary tables add them without end
+_MAX_NEW_NAMES: Final = 200_000  # all names are read again after so many: temporary tables add them without end
 
 
 class MassChange(NamedTuple):

@@ -112,7 +112,7 @@ class Login:
 
 
 class PastCopy:
-    """One temporary read-only PostgreSQL, restored from a snapshot, whose replay stands at a chosen position.
+    """One temporary read-only PostgreSQL, restored from a snapshot, whose replay has paused at a chosen position.
 
     ``wanted`` has the numbers of the relation files that it was asked to have, and ``left_out`` those that it lacks.
     """
@@ -300,6 +300,6 @@ class PastCopy:
             await monitor.close()
 
     async def stop(self) -> None:
-        """Stop the copy's server at once, without a checkpoint. Its folder stays."""
+        """Stop the copy's server immediately, without a checkpoint. Its folder stays."""
         await self._close_monitor()
         await self._server.stop("immediate")

@@ -130,7 +130,7 @@ class Past:
         files: frozenset[int],
         progress: Progress,
     ) -> T:
-        """Run ``question`` on a past copy that stands at ``position``, and return its result.
+        """Run ``question`` on a past copy that has replayed up to ``position``, and return its result.
 
         ``files`` are the relation files that the question probably needs. If it needs others, it is run again with a
         new copy, because a file cannot join a replay that has begun.
@@ -148,7 +148,7 @@ class Past:
     async def _at(
         self, stored: Stored, position: int, login: Login, files: frozenset[int], progress: Progress
     ) -> PastCopy:
-        """Return a past copy that stands at ``position`` and has these ``files``.
+        """Return a past copy that has replayed up to ``position`` and has these ``files``.
 
         If the copy cannot open from the nearest snapshot, the preceding snapshots are tried.
         """
@@ -167,7 +167,7 @@ class Past:
     ) -> PastCopy:
         """Advance the kept copy to the end of ``plan``, or restore a new one, and return it.
 
-        The copy is restored anew if it lacks files, is past the position, or a newer snapshot lies in between. After
+        The copy is restored again if it lacks files, is past the position, or a newer snapshot is in between. After
         any failure it is removed.
         """
         copy = self._copy if self._copy and _continues(self._copy, stored.log, plan) else None

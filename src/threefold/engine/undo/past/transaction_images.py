@@ -38,7 +38,7 @@ class TransactionImages:
 
     @property
     def first_position(self) -> int:
-        """Return the LSN at which the past copy has to stand before `read` is called.
+        """Return the LSN up to which the past copy must have replayed before `read` is called.
 
         It is the start of the commit record, or the transaction's first lock if it has replaced or dropped files.
         """

@@ -199,7 +199,7 @@ class JobRunner:
     async def _run(self, job: Job, query: Query) -> None:
         """Wait for the job's turn, run its query on the records service, and store the result in the job.
 
-        After a cancellation or damaged data, the service is closed, so that the next job opens it anew.
+        After a cancellation or damaged data, the service is closed, so that the next job opens it again.
         """
         async with self._lock:
             job.progress.step("start", "starting")

@@ -194,7 +194,7 @@ def _relinked(stage: Stage, plan: TablePlan) -> set[int]:
 
 
 def _restart_note(stage: Stage, rows: Mapping[int, Columns]) -> str:
-    """Return the note that asks the user to check the counters that triggers have computed anew in these rows."""
+    """Return the note that asks the user to check the counters that triggers have recomputed in these rows."""
     columns = ", ".join(sorted(NO_COLUMNS.union(*rows.values())))
     return (
         f"check {columns} in {len(rows)} of the returned rows of {stage.table.name}: some of their related rows are "

@@ -39,7 +39,7 @@ class SuppressedError(psycopg.IntegrityError):
 
 
 class LiveRows:
-    """Reads, locks and writes the live rows that staged rows stand for, within the open transaction."""
+    """Reads, locks and writes the live rows that belong to staged rows, within the open transaction."""
 
     def __init__(self, session: Session) -> None:
         self.session = session

@@ -96,7 +96,7 @@ async def find_reassigned(session: Session, stage: Stage) -> None:
 async def mark_reassigned(live: LiveRows, stage: Stage, states: dict[int, str]) -> None:
     """Correct the state (merge.py) of each reassigned reference in ``states``, which its value alone cannot show.
 
-    A reference with another value than AFTER is newer work. Otherwise it is to be set back if it does not lead to its
+    A reference with another value than AFTER is newer work. Otherwise it must be set back if it does not lead to its
     old parent, and is as before if it does.
     """
     for name, rows in stage.reassigned.items():

@@ -40,7 +40,7 @@ _DEFAULT: Final = "SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adre
 
 
 async def counters_to_restart(live: LiveRows, plans: Mapping[Stage, TablePlan], effects: TriggerEffects) -> Cells:
-    """Find the values in returned rows that triggers must compute anew, because the old values no longer fit.
+    """Find the values in returned rows that triggers must recompute, because the old values no longer fit.
 
     These are the columns that triggers write in a row that was inserted again, if one of its descendants is missing or
     differs. An example is an invoice's total that a trigger keeps, when one of its lines could not be restored. Returns
@@ -90,7 +90,7 @@ async def restart_counters(live: LiveRows, cells: Cells) -> None:
 
 
 async def adopt_recreated(live: LiveRows, stage: Stage, plans: Mapping[Stage, TablePlan]) -> bool:
-    """Count a deleted row as returned if a trigger has created it anew for its returned parent.
+    """Count a deleted row as returned if a trigger has recreated it for its returned parent.
 
     An example is an empty profile that a trigger adds for each inserted user. No other transaction can have created
     such a row, because only this one sees the parent. The row gets its old key here if possible, and its other old

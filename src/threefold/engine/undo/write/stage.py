@@ -65,7 +65,7 @@ class Stage:
         return set().union(*self.rows.values())
 
     def chosen(self, kind: str) -> set[int]:
-        """Return the rows with this ``kind`` of change that are to be written. The caller must not change the set."""
+        """Return the rows with this ``kind`` of change that the undo may write. The caller must not change the set."""
         return self.rows[kind] - self.unchosen if self.unchosen else self.rows[kind]
 
     def has(self, columns: Iterable[str]) -> bool:
