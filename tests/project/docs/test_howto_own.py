@@ -30,6 +30,8 @@ async def test_protect_an_existing_postgresql_with_two_buckets_and_a_folder() ->
         await guide.rest()
         assert await up.ended() == 0
         assert await here.primary.sql("SHOW synchronous_standby_names") == [("",)]
+        await Guide("docs/howto/leave.md", shell).rest()
+        assert await here.primary.sql("SELECT FROM pg_replication_slots") == []
 
 
 @pytest.mark.extra

@@ -94,9 +94,8 @@ async def _recover(system: System) -> None:
         "db1.example": f"127.0.0.1 -p {system.home.primary_port}",
     }
     guide = system.guide("docs/howto/recover-an-earlier-moment.md", **primary)
-    await guide.to("threefold recover --to")
-    await guide.run()
-    assert re.search(r"\n +[1-9]\d*\n", await guide.run())  # contacts
+    await guide.to("psql -h 127.0.0.1")
+    assert re.search(r"^COPY [1-9]", await guide.run(), re.MULTILINE)
     await guide.rest()
     assert not (system.shell.home / "srv/before").exists()
 
