@@ -1,6 +1,6 @@
 """Says how long to wait before a server that keeps ending is started again. Pure.
 
-`threefold up`, the systemd units and a process that serves many systems all use these times. The limit is low, because
+`threefold up`, the systemd units and the DRaaS server (for its systems and its agent) use these times. The limit is low, because
 commits may be waiting for the server.
 """
 

@@ -15,10 +15,9 @@ from pathlib import Path
 from threefold.kernel.clock import Clock
 from threefold.kernel.file_lock import is_locked
 from threefold.kernel.report import Report
+from threefold.kernel.restart_policy import STABLE_S, restart_delay_s
 
 _POLL_S = 2.0
-_MIN_PAUSE_S = 1.0
-_MAX_PAUSE_S = 60.0
 _STOP_TIMEOUT_S = 15.0
 
 
@@ -33,7 +32,7 @@ class AgentProgram:
 
 async def keep_agent(program: AgentProgram, clock: Clock, report: Report) -> None:
     """Keep an agent running until cancelled. Then stop it cleanly, if this process started it."""
-    pause, reported = _MIN_PAUSE_S, False
+    failures, reported = 0, False
     while True:
         if is_locked(program.lock):
             if not reported:
@@ -50,7 +49,8 @@ async def keep_agent(program: AgentProgram, clock: Clock, report: Report) -> Non
         except asyncio.CancelledError:
             await _end(process)
             raise
-        pause = _MIN_PAUSE_S if clock.monotonic() - began > _MAX_PAUSE_S else min(pause * 2, _MAX_PAUSE_S)
+        failures = 1 if clock.monotonic() - began > STABLE_S else failures + 1
+        pause = restart_delay_s(failures)
         report("agent ended", level="error", code=code, again_in_s=pause, log=str(program.log))
         await clock.sleep(pause)
 
