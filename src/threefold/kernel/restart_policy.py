@@ -1,7 +1,7 @@
 """Says how long to wait before a server that keeps ending is started again. Pure.
 
-`threefold up`, the systemd units and the DRaaS server (for its systems and its agent) use these times. The limit is low, because
-commits may be waiting for the server.
+`threefold up`, the systemd units and the DRaaS server (for its systems and its agent) use these times. The limit is
+low, because commits may be waiting for the server.
 """
 
 from __future__ import annotations
