@@ -137,9 +137,10 @@ class _Fence:
                 raise Unavailable(sentence, hint="the DRaaS server writes them to the stores as soon as two answer")
         fenced = await self._fence(scope, before, switch)
         await check_stores_kept_data(self._deps.stores, incarnations)
-        return replace(
-            fenced, extent=replace(fenced.extent, notes=(*declarations.values(), *[_LIMITED] * declared.limited))
-        )
+        notes = list(declarations.values())
+        if declared.limited:
+            notes.append(_LIMITED)
+        return replace(fenced, extent=replace(fenced.extent, notes=tuple(notes)))
 
     async def _switch(self) -> int:
         """Return the number of the switch that made the replica's site active.

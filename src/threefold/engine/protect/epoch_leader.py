@@ -112,13 +112,19 @@ class Leader:
         epoch, voters = self.epoch, self._voters
         optional = background_tasks({"window": epoch.adjust_window}, self._deps.clock, self._deps.report)
         async with optional, asyncio.TaskGroup() as group:
-            for task in (self._watch_fence(), self._replies(), self.beacon.run(), voters.drop_emptied(), self._trims()):
+            for task in (
+                self._watch_fence(),
+                self._keep_sending_status(),
+                self.beacon.run(),
+                voters.drop_emptied(),
+                self._keep_trimming(),
+            ):
                 group.create_task(task)
             group.create_task(voters.keep_filled(on_filled=self._trim_again))
             if self._watch is not None:
                 group.create_task(self._watch.run())
             if epoch.spooling is not None:
-                group.create_task(self._spools(epoch.spooling))
+                group.create_task(self._spool_when_stalled(epoch.spooling))
                 group.create_task(epoch.spooling.feed(epoch.writer, epoch.stream.moving))
                 group.create_task(epoch.spooling.declare())
             epoch.writer.pump()
@@ -134,7 +140,7 @@ class Leader:
             raise NewEpochError
         raise self.epoch.ended_by_another()
 
-    async def _spools(self, spooling: SpoolManager) -> None:
+    async def _spool_when_stalled(self, spooling: SpoolManager) -> None:
         """Switch to the spool on the local disk whenever too few stores answer. Runs until cancelled."""
         while True:
             await self._deps.clock.sleep(_SPOOL_POLL_S)
@@ -143,7 +149,7 @@ class Leader:
                 await spooling.begin(epoch.log.format.log, epoch.number, epoch.line, epoch.appender)
                 self.epoch.stream.send_status()
 
-    async def _replies(self) -> None:
+    async def _keep_sending_status(self) -> None:
         """Send the primary a status update at regular intervals. Runs until cancelled.
 
         PostgreSQL drops a standby that is silent for wal_sender_timeout. With durability ``async``, the updates are
@@ -155,7 +161,7 @@ class Leader:
             await self._deps.clock.sleep(period)
             self.epoch.stream.send_status()
 
-    async def _trims(self) -> None:
+    async def _keep_trimming(self) -> None:
         """Keep deleting the entries whose WAL is in a segment on two stores, and end the epoch after a day.
 
         Raises NewEpochError when the epoch has lasted `_MAX_EPOCH_S`.

@@ -153,7 +153,7 @@ class LeaderLoop:
                 await self._lead(leader)
             except MembershipChangeError as step:
                 may_claim = take_over
-                await self._step(self._deps.membership, step.after)
+                await self._change_membership(self._deps.membership, step.after)
             except NewEpochError:
                 # After an epoch that only settled the log for a promoted heir, skip the next first comparison: the
                 # heir's commits wait, and this server has just compared it with the log.
@@ -197,7 +197,7 @@ class LeaderLoop:
         membership normally raises StoreReplacedError.
         """
         if isinstance(error, MembershipChangedError):
-            await self._moved(error.membership)
+            await self._adopt_membership(error.membership)
         elif isinstance(error, Barred):
             self._barred.show(error)
             with suppress(Superseded):
@@ -236,7 +236,7 @@ class LeaderLoop:
             work = self.receiver.run(epoch)
         await leader.lead(work, left=lambda: self.left)
 
-    async def _step(self, before: Membership, after: Membership) -> None:
+    async def _change_membership(self, before: Membership, after: Membership) -> None:
         """Change the voting stores from the membership ``before`` to ``after``, as one step of a store's replacement.
 
         Success raises StoreReplacedError: the caller has to open the stores of the new membership. Returns after a
@@ -246,13 +246,13 @@ class LeaderLoop:
         try:
             epoch = await change_membership(deps.all_stores, deps.keyring, deps.clock, before, after)
         except MembershipChangedError as moved:
-            return await self._moved(moved.membership)
+            return await self._adopt_membership(moved.membership)
         except Unavailable as error:
             return await self._connector.pause_after(error)
         deps.report("another membership is in force", epoch=epoch, stores=", ".join(after.stores))
         raise StoreReplacedError(after, ours=True)
 
-    async def _moved(self, now: Membership) -> None:
+    async def _adopt_membership(self, now: Membership) -> None:
         """Adopt the membership ``now``, which is already in force in the log, by raising StoreReplacedError.
 
         First writes its notice, which is missing if the process that changed the membership died. Returns after a pause
@@ -262,7 +262,7 @@ class LeaderLoop:
         if deps.membership.is_joint and deps.membership.generation == now.generation + 1:
             # The announced change had its slot 0 on one store only, and a later epoch began without it. Every process
             # opens the announced stores, so none can lead until the change is repeated.
-            return await self._step(now, deps.membership)
+            return await self._change_membership(now, deps.membership)
         all_stores = deps.all_stores or deps.stores
         # Raises an error with a hint if the settings do not match.
         (deps.named or ConfiguredStores(tuple(all_stores))).voters(now)

@@ -29,7 +29,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from threefold.engine.protect.fill import AHEAD, LAST, fill, open_object
@@ -316,10 +316,10 @@ class JoiningStore:
                 return False
         return True
 
-    async def _verify_each(self, left: object) -> bool:
+    async def _verify_each(self, left: Iterator[str]) -> bool:
         """Verify the keys of an iterator that several workers share, and return whether all objects are intact."""
         whole = True
-        for key in left:  # type: ignore[attr-defined]
+        for key in left:
             body = await self.target.read(key)
             if body is ABSENT:
                 continue
