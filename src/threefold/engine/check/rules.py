@@ -145,9 +145,11 @@ def _capacity(facts: Facts, us: str, agents: tuple[str, ...]) -> Iterator[Prefli
     else:
         yield _set(facts, "wal_level", Level.FAILED, f"{level} omits data that recovery needs", "replica", restart=True)
     absent = sum(not _streams(facts, each) for each in agents)  # each needs a sender and a temporary slot
+    own_senders = 1 if _streams(facts, us) else 2  # one for a base backup, and one for the DRaaS server if it is absent
+    own_slots = 0 if facts.slot in facts.slots else 1
     for name, used, needed in (
-        ("max_wal_senders", facts.wal_senders, 1 + (not _streams(facts, us)) + absent),  # one for a base backup
-        ("max_replication_slots", len(facts.slots), (facts.slot not in facts.slots) + absent),
+        ("max_wal_senders", facts.wal_senders, own_senders + absent),
+        ("max_replication_slots", len(facts.slots), own_slots + absent),
     ):
         limit = int(facts.settings[name])
         if limit - used >= needed:
