@@ -21,7 +21,10 @@ _IDLE_TIMEOUT_S: Final = 300.0
 
 
 class Catalogues:
-    """``load_seconds``: how long the first reading of each set took."""
+    """Keeps the catalogues of the sets of files open between the console's requests.
+
+    ``load_seconds`` says how long the first reading of each set took.
+    """
 
     def __init__(self) -> None:
         self.load_seconds: dict[str, float] = {}

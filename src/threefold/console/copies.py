@@ -73,7 +73,7 @@ class Copy:
 
 
 def copy_for(visit: Visit, job_id: str) -> Copy:
-    """Raises NotFound for an invalid id."""
+    """Return the recovered copy that belongs to a job, existing or not. Raises NotFound for an invalid id."""
     return Copy(_folder(visit) / visit.console.jobs.folder_of(visit.system_name, job_id).name)
 
 
@@ -85,7 +85,7 @@ def copies_of(visit: Visit) -> list[Copy]:
 
 
 def find_copy(visit: Visit, job_id: str) -> Copy:
-    """Raises NotFound."""
+    """Return the recovered copy of a job. Raises NotFound if it was removed or is not complete yet."""
     if (copy := copy_for(visit, job_id)) not in copies_of(visit):
         raise NotFound("copy not found", hint="it was removed, or its recovery has not ended")
     return copy

@@ -23,7 +23,7 @@ def create_folder(folder: Path) -> None:
 
 @contextmanager
 def locked(folder: Path) -> Iterator[None]:
-    """Raises Refused if another console uses the folder."""
+    """Hold the lock of the console's folder during the block. Raises Refused if another console has it."""
     try:
         file = (folder / LOCK).open("a")
     except OSError as error:
@@ -40,7 +40,7 @@ def note_url(folder: Path, url: str) -> None:
 
 
 def last_url(folder: Path) -> str:
-    """Empty if no console has served yet."""
+    """Return the URL at which a console with this folder last served, or "" if none has."""
     with suppress(OSError):
         return (folder / LOCK).read_text()
     return ""

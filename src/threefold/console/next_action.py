@@ -32,7 +32,10 @@ class Offer:
 
 @dataclass(frozen=True, slots=True)
 class Offers:
-    """``lead`` is None if no action of the console helps in this state."""
+    """The actions that the console suggests in a system's current state.
+
+    ``lead`` is None if no action of the console helps in this state.
+    """
 
     lead: Offer | None
     others: tuple[Offer, ...] = ()

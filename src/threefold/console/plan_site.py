@@ -22,7 +22,10 @@ _MAX_AGE_S: Final = 600.0  # the keys may have been rotated
 
 
 class KeptPlanSite:
-    """``running``: returns the site of the plan's service, if this process runs it."""
+    """Keeps a system's `PlanSite` open for the console's pages of the off-site plan.
+
+    ``running`` returns the site of the plan's service, if this process runs it.
+    """
 
     def __init__(self, system: System, clock: Clock) -> None:
         self.running: Callable[[], PlanSite] | None = None
@@ -35,7 +38,7 @@ class KeptPlanSite:
         self._opening = asyncio.Lock()
 
     async def get(self) -> PlanSite:
-        """Raises ThreefoldError."""
+        """Return the plan's site, opened anew if it is outdated or the settings changed. Raises ThreefoldError."""
         if self.running is not None:
             return self.running()
         async with self._opening:

@@ -48,9 +48,10 @@ class NotRecoverable(BadInput):
 
 @dataclass(frozen=True, slots=True)
 class PlannedRecovery:
-    """``files_bytes``: the present size of the sets; None: unknown.
+    """What a recovery would do and need, for its preview in the console.
 
-    ``may_lack_work``: the recovery is to the newest state, and work may have gone on unprotected after it.
+    ``files_bytes`` is the present size of the sets, or None if it is unknown. ``may_lack_work`` says that the recovery
+    is to the newest state, and work may have gone on unprotected after it.
     """
 
     plan: Plan
@@ -75,7 +76,10 @@ class PlannedRecovery:
         return f"The recovery needs about {size(self.bytes_needed)} there{files}; {size(_free_bytes(into))} are free."
 
     def check_room(self, into: Path) -> None:
-        """For the database, and the least that the command needs for the log. Raises BadInput."""
+        """Check that the disk of ``into`` has room for the database and the least log that the command needs.
+
+        Raises BadInput.
+        """
         try:
             Destination(into, {}).check_room({into: self.plan.snapshot.size + room_needed(self.plan)})
         except BadInput as error:
@@ -106,7 +110,10 @@ def target_words(target: Target) -> str:
 
 
 async def plan_recovery(parts: Components, target: Target) -> PlannedRecovery:
-    """Raises NotRecoverable, and the errors of the command's first step."""
+    """Plan a recovery to ``target`` for its preview, with its duration and its warnings.
+
+    Raises NotRecoverable, and the errors of the command's first step.
+    """
     all_parts, files, (rates, last) = await asyncio.gather(
         points_of_all_parts(parts), _stored_files(parts), _measured(parts)
     )

@@ -18,7 +18,10 @@ T = TypeVar("T")
 
 
 class Reading(Generic[T]):
-    """``value``: the last result; None before the first. ``began``: the monotonic time at which its read began."""
+    """Shares the result of a slow read among the console's requests, with one read at a time.
+
+    ``value`` is the last result, and None before the first. ``began`` is the monotonic time at which its read began.
+    """
 
     def __init__(self, read: Callable[[], Awaitable[T]], clock: Clock) -> None:
         self.value: T | ThreefoldError | None = None
@@ -36,7 +39,7 @@ class Reading(Generic[T]):
         return self.value  # type: ignore[return-value]
 
     async def wait(self, oldest: float, wait_s: float | None) -> None:
-        """`since`, for ``wait_s`` at most. The read goes on."""
+        """Wait at most ``wait_s`` for a read that began at ``oldest`` or later. A late read goes on."""
         with suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
                 await self.since(oldest)

@@ -19,7 +19,7 @@ _CHECK_INTERVAL_S: Final = 60.0
 
 
 def restored_file(job: Job) -> Path | None:
-    """None unless the job is done and its file is still there."""
+    """Return the file that a job has restored, or None unless the job is done and the file is still there."""
     end = job.end()
     with suppress(OSError):
         for each in (job.folder / FOLDER).iterdir() if end and end.state == "done" else ():
@@ -29,7 +29,7 @@ def restored_file(job: Job) -> Path | None:
 
 
 def remove_restored(job: Job) -> None:
-    """Raises OSError."""
+    """Delete what a job has restored, if it is still there. Raises OSError."""
     with suppress(FileNotFoundError):
         shutil.rmtree(job.folder / FOLDER)
 

@@ -18,10 +18,10 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Console:
-    """``several``: it serves all systems of the host.
+    """The state of a running console, which all requests share.
 
-    ``also``: further listeners and background work. Each runs while the console serves, and again after an error.
-    ``resources`` is closed when the console stops.
+    ``several`` says that it serves all systems of the host. ``also`` holds further listeners and background work. Each
+    runs while the console serves, and again after an error. ``resources`` is closed when the console stops.
     """
 
     folder: Path

@@ -29,9 +29,10 @@ _MAX_AGE_S: Final = 60.0  # a listing takes a request for every 1000 objects
 
 @dataclass(frozen=True, slots=True)
 class Contents:
-    """``stores``: the members that were listed completely. ``silent``: the reason for each of the others.
+    """What the stores held at one moment, and the record of the last scrub.
 
-    ``bytes_s``: the measured throughput of one connection; 0 if there is none.
+    ``stores`` holds the members that were listed completely, and ``silent`` the reason for each other member.
+    ``bytes_s`` is the measured throughput of one connection, or 0 if there is none.
     """
 
     at: datetime

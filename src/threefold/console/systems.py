@@ -51,7 +51,7 @@ class System:
 
     @property
     def settings(self) -> Settings:
-        """Raises ThreefoldError."""
+        """Return the system's settings as they are in the file now. Raises ThreefoldError."""
         return self._open.settings
 
     @asynccontextmanager
@@ -70,7 +70,10 @@ class System:
         return found
 
     async def measure(self, wait_s: float | None = None) -> ProtectionStatus | None:
-        """`shown`, after a measurement or after ``wait_s``. Without that, it waits only briefly if it has a fault."""
+        """Wait for a current measurement of the protection, at most ``wait_s``, and return the status to show.
+
+        Without ``wait_s``, the wait is brief if the last status has a fault.
+        """
         asked = self._clock.monotonic()
         if wait_s is None and (last := self.shown(asked)) and not last.assessment.holds:
             wait_s = _FAULT_WAIT_S
@@ -130,7 +133,10 @@ class System:
 
 
 class Systems:
-    """``files`` returns the settings file of each system by name, as they are now."""
+    """The systems that the console serves.
+
+    ``files`` returns the settings file of each system by name, as they are now.
+    """
 
     def __init__(self, files: Callable[[], Mapping[str, Path]], opener: Opener | None, clock: Clock) -> None:
         self._files = files
@@ -153,7 +159,7 @@ class Systems:
         return list(self._known.values())
 
     def named(self, name: str) -> System:
-        """Raises NotFound."""
+        """Return the system with this name. Raises NotFound if the console has none."""
         if name not in self._known:
             self.all()
         if name not in self._known:

@@ -47,12 +47,12 @@ class Visit:
 
     @property
     def system_name(self) -> str:
-        """Empty on a page that belongs to no system."""
+        """Return the name of the system in the request's path, or "" on a page that belongs to no system."""
         return str(self.request.path_params.get("system", ""))
 
     @property
     def system(self) -> System:
-        """Raises NotFound."""
+        """Return the system that the request's path names. Raises NotFound."""
         return self.console.systems.named(self.system_name)
 
     @property
@@ -62,7 +62,7 @@ class Visit:
 
     @property
     def author(self) -> str:
-        """For the audit trail. A link names no person."""
+        """Describe the visitor for the audit trail, by role and address: a link names no person."""
         client = self.request.client
         return f"{self.request.state.role} at {client.host if client else 'an unknown address'} (console)"
 
@@ -70,7 +70,10 @@ class Visit:
         return f"{self.root}/s/{quote(name, safe='', errors='replace')}"
 
     def require_operator(self) -> None:
-        """For a GET that starts work, or returns the application's data. Raises Refused."""
+        """Check that the visitor has the operator's link. Raises Refused.
+
+        A GET that starts work, or returns the application's data, must call this.
+        """
         if not self.is_operator:
             raise Refused("this page needs the operator's link", hint="`threefold console --link` prints it")
 
@@ -85,7 +88,7 @@ class Visit:
         return HTMLResponse(html.encode(errors="replace"), status)
 
     def redirect(self, path: str) -> Response:
-        """``path``: below the system's overview."""
+        """Send the browser to ``path`` below the system's overview."""
         return RedirectResponse(self.base + path, 303)
 
 

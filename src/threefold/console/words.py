@@ -14,7 +14,10 @@ from threefold.operations.status.wording import Line
 
 
 class Term(NamedTuple):
-    """``pattern`` finds it in a text, in Python and in words.js. ``common``: most administrators know it."""
+    """A technical term that the console explains.
+
+    ``pattern`` finds it in a text, in Python and in words.js. ``common`` says that most administrators know it.
+    """
 
     name: str
     pattern: str

@@ -53,7 +53,7 @@ def missing_paths(services: Sequence[Service], runtime: Runtime) -> dict[Path, b
 
 
 def create_paths(paths: dict[Path, bool], runtime: Runtime, account: Account) -> None:
-    """Raises BadInput."""
+    """Create the folders (True) and files (False) of the services, owned by their user. Raises BadInput."""
     for path, is_folder in paths.items():
         try:
             if is_folder:
@@ -70,7 +70,10 @@ def create_paths(paths: dict[Path, bool], runtime: Runtime, account: Account) ->
 
 
 def check_program(runtime: Runtime, account: Account) -> None:
-    """Raises BadInput, typically for a Python or a virtual environment in another user's home folder."""
+    """Check that the services' user can run Threefold.
+
+    Raises BadInput, typically for a Python or a virtual environment in another user's home folder.
+    """
     if problem := run_threefold(runtime, account, "protect", "--help"):
         raise BadInput(
             f"the user {runtime.user} cannot run {runtime.python}: {problem}",
@@ -85,7 +88,10 @@ def run_threefold(runtime: Runtime, account: Account, *arguments: str) -> str:
 
 
 def check_access(services: Sequence[Service], runtime: Runtime, account: Account) -> None:
-    """Raises BadInput with all paths that the user cannot read, else with one that it cannot write."""
+    """Check that the services' user can read and write the paths that they need.
+
+    Raises BadInput with all paths that the user cannot read, else with one that it cannot write.
+    """
     reads = sorted({path for each in services for path in each.reads})
     if closed := [path for path in reads if not _may(account, "-r", path)]:
         for path in closed:

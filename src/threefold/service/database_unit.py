@@ -36,10 +36,11 @@ class SocketFolder:
 
 @dataclass(frozen=True, slots=True)
 class DatabaseUnit:
-    """``folders``: those of tablespaces and the WAL.
+    """A systemd unit that runs a PostgreSQL server.
 
-    ``after``: the services that commits wait for. They stop after PostgreSQL, and so confirm its last commits.
-    ``before``: other servers with the same port, which must not get it first.
+    ``folders`` are those of tablespaces and the WAL. ``after`` names the services that commits wait for. They stop
+    after PostgreSQL, and so confirm its last commits. ``before`` names other servers with the same port, which must not
+    get it first.
     """
 
     system: str
@@ -53,7 +54,7 @@ class DatabaseUnit:
     before: Sequence[str] = ()
 
     def text(self) -> str:
-        """Raises BadInput for a value that a unit cannot express."""
+        """Return the text of the unit file. Raises BadInput for a value that a unit cannot express."""
         sections = [*self._unit(), "", *self._service(), "", "[Install]", "WantedBy=multi-user.target"]
         return "\n".join([DATABASE_HEADER, *sections, ""])
 

@@ -22,7 +22,10 @@ def storage_service(
     allow_http: bool,
     min_free: int | None,
 ) -> Service:
-    """Raises BadInput or Refused for options with which the server would not start."""
+    """Describe the systemd service for `threefold storage serve` with these options.
+
+    Raises BadInput or Refused for options with which the server would not start.
+    """
     host, _, port = listen.rpartition(":")
     if not host or not port.isdecimal() or not 0 < int(port) < 65536:
         raise BadInput(f"invalid address {listen!r}: it must be HOST:PORT", hint="for example 127.0.0.1:9101")

@@ -181,7 +181,10 @@ def _span(time: timedelta) -> str:
 
 
 def _files(service: Service, system: SystemSettings, settings: Settings, agent: str | None) -> Service:
-    """Raises BadInput on a host without the files: its agent would confirm commits without seeing them."""
+    """Complete ``service`` as the files agent for the sets on this host.
+
+    Raises BadInput on a host without the files: its agent would confirm commits without seeing them.
+    """
     if not settings.files:
         raise _missing(system, Role.FILES, "[[files]]")
     for each in settings.files:

@@ -27,7 +27,10 @@ _ASSIGNMENT: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class SystemSettings:
-    """``in_folder``: the services run the folder of `threefold init` where it is, and not NAME.toml of this host."""
+    """The settings and environment variables of a system for which services are installed.
+
+    ``in_folder`` says that the services run the folder of `threefold init` where it is, and not NAME.toml of this host.
+    """
 
     name: str
     file: Path
@@ -63,7 +66,10 @@ class SystemSettings:
 
 
 def read_system(name: str, file: Path) -> SystemSettings:
-    """Raises BadInput, and Refused if others can read NAME.env."""
+    """Load a system's settings with the variables of NAME.env, as its services will see them.
+
+    Raises BadInput, and Refused if others can read NAME.env.
+    """
     variables = read_variables(file.with_suffix(".env"))
     with _overrides(variables):
         settings = load_crm(file) if is_crm_only(file) else load_system(name, file)

@@ -12,9 +12,10 @@ from threefold.kernel.errors import ThreefoldError
 
 @dataclass(frozen=True, slots=True)
 class UnitState:
-    """``word``: running, waiting (a timer), starting, failing, stopped or unknown.
+    """The state of a systemd unit.
 
-    ``runs``: it runs, or systemd is about to start it. A unit that was stopped after a failure is still "failing".
+    ``word`` is running, waiting (a timer), starting, failing, stopped or unknown. ``runs`` says that it runs, or that
+    systemd is about to start it. A unit that was stopped after a failure is still "failing".
     """
 
     word: str

@@ -58,7 +58,10 @@ def units_of(folder: Path) -> list[InstalledUnit]:
 
 
 def compare(folder: Path, files: Mapping[str, str]) -> dict[str, str]:
-    """For each file: new, changed or unchanged. Raises Refused if it would replace a file of the administrator."""
+    """Tell for each unit file whether it is new, changed or unchanged, compared with those in ``folder``.
+
+    Raises Refused if it would replace a file of the administrator.
+    """
     before = {unit.name: unit.text for unit in installed_units(folder)}
     for name in files:
         if name not in before and os.path.lexists(folder / name):
@@ -94,7 +97,10 @@ def replaced_units(folder: Path, files: Mapping[str, str]) -> list[str]:
 
 
 def delete_units(folder: Path, names: Sequence[str]) -> None:
-    """Also deletes their metrics targets: Prometheus would report a removed service as down."""
+    """Delete these installed unit files and their metrics targets.
+
+    With its target left, Prometheus would report a removed service as down.
+    """
     for unit in installed_units(folder):
         if unit.name in names:
             if (targets := targets_dir_of(unit.text)) and not is_bridge(unit.name):

@@ -69,10 +69,16 @@ _Connection = psycopg.Connection[dict[str, Any]]
 
 
 class Administrator:
-    """``login``: a role's name, or a connection string whose keywords replace those of the primary's."""
+    """Changes an existing primary through an administrator's login.
+
+    ``login`` is a role's name, or a connection string whose keywords replace those of the primary's.
+    """
 
     def __init__(self, login: str, clock: Clock, note: Callable[[str], None]) -> None:
-        """``note`` is called with each change before it is made. Raises BadInput."""
+        """Parse the value of --admin. Raises BadInput if it is invalid or contains a password.
+
+        ``note`` is called with each change before it is made.
+        """
         try:
             self._given = conninfo_to_dict(login) if "=" in login or "://" in login else {"user": login}
         except psycopg.ProgrammingError:
@@ -162,7 +168,11 @@ class Administrator:
     async def make_commits_wait(
         self, primary: ExistingPrimary, standbys: Collection[str], agents: Sequence[str], *, sync: bool
     ) -> None:
-        """Raises Refused unless all ``standbys`` confirm on the server of this login, which may be another one."""
+        """Change the primary's settings so that commits wait for Threefold.
+
+        Raises Refused unless all ``standbys`` confirm on the server of this login, which may be another one. Also
+        raises Refused if a cluster manager owns the settings.
+        """
         async with self._session(primary) as connection:
             commits = await _commits(connection)
             if absent := sorted(set(standbys) - commits.confirming):

@@ -138,7 +138,7 @@ def create_home(
 
 
 def refuse_unless_new(folder: Path) -> None:
-    """Raises Refused if the folder exists and is not empty."""
+    """Check that a new system can be created in ``folder``. Raises Refused if it exists and is not empty."""
     if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
         made = (folder / "threefold.toml").is_file()
         start = f"to start what it holds: threefold up {shlex.quote(str(folder))}; otherwise " if made else ""
@@ -242,7 +242,7 @@ def checked_passphrase(passphrase: str | None) -> str:
 
 
 def check_passphrase(passphrase: str) -> None:
-    """Raises BadInput if the passphrase is too short."""
+    """Check that a passphrase is long enough. Raises BadInput."""
     if len(passphrase) < _MIN_PASSPHRASE:
         raise BadInput(
             f"the passphrase has {len(passphrase)} characters, at least {_MIN_PASSPHRASE} are needed",

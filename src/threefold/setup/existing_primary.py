@@ -77,7 +77,10 @@ class Access:
 
 
 def commits_of(row: dict[str, Any]) -> Commits:
-    """Raises Unavailable for a standby: its settings say nothing about the primary's commits."""
+    """Convert the row of the query `COMMITS` into what the primary's commits wait for.
+
+    Raises Unavailable for a standby: its settings say nothing about the primary's commits.
+    """
     if row["replays"]:
         raise Unavailable(
             "the server is a standby, not the primary",
@@ -87,7 +90,7 @@ def commits_of(row: dict[str, Any]) -> Commits:
 
 
 class ExistingPrimary:
-    """``dsn`` contains the role's password."""
+    """Queries an existing database with the role of [system] dsn. ``dsn`` contains the role's password."""
 
     def __init__(self, dsn: str) -> None:
         self.dsn = dsn
@@ -96,7 +99,7 @@ class ExistingPrimary:
 
     @property
     def role(self) -> str:
-        """Raises BadInput."""
+        """Return the role that the dsn names. Raises BadInput if it names none."""
         if "user" not in self.parameters:
             raise BadInput("[system] dsn names no role", hint="add user=threefold to it")
         return self.parameters["user"]
@@ -106,17 +109,20 @@ class ExistingPrimary:
         return self.parameters.get("port", "").partition(",")[0] or "5432"
 
     async def commits(self) -> Commits:
-        """Raises ThreefoldError."""
+        """Ask the primary which standbys its commits wait for, and which confirm. Raises ThreefoldError."""
         async with read_only_session(self.dsn, application_name=_NAME) as sql:
             return commits_of((await sql.rows(COMMITS))[0])
 
     async def manager(self) -> Manager | None:
-        """Raises ThreefoldError."""
+        """Return the cluster manager, such as Patroni, that runs the primary, or None. Raises ThreefoldError."""
         async with read_only_session(self.dsn, application_name=_NAME) as sql:
             return await manager_in(sql)
 
     async def waits_for_us(self) -> bool:
-        """False if that is unknown. It uses a replication connection, which max_connections does not limit."""
+        """Decide whether the primary's commits wait for Threefold. Returns False if that is unknown.
+
+        It uses a replication connection, which max_connections does not limit.
+        """
         with suppress(ThreefoldError):
             async with await ReplicationLink.connect(self.dsn, application_name=_NAME) as link:
                 if await link.show("in_hot_standby") == "off":
@@ -124,7 +130,7 @@ class ExistingPrimary:
         return False
 
     async def has_slot(self, slot: str) -> bool:
-        """Raises ThreefoldError."""
+        """Ask the primary whether it has this replication slot. Raises ThreefoldError."""
         async with read_only_session(self.dsn, application_name=_NAME) as sql:
             return bool(await sql.rows("SELECT 1 FROM pg_replication_slots WHERE slot_name = %s", slot))
 

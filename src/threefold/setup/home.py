@@ -146,7 +146,10 @@ class Home:
         return shlex.join(["threefold", "keys", "export", "--config", str(self.config), "--to", str(file)])
 
     def has_storage(self, name: str) -> bool:
-        """False for an empty folder too, such as the mount point of a lost disk."""
+        """Decide whether the local store ``name`` has data.
+
+        An empty folder, such as the mount point of a lost disk, has none.
+        """
         try:
             return any(self.storage(name).iterdir())
         except PermissionError:

@@ -42,7 +42,7 @@ def localhost_problem(port: int) -> str:
 
 
 def holder(port: int) -> str:
-    """`` by NAME (process PID)`` for the program that listens there; empty if the system does not show it."""
+    """Name the program that listens on a port, as `` by NAME (process PID)``; "" if the system hides it."""
     with suppress(psutil.Error, OSError, RuntimeError):
         for each in psutil.net_connections("tcp"):
             if each.status == psutil.CONN_LISTEN and each.laddr.port == port and each.pid is not None:

@@ -130,7 +130,10 @@ def released_names(current: str) -> str | None:
 
 
 def release_refusal(manager: Manager, names: str) -> Refused:
-    """``names``: the value of synchronous_standby_names without Threefold."""
+    """Build the error that explains how to end the wait for Threefold through the cluster manager.
+
+    ``names`` is the value of synchronous_standby_names without Threefold.
+    """
     steps = ["first take the wait back:", change(manager, {NAMES: names})]
     if manager.tool is Tool.PATRONI:
         steps.append(REMOVE_HOOK)

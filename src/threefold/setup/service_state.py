@@ -10,7 +10,7 @@ SERVICE_STATE: Final = "THREEFOLD_STATE_DIR"  # in the console's unit: the state
 
 
 def service_state_dir() -> Path | None:
-    """None unless this process belongs to the console's service."""
+    """Return the state folder of the console's service, or None unless this process belongs to that service."""
     return Path(os.environ[SERVICE_STATE]) if os.environ.get(SERVICE_STATE) else None
 
 

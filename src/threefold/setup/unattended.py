@@ -28,7 +28,10 @@ _OPTIONS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Unattended:
-    """``max_wait``: as the user wrote it; None: not chosen, which means "forever". The rest is for [alerts]."""
+    """The user's choices for unattended operation: how long commits wait, and who gets the alerts.
+
+    ``max_wait`` is as the user wrote it; None is no choice, which means "forever". The other fields are for [alerts].
+    """
 
     max_wait: str | None = None
     webhook: str | None = None
@@ -53,7 +56,7 @@ class Unattended:
         return {f"alerts.{key}": value for key, value in self._secret_values().items()}
 
     def check(self) -> None:
-        """Raises BadInput with the name of the option."""
+        """Validate the choices. Raises BadInput with the name of the invalid option."""
         try:
             wait_limit(self.max_wait)
             Alerts(**self._alerts() | ({"smtp_password": "env:X"} if self.smtp_password else {}))

@@ -35,7 +35,10 @@ def unasked_agents(settings: Settings) -> list[str]:
 
 
 def local_agents(settings: Settings, chosen: Sequence[str] = ()) -> list[str]:
-    """``chosen``: the values of ``--agent``. Raises BadInput."""
+    """Return the names of the files agents to run on this host.
+
+    ``chosen`` holds the values of ``--agent``. Raises BadInput for an unknown name.
+    """
     names = agent_names(settings)
     if unknown := sorted(set(chosen) - {*names, NONE}):
         hint = f"the settings name {', '.join(names)}" if names else "the settings have no [[files]]"
@@ -47,7 +50,7 @@ def local_agents(settings: Settings, chosen: Sequence[str] = ()) -> list[str]:
 
 
 def _may_exist(path: Path) -> bool:
-    """Also true below a closed folder: the agent then reports the permissions."""
+    """Decide whether a path may exist. Below a closed folder it may: the agent then reports the permissions."""
     try:
         os.lstat(path)
     except OSError as error:

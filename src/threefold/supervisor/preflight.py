@@ -53,7 +53,10 @@ def port_obstacles(listeners: Sequence[Listener]) -> list[Obstacle]:
 
 
 def running_obstacle(folder: str, running: Iterable[str]) -> list[Obstacle]:
-    """``running``: servers left by an earlier `threefold up` that was killed, such as "S1 (process 812)"."""
+    """Return the obstacle to a start if servers of ``folder`` still run; otherwise an empty list.
+
+    ``running`` names the servers left by an earlier `threefold up` that was killed, such as "S1 (process 812)".
+    """
     names = ", ".join(running)
     if not names:
         return []

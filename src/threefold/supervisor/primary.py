@@ -82,7 +82,7 @@ class LocalPrimary:
 
     @property
     def pid(self) -> int | None:
-        """None if this process did not start the server, or if it has ended."""
+        """Return PostgreSQL's process id, or None if this process did not start the server or it has ended."""
         return self._server.pid if self._server is not None else None
 
     async def start(self) -> bool:

@@ -104,7 +104,10 @@ class Child:
             await self._kill()
 
     async def _kill(self) -> None:
-        """Also kills the workers that have outlived the child. One in another session may keep its output open."""
+        """Kill the child's process group, including workers that have outlived it, and wait for its end.
+
+        A worker in another session may keep the child's output open.
+        """
         if self.running or not psutil.pid_exists(self.pid):  # otherwise the id belongs to a new process
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self.pid, signal.SIGKILL)
@@ -203,7 +206,7 @@ def accepts_connections(address: str) -> Callable[[], bool]:
 
 
 def refuse_if_in_use(address: str, name: str) -> None:
-    """Raises Refused if another program listens at the address: it would be mistaken for ``name``."""
+    """Check that the address is free. Raises Refused if a program listens there: it would pass for ``name``."""
     if accepts_connections(address)():
         raise Refused(
             f"another program listens at {address}, where {name} has to listen",

@@ -26,9 +26,10 @@ _MAX_SLEEP_S: Final = 60.0  # the wall clock may be set, or the machine suspende
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """It starts within ``spread`` after ``hour``, local time, daily or on the first of the month.
+    """A Threefold command that runs regularly.
 
-    ``retry``: the pause after a failure. None: until the next regular time.
+    It starts within ``spread`` after ``hour``, local time, daily or on the first of the month. ``retry`` is the pause
+    after a failure; None waits until the next regular time.
     """
 
     verb: str
@@ -61,7 +62,7 @@ JOBS: Final = {
 
 
 class Schedule:
-    """``due``: when each job runs next."""
+    """Runs the regular jobs of a system, and saves in ``file`` when each runs next (``due``)."""
 
     def __init__(self, file: Path, system: str, clock: Clock, reports: RestartCallbacks) -> None:
         self._file = file
@@ -121,7 +122,7 @@ def shown(time: datetime) -> str:
 
 
 def _read(file: Path) -> dict[str, datetime]:
-    """Empty for a missing or damaged file."""
+    """Read the saved time of each job's next run. The result is empty for a missing or damaged file."""
     with suppress(OSError, ValueError, TypeError, AttributeError):
         return {name: datetime.fromisoformat(text).astimezone() for name, text in json.loads(file.read_text()).items()}
     return {}

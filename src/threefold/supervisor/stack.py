@@ -74,7 +74,10 @@ class Stack:
     def __init__(
         self, home: Home, clock: Clock, on_line: OnLine, *, pretty_logs: bool = False, logs_to_files: bool = False
     ) -> None:
-        """``logs_to_files``: write the output of the processes to ``log/``, so that they can outlive this process."""
+        """Prepare to run the processes of ``home``. With ``logs_to_files``, their output goes to ``log/``.
+
+        They can then outlive this process.
+        """
         self._environment = {"THREEFOLD_LOG": "pretty" if pretty_logs else "json"}
         self.home = home
         self.primary = LocalPrimary(home, clock)
@@ -136,7 +139,10 @@ class Stack:
         return [*found, *(lock.with_suffix(".log") for lock in locks)]
 
     async def _start_store_again(self, store: Store) -> Child:
-        """Raises BadInput if the data is gone: the server would create an empty folder, which would hide the loss."""
+        """Restart the storage server of a local store.
+
+        Raises BadInput if the data is gone: the server would create an empty folder, which would hide the loss.
+        """
         folder = self.home.storage(store.name)
         if not self.home.has_storage(store.name):
             up = f"threefold up {shlex.quote(str(self.home.folder))} --new-store {store.name}"

@@ -25,7 +25,10 @@ _COPY_THE_KEY: Final = "delete it from [system], or copy the key from the hint o
 
 
 async def check_files(parts: Components, dsn: str | None, site: str) -> list[PreflightFinding]:
-    """``dsn``: the primary's, if it answers. ``site``: the active one."""
+    """Check each set of [[files]] for `threefold check`, and return the findings.
+
+    ``dsn`` is the primary's, if it answers. ``site`` is the active site.
+    """
     sets = parts.settings.files
     checked = await asyncio.gather(*(_check_set(parts, each, dsn, site) for each in sets))
     watches = check_watches([seen for each, (_, seen) in zip(sets, checked, strict=True) if seen and each.wait])

@@ -19,7 +19,10 @@ from threefold.kernel.errors import BadInput, ThreefoldError
 
 
 async def awake_leader(parts: Components, *, by_stores: bool = True) -> LeaderStatus | None:
-    """As `current_leader`, but first asks at the primary, which is faster. Without ``by_stores``, only there."""
+    """Return the leader's current status, and wake an idle leader for that.
+
+    Unlike `current_leader`, it first asks at the primary, which is faster. Without ``by_stores``, it asks only there.
+    """
     leader = await read_leader(parts.stores, parts.keyring)
     if leader is None or not may_wake(leader, parts.clock):
         return leader

@@ -26,7 +26,10 @@ _Status = Callable[[], Awaitable[ProtectionStatus]]
 
 
 def site_of(parts: Components, report: Report, crm: CrmSource | None = None, status: _Status | None = None) -> PlanSite:
-    """Without ``crm``, the plan comes only from the stores. ``status``: replaces the site's own measurement."""
+    """Build the `PlanSite` that reads a system's off-site plan and incidents.
+
+    Without ``crm``, the plan comes only from the stores. ``status`` replaces the site's own measurement.
+    """
     name, has_crm, calls = parts.settings.system.name, parts.settings.crm is not None, call_switch_of(parts)
     measure = partial(_measure, status or partial(read_protection, parts))
     findings = Measuring(measure, _texts(Level.UNKNOWN, None), parts.clock, report)

@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 @dataclass(slots=True)
 class IncidentDay:
-    """``destroyed_at``: from the monotonic clock."""
+    """Plays the steps of the incident demo, and collects their outcome. ``destroyed_at`` is a monotonic time."""
 
     demo: TwoSites
     staff: Staff
@@ -92,7 +92,10 @@ class IncidentDay:
             self.demo.narrator.say(f"the mail server has {verdict.told} messages: {waves}")
 
     async def compare_mail(self) -> None:
-        """Only the outreach goes to customers' addresses: the demo's answers are given by telephone."""
+        """Compare the received e-mails with the customers whom the outreach should reach.
+
+        Only the outreach goes to customers' addresses: the demo's answers are given by telephone.
+        """
         received = [each.recipient for each in self.mail.received]
         self.outcome.outreach = await asyncio.to_thread(
             evidence.compare_outreach, self.demo.writable_conninfo(), received

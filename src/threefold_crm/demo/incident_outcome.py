@@ -51,7 +51,10 @@ class OutreachVerdict:
 def judge_outreach(
     received: Sequence[str], waves: Mapping[str, int], willing: set[str], opted_out: set[str]
 ) -> OutreachVerdict:
-    """``received``: the recipients in the order of arrival. ``waves``: the wave of each address."""
+    """Judge whether the outreach reached each willing customer once, wave by wave, and no other address.
+
+    ``received`` holds the recipients in the order of arrival, and ``waves`` the wave of each address.
+    """
     order = [waves.get(address, 0) for address in received]
     return OutreachVerdict(
         waves=dict(sorted(Counter(order).items())),
@@ -65,10 +68,11 @@ def judge_outreach(
 
 @dataclass(slots=True)
 class IncidentOutcome:
-    """``calls``: the centre that answered before, during and after the incident.
+    """What the incident demo has observed, from which it is judged.
 
-    ``waits``: before the disaster, until the second site accepts writes, and afterwards.
-    ``review``: the answer of ``GET /api/v1/incidents/{id}/review``.
+    ``calls`` names the centre that answered before, during and after the incident. ``waits`` covers the times before
+    the disaster, until the second site accepts writes, and afterwards. ``review`` is the answer of ``GET
+    /api/v1/incidents/{id}/review``.
     """
 
     telephone: str = ""

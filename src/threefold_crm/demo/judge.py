@@ -55,7 +55,7 @@ class LedgerVerdict:
 
 
 def expected_rows(ledger: Ledger, until: datetime | None = None) -> dict[Key, ExpectedRow]:
-    """For each row, the newest state acknowledged by ``until``, and other states that may have been committed."""
+    """Return for each row its newest state acknowledged by ``until``, and others that may have been committed."""
     found: dict[Key, ExpectedRow] = {}
     for change, rows in ledger.tried.items():
         ack = ledger.acked.get(change)

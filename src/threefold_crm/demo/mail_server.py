@@ -15,7 +15,10 @@ from threefold.kernel.clock import Clock
 
 @dataclass(frozen=True, slots=True)
 class ReceivedMail:
-    """``at``: from the monotonic clock. ``recipient``: in lower case."""
+    """An e-mail that the demo's mail server has received.
+
+    ``at`` is from the monotonic clock, and ``recipient`` is in lower case.
+    """
 
     at: float
     recipient: str

@@ -26,7 +26,7 @@ _RING_S: Final = 2.0
 
 
 class TelephoneSystem(ABC):
-    """``name``: what it is, for people."""
+    """The demo's telephone system, with its two contact centres. ``name`` describes it for people."""
 
     name: str
 

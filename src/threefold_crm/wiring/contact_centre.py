@@ -14,7 +14,10 @@ from threefold.operations.drill.result import Check
 def contact_centre_checks(
     plan: Mapping[str, Any], stored: Mapping[str, Any] | None, *, seats: int, reachable: Mapping[str, int]
 ) -> tuple[Check, ...]:
-    """``plan``: that of the copy. ``stored``: that of the stores."""
+    """Check in a drill that the recovered plan, scripts, seats and customers would serve a contact centre.
+
+    ``plan`` is the plan of the recovered copy, and ``stored`` that of the stores.
+    """
     findings = " ".join(plan["findings"])
     return (
         _approval(plan),

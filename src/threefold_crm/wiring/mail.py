@@ -38,7 +38,7 @@ def mail_tasks(
 
 
 def accepts_changes(database: Database) -> bool:
-    """False in the read-only mode that is stored in the database."""
+    """Decide whether the CRM accepts changes: it does not in the read-only mode that its database stores."""
     return not read_only_state.of_row(database.watch.also).on
 
 

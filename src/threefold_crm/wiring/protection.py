@@ -46,7 +46,7 @@ _OTHER_DATABASE: Final = Fault(
 
 
 class CrmProtection:
-    """Without ``stores``, the protection stays unknown."""
+    """Measures for the CRM whether its database is protected. Without ``stores``, that stays unknown."""
 
     def __init__(self, stores: DeferralStores | None, clock: Clock) -> None:
         self._stores = stores
@@ -88,7 +88,11 @@ class CrmProtection:
         return "; ".join(each.text for each in Deficiency.from_record(record, away_s=0.0).lacks()) if record else ""
 
     def state(self, system_identifier: int | None) -> ProtectionState:
-        """``system_identifier``: that of the CRM's database, if it answers."""
+        """Return the protection that the CRM shows. It is unknown if the last measurement has expired.
+
+        ``system_identifier`` is that of the CRM's database, if it answers. If Threefold protects another database, the
+        CRM is unprotected.
+        """
         self._note_need()
         state, status = self._state, self._status
         if self._clock.monotonic() > self._valid_until:
@@ -99,7 +103,7 @@ class CrmProtection:
         return replace(state, mass_changes=self._mass_changes)
 
     def record(self, status: ProtectionStatus | ThreefoldError, began: float) -> None:
-        """``began``: the monotonic time at which the measurement began."""
+        """Keep the result of a measurement, which is valid for a limited time from the monotonic time ``began``."""
         if isinstance(status, ThreefoldError):
             self._status, self._state = None, ProtectionState(faults=(Fault(status.message, status.hint),))
         else:

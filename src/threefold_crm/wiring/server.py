@@ -64,7 +64,10 @@ def conninfo_of(settings: CrmSettings) -> str:
 
 
 async def primary_of(settings: CrmSettings, *, sole: bool = False) -> str:
-    """As `conninfo_of`, for the one host that takes writes. Raises ThreefoldError; with ``sole`` also for two."""
+    """Return the CRM's connection string like `conninfo_of`, but for the one host that takes writes.
+
+    Raises ThreefoldError; with ``sole`` also if two hosts take writes.
+    """
     return await (sole_primary_dsn if sole else primary_dsn)(conninfo_of(settings), timeout_s=_CONNECT_TIMEOUT_S)
 
 
@@ -75,7 +78,7 @@ def _conninfo(settings: CrmSettings) -> str:
 
 
 def database_of(settings: CrmSettings, clock: Clock, conninfo: str = "") -> Database:
-    """``conninfo``: by default all hosts of the settings."""
+    """Create the CRM's pool of database connections. ``conninfo`` defaults to all hosts of the settings."""
     return Database(conninfo or _conninfo(settings), clock, size=settings.crm.connections)
 
 

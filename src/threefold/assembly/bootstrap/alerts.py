@@ -55,7 +55,7 @@ def heartbeat_url(settings: Settings) -> str | None:
 
 
 def check_secrets(settings: Settings) -> None:
-    """Raises BadInput or Refused if a secret of [alerts] cannot be read."""
+    """Check that every secret of [alerts] can be read. Raises BadInput or Refused."""
     heartbeat_url(settings)
     if settings.alerts.webhook is not None:
         _webhook(settings, settings.alerts.webhook)

@@ -30,7 +30,10 @@ _OPEN_TIMEOUT_S: Final = 10.0
 
 
 def call_switch_of(parts: Components) -> CallSwitch | None:
-    """None if [calls] names no telephone system. Keep one for the process: it remembers what it has read."""
+    """Build the object that moves the telephone calls, or return None if [calls] names no telephone system.
+
+    Keep one for the process: it remembers what it has read.
+    """
     if not parts.settings.calls.configured:
         return None
     return _call_switch(parts.settings, StoredDocuments(parts.stores, parts.keyring, parts.clock, KIND), parts.clock)
@@ -64,7 +67,10 @@ def _call_switch(settings: Settings, documents: StoredDocuments | ThreefoldError
 
 
 def spool_folders(settings: Settings) -> list[Path]:
-    """For records that the stores have not taken: beside the settings, or in the user's state folder."""
+    """Return the folders for records of call switches that the stores have not taken.
+
+    The first is beside the settings, the second in the user's state folder.
+    """
     beside = settings.path(Path(f"{settings.system.name}-calls-not-logged"))
     state = Path(os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state"))  # noqa: PTH111 - never raises
     return [beside, state / "threefold" / f"{beside.name}-{sha256(os.fsencode(beside)).hexdigest()[:8]}"]

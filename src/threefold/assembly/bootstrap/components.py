@@ -122,7 +122,10 @@ async def read_membership(stores: Mapping[str, ObservedStore], keyring: Keyring,
 
 
 def calm_gate(parts: Components) -> FeatureGate | None:
-    """For a `Monitor`. None with a short site_gone: the last report of a calm sentinel would outlast it."""
+    """Return the feature gate by which a `Monitor` may let its sentinel be calm.
+
+    Returns None with a short site_gone: the last report of a calm sentinel would outlast it.
+    """
     return parts.registry.gate if parts.settings.failover.site_gone.total_seconds() >= _MIN_CALM_SITE_GONE_S else None
 
 

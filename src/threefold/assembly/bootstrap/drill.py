@@ -50,7 +50,7 @@ _SHEET_LIMIT: Final = "The operator gave the passphrase and the stores' keys. Wh
 
 
 def plan_named(settings: Settings, name: str) -> DrillPlan:
-    """Raises BadInput."""
+    """Return the drill plan with this name from the settings. Raises BadInput if there is none."""
     plan = settings.drill.named(name)
     if plan is None:
         names = dict.fromkeys([DEFAULT_PLAN, *(each.name for each in settings.drill.plan)])
@@ -61,7 +61,10 @@ def plan_named(settings: Settings, name: str) -> DrillPlan:
 
 
 def drill_setup(parts: Components, plan: DrillPlan, prices: Prices, *, from_stores: str = "") -> DrillSetup:
-    """``from_stores``: for a drill from the recovery sheet, what its report says about its settings and its key."""
+    """Assemble everything that a drill of ``plan`` needs.
+
+    For a drill from the recovery sheet, ``from_stores`` is what its report says about its settings and its key.
+    """
     settings, system, sandbox = parts.settings, system_id(parts), Sandbox.of_this_machine()
     configured = settings.drill.work_dir
     work_dir = settings.path(configured) if configured else Path(os.environ.get("TMPDIR") or "/var/tmp")  # noqa: S108

@@ -48,7 +48,10 @@ def sets_of_agent(settings: Settings, standby: str | None) -> list[FileSet]:
 
 
 def agent_of(parts: Components, standby: str | None, *, site: str | None = None, store_all: bool = False) -> Agent:
-    """``site``: whose files this host has; by default the first. Raises BadInput."""
+    """Build the files agent that protects the sets with this standby name.
+
+    ``site`` is the site whose files this host has; by default the first. Raises BadInput.
+    """
     settings = parts.settings
     sets = sets_of_agent(settings, standby)
     here = site_of(settings, site or settings.sites()[0].name)
@@ -60,7 +63,10 @@ def agent_of(parts: Components, standby: str | None, *, site: str | None = None,
 
 
 async def _unless_held(where: Where, parts: Components, sets: Sequence[ProtectedSet]) -> str | None:
-    """Raises Refused while a set's path lacks the recovered files of this primary (engine/files/hold.py)."""
+    """Return the primary's dsn from ``where``, once the files agent may work for that primary.
+
+    Raises Refused while a set's path lacks the recovered files of this primary (engine/files/hold.py).
+    """
     dsn, settings = await where(), parts.settings
     paths = {hold_file(settings.folder, settings.system.name, each.name): Path(each.location) for each in sets}
     if dsn is None or not any(map(os.path.lexists, paths)):

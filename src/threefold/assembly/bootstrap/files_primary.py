@@ -17,7 +17,10 @@ _IDLE_PAUSE_S: Final = 5.0  # each read of the journal costs requests
 
 
 def primary_finder(parts: Components, sets: Sequence[FileSet], site: Site, *, named: bool) -> Where:
-    """``site``: whose files the agent has. ``named``: it was given with --site."""
+    """Build the function that gives a files agent the active primary's dsn, or None while it has to be idle.
+
+    ``site`` is the site whose files the agent has. ``named`` says that it was given with --site.
+    """
     settings, journal, logged = parts.settings, journal_of(parts), ""
     dsns = {each.name: each.dsn for each in settings.sites()}
     names, stays = [each.name for each in sets], any(each.on_failover == "stay" for each in sets)

@@ -19,7 +19,10 @@ def guard_files(settings: Settings) -> GuardFolder:
 
 
 def plan_of(settings: Settings, config: Path) -> GuardPlan:
-    """Raises BadInput or Refused if the role's password cannot be read."""
+    """Extract from the settings what the guard process needs.
+
+    Raises BadInput or Refused if the role's password cannot be read.
+    """
     system, config = settings.system, config.absolute()
     kind, _, path = (system.password or "").partition(":")
     return GuardPlan(

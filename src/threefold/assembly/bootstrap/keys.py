@@ -69,7 +69,10 @@ def wrapped_key_of(settings: Settings) -> bytes | None:
 
 
 async def wrapped_key_if_needed(settings: Settings, stores: Mapping[str, ObjectStore]) -> bytes | None:
-    """As `wrapped_key_of`, but the file may be missing once two stores hold a copy, as on a new machine."""
+    """Read the wrapped key's file like `wrapped_key_of`, but accept its absence if two stores hold a copy.
+
+    The result is then None, as on a new machine.
+    """
     try:
         return wrapped_key_of(settings)
     except BadInput as error:

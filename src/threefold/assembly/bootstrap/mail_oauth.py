@@ -12,7 +12,7 @@ from threefold.kernel.tls import client_context
 
 
 def credentials_of(settings: Settings | CrmSettings, oauth: OAuth, ca_file: Path | None) -> Credentials:
-    """Raises BadInput or Refused."""
+    """Build the OAuth credentials for a mail login, and read their secrets. Raises BadInput or Refused."""
 
     def read(reference: str | None) -> str:
         secret = settings.secret(reference) if reference else ""

@@ -49,13 +49,16 @@ async def live_root_of(parts: Components, name: str, version: Version) -> Path:
 
 
 async def require_set(parts: Components, stores: Mapping[str, ObjectStore], name: str) -> None:
-    """Raises NotFound unless the stores or the settings have this set."""
+    """Check that the stores or the settings have a set of files with this name. Raises NotFound."""
     if name not in (names := sorted({*await stored_sets(stores), *(each.name for each in parts.settings.files)})):
         hint = f"the sets are {', '.join(names)}" if names else "no files are protected: add [[files]] to the settings"
         raise NotFound(f"set {shown(os.fsencode(name))} not found", hint=hint)
 
 
 def _is_copy_here(settings: Settings, files: FileSet, path: str) -> bool:
-    """Both sites can use one path, each on its own machine."""
+    """Decide whether ``path`` on this machine is a standby site's copy of the set.
+
+    The path alone does not tell: both sites can use one path, each on its own machine.
+    """
     sites = (each for each in settings.sites() if each.data_dir and path_at(settings, each, files) == path)
     return files.is_copied and any(os.path.lexists(marker_of(files_folder(each), files.name)) for each in sites)

@@ -20,7 +20,7 @@ def reports_folder(settings: Settings) -> Path:
 
 
 def archive_of(parts: Components, folder: Path | None = None) -> ReportArchive:
-    """``folder``: instead of that of the settings."""
+    """Build the archive of the system's drill reports. ``folder`` replaces the folder of the settings."""
     settings = parts.settings
     return ReportArchive(
         folder or reports_folder(settings),

@@ -29,7 +29,10 @@ from threefold.storage.files.choice import Moment
 
 
 def site_files_of(parts: Components, site: Site, progress: Progress, report: Report, config: Path) -> SiteFiles | None:
-    """None if the settings have no [[files]]. ``config``: their file. Raises BadInput."""
+    """Build the part of a site's agent that handles the application's files; None without [[files]].
+
+    ``config`` is the settings file. Raises BadInput.
+    """
     settings = parts.settings
     if not settings.files:
         return None

@@ -22,7 +22,10 @@ from threefold.postgres.conninfo import checked_conninfo, database_name
 def source_config(
     settings: Settings, *, dsn: str | None = None, purpose: Literal["follow", "observe", "promote"] = "follow"
 ) -> SourceConfig:
-    """``dsn``: the copy's server, by default that of [system]. ``purpose`` decides which secrets are required."""
+    """Build the configuration for copying the managed database of [source].
+
+    ``dsn`` names the copy's server, by default that of [system]. ``purpose`` decides which secrets are required.
+    """
     source, system = settings.source, settings.system
     if source is None:
         raise BadInput("the settings have no [source] section", hint="see docs/howto/managed-postgresql.md")

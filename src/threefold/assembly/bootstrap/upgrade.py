@@ -20,9 +20,10 @@ _COPY_TIMEOUT_S: Final = 5.0
 
 
 async def situation_of(parts: Components, *, detailed: bool = False) -> Situation:
-    """``detailed``: also the facts that no rule needs, which take some seconds.
+    """Observe the primary, the stores and the processes for the decisions of an upgrade.
 
-    Raises NotFound if the stores have no log, Unavailable if too few of them answer.
+    ``detailed`` adds the facts that no rule needs, which take some seconds. Raises NotFound if the stores have no log,
+    and Unavailable if too few of them answer.
     """
     settings, stores, keyring, clock = parts.settings, parts.stores, parts.keyring, parts.clock
     active, switches = await asyncio.gather(active_site_reader(parts)(), journal_of(parts).read())

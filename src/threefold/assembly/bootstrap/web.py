@@ -15,7 +15,10 @@ STATE_DIR: Final = Path("/var/lib/threefold")
 
 
 def listener_of(section: WebServer, address: str, *, or_free_port: bool = False) -> socket.socket:
-    """Raises BadInput for an address that needs TLS, Refused if it is in use."""
+    """Open the listening socket of a web server.
+
+    Raises BadInput for an address that needs TLS, and Refused if it is in use.
+    """
     server.check_address(address, type(section).model_fields["listen"].default)
     if not (is_loopback(address) or section.tls_certificate or section.behind_proxy):
         raise BadInput(
@@ -36,7 +39,10 @@ def certificate_of(section: WebServer, folder: Path) -> tuple[Path, Path] | None
 
 
 def console_folder_of(section: Console, settings_folder: Path, config: Path | None) -> Path:
-    """``config``: the settings of the console's one system; None for all systems in ``settings_folder``."""
+    """Return the folder in which the console keeps its links, jobs and copies.
+
+    ``config`` is the settings file of the console's one system, or None for all systems in ``settings_folder``.
+    """
     if section.folder is not None:
         return settings_folder / section.folder.expanduser()
     name = "console" if config is None or config.stem == "threefold" else f"console-{config.stem}"

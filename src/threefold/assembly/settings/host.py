@@ -16,7 +16,7 @@ class _Host(BaseSettings):
 
 
 def load_host_console() -> Console:
-    """Raises BadInput."""
+    """Read the host's [console] settings from the THREEFOLD_ variables. Raises BadInput."""
     try:
         return _Host().console
     except ValidationError as error:

@@ -49,7 +49,10 @@ class OAuth(Section):
 
 
 def check_logins(oauth: OAuth | None, *logins: tuple[str, str | None, str | None]) -> None:
-    """``logins``: the key that asks for a login, its value, and the password. Raises ValueError."""
+    """Check that each mail login has a password or OAuth, and that a section oauth is used by a login.
+
+    Each of ``logins`` is the key that asks for a login, its value, and the password. Raises ValueError.
+    """
     for key, value, password in logins:
         if (password and value is None) or (value is not None and not password and oauth is None):
             raise ValueError(

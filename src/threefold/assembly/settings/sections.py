@@ -415,12 +415,12 @@ def load(path: Path) -> Settings:
 
 
 def load_tables(path: Path, tables: dict[str, Any]) -> Settings:
-    """As `load`, for the tables that were read from that file earlier."""
+    """Validate the tables that were read from ``path`` earlier, and return the settings as `load` does."""
     return _load(Settings, path, tables)
 
 
 def load_without_invalid(path: Path, sections: Collection[str]) -> tuple[Settings, list[BadInput]]:
-    """As `load`, but each of ``sections`` that is invalid has its defaults. Also returns the errors of those."""
+    """Load the settings with defaults for each invalid one of ``sections``, and also return the errors of those."""
     data = read_tables(path)
     errors: list[BadInput] = []
     while True:

@@ -16,7 +16,7 @@ _MIN_REPLAY: Final = timedelta(seconds=1)
 
 
 def snapshot_rate(text: str) -> float | None:
-    """As `rate_of`, with a minimum. Raises BadInput."""
+    """Parse a snapshot's rate limit like `rate_of`. Raises BadInput, also for a rate below the minimum."""
     rate = rate_of(text)
     if rate is not None and rate < _MIN_RATE:
         raise BadInput(

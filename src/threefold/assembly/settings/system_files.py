@@ -15,7 +15,10 @@ def is_crm_only(file: Path) -> bool:
 
 
 def is_valid_crm_only(file: Path) -> bool:
-    """False for each invalid or unreadable file: it may be that of a system that needs protection."""
+    """Decide whether a settings file is valid and describes only a CRM.
+
+    Returns False for each invalid or unreadable file: it may be that of a system that needs protection.
+    """
     try:
         return is_crm_only(file) and bool(load_crm(file))
     except (ThreefoldError, OSError):

@@ -68,7 +68,10 @@ async def _catch_up(given: CatchUpOptions, opened: _Source, logins: list[str], t
 
 
 def _started_by_patroni() -> bool:
-    """Also through a script. Patroni's program is its first argument, or follows Python and its options."""
+    """Decide whether Patroni has started this process, directly or through a script.
+
+    Patroni's program is the first argument of its process, or follows Python and its options.
+    """
     for parent in psutil.Process().parents():
         with suppress(psutil.Error):
             words = [word for word in parent.cmdline() if not word.startswith("-")]

@@ -255,7 +255,7 @@ def _spool(found: Settings) -> list[PreflightFinding]:
 
 
 def _alerts(found: Settings) -> list[PreflightFinding]:
-    """Only a warning: commits are protected without messages."""
+    """Check that the secrets of [alerts] are readable. A failure only warns: commits are protected anyway."""
     try:
         check_secrets(found)
     except ThreefoldError as error:
@@ -264,7 +264,10 @@ def _alerts(found: Settings) -> list[PreflightFinding]:
 
 
 async def _calls(parts: Components) -> list[PreflightFinding]:
-    """Only a warning, as for alerts. A webhook is not called, because that would move the calls."""
+    """Check that calls could be switched to both contact centres. A failure is only a warning.
+
+    A webhook is not called, because that would move the calls.
+    """
     calls = call_switch_of(parts)
     if calls is None:
         return []

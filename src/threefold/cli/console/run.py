@@ -97,7 +97,10 @@ async def _serve(given: ConsoleOptions, setup: _Setup) -> None:
 
 
 def _opener(given: ConsoleOptions) -> Opener | None:
-    """Without the key file, asks for the passphrase now: a page cannot. Raises BadInput."""
+    """Return the passphrase or shares with which the console opens the keys, or None if it needs none now.
+
+    Without the key file, this asks for the passphrase at once, because a page cannot. Raises BadInput.
+    """
     if given.opener is not None or given.all_systems:
         return given.opener
     try:
@@ -110,7 +113,7 @@ def _opener(given: ConsoleOptions) -> Opener | None:
 
 
 def _environment(given: ConsoleOptions, opener: Opener | None) -> dict[str, str]:
-    """With which the commands of jobs open the keys."""
+    """Return the environment variables with which the commands of the console's jobs open the keys."""
     if given.share_file:
         return {keys.SHARE_FILES: os.pathsep.join(str(each.absolute()) for each in given.share_file)}
     return {keys.PASSPHRASE: opener.page or opener.text} if isinstance(opener, Passphrase) else {}

@@ -120,7 +120,7 @@ def _total_flow(report: CostReport) -> Flow:
 
 
 def _count(number: float) -> str:
-    """``950``, ``12 k``, ``3.4 million``."""
+    """Format a count briefly: ``950``, ``12 k``, ``3.4 million``."""
     for threshold, unit in ((1e9, "billion"), (1e6, "million"), (1e3, "k")):
         if number >= threshold:
             value = number / threshold

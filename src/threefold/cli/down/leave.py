@@ -33,7 +33,10 @@ _ACTIVE_SITE_TIMEOUT_S: Final = 5.0  # commits may be waiting, because the store
 
 
 def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
-    """``stop_servers`` stops `threefold up`, and returns the names of its servers."""
+    """Stop using Threefold for a folder: end the wait of commits, remove its units, and stop its servers.
+
+    ``stop_servers`` stops `threefold up`, and returns the names of its servers.
+    """
     home, output = Home.at(given.folder), given.output
     if home.owns_primary and (given.drop_slot or given.drop_role or not units_of(home.folder)):
         hint = "omit --drop-slot and --drop-role" if units_of(home.folder) else "omit --release"

@@ -86,7 +86,10 @@ def _copy_folders(home: Path) -> list[Path]:
 
 
 def _commits(folder: Path, output: Output) -> tuple[dict[str, Any], list[str]]:
-    """For an existing database: whether its commits wait now."""
+    """Report after the stop whether the commits of an existing database wait now, as facts and lines.
+
+    For a folder with its own database there is nothing to report; a guard that is left over is stopped.
+    """
     from threefold.setup.home import Home  # noqa: PLC0415 - after the servers have stopped
 
     try:

@@ -132,7 +132,10 @@ def _interruptible(drill: Drill) -> Iterator[None]:
 
 
 def _show(result: DrillResult, kept: Kept, unmatched: list[str], output: Output) -> None:
-    """Raises an error for a drill that has not passed. ``unmatched``: files, which the report does not name."""
+    """Print the result of a drill, and raise an error if it has not passed.
+
+    ``unmatched`` holds the files that failed a check, which the report does not name.
+    """
     for warning in kept.warnings:
         output.warn(warning)
     report = {"folder": kept.folder, "name": kept.name, "sha256": kept.sha256, "stored": kept.stored}

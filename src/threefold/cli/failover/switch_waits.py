@@ -32,7 +32,10 @@ class WaitNotes:
             self._output.note(f"waiting: {why}" + (f"\n  hint: {hint}" if hint else ""))
 
     async def observe(self, switch: Switch) -> None:
-        """If no step has followed for a while, print the reason from the beacon of the agent that has to act."""
+        """Print why a switch waits, if no step has followed for a while.
+
+        The reason comes from the beacon of the agent that has to act.
+        """
         parts, now = self._parts, self._parts.clock.monotonic()
         if len(switch.steps) != self._steps:
             self._steps, self._step_at, self._pulse = len(switch.steps), now, BeaconWatch(parts.clock)

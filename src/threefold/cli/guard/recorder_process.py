@@ -58,7 +58,10 @@ class RecorderProcess:
                     await self._clock.sleep(_RESTART_PAUSE_S)
 
     async def _run_child(self, plan: GuardPlan) -> None:
-        """Raises OSError if it ends or hangs before its order is withdrawn."""
+        """Start the guard's recorder as a child process, and exchange orders and news with it.
+
+        Raises OSError if it ends or hangs before its order is withdrawn.
+        """
         pipe = asyncio.subprocess.PIPE
         child = await asyncio.create_subprocess_exec(*CHILD, "record", stdin=pipe, stdout=pipe, start_new_session=True)
         if child.stdin is None or child.stdout is None:

@@ -44,7 +44,7 @@ async def list_points(given: ListOptions) -> None:
 
 
 async def _file_sets(parts: Components) -> list[str] | None:
-    """None: unknown."""
+    """Return the names of the sets of files in the stores, or None if too few stores answer."""
     try:
         return await stored_sets(parts.stores)
     except Unavailable:

@@ -79,7 +79,10 @@ def spool_of(found: Settings) -> SpoolLocation | None:
 
 
 def snapshot_command(config: Path, source: str = "primary") -> tuple[str, ...]:
-    """`threefold snapshot` with the same settings. Reads the primary: a standby may still hold an earlier log part."""
+    """Return the command line that runs `threefold snapshot` with the same settings.
+
+    By default it reads the primary: a standby may still hold an earlier part of the log.
+    """
     options = ("--config", str(config.resolve()), "--from", source, "--json", "--quiet")
     return sys.executable, "-m", "threefold", "snapshot", *options
 

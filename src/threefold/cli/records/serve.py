@@ -75,7 +75,10 @@ def _service(given: ServeOptions, database: str | None) -> OnDemandService:
 
 
 def _api_token(settings: Settings, database: str | None, output: Output, *, required: bool) -> str | None:
-    """None turns the API off. The API needs one database, so that the CRM's administrators reach no other one."""
+    """Return the token of the records API, or None to turn the API off.
+
+    The API needs one database, so that the CRM's administrators reach no other one.
+    """
     reference = settings.records_token
     if reference is None:
         if required:

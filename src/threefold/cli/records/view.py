@@ -59,7 +59,10 @@ Lines = Iterator[RenderableType]
 
 
 def write_report(report: WriteReport, words: Sequence[str], options: str, limit: int | None = None) -> Lines:
-    """``words``: the verb and its arguments. ``limit``: the value of --rows."""
+    """Yield the lines that show what an undo or a restore of rows changes.
+
+    ``words`` holds the verb and its arguments. ``limit`` is the value of --rows.
+    """
     limit = limit or _EXAMPLES
     subject = f"Undo of transaction {report.transaction} of" if report.transaction else "Restore to"
     yield from _summary(report)

@@ -66,7 +66,10 @@ class Boot:
         return [] if self.command else [escape(self.text)]
 
     def steps(self) -> list[str]:
-        """In each step, a command follows a colon and two spaces."""
+        """Return the user's steps to make the recovered server the one that starts at boot.
+
+        In each step, a command follows a colon and two spaces.
+        """
         own = [f"{self.text}:  {self.command}"] if self.command else []
         return [escape(each) for each in (*map(_rival_step, self.rivals), *own)]
 

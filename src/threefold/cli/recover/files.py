@@ -37,7 +37,7 @@ from threefold.workflows.disaster.recovery_sheet import COMPOSE_UP, IN_COMPOSE_H
 
 @dataclass(frozen=True, slots=True)
 class FilesOutcome:
-    """``error``: it concerns all sets."""
+    """The result of recovering the application's files. ``error`` is a failure that concerns all sets."""
 
     sets: Sequence[RecoveredSet] = ()
     error: ThreefoldError | None = None
@@ -172,7 +172,10 @@ def is_folder_of_up(settings: Settings) -> bool:
 
 
 def up_step(folder: Path, what: str) -> str:
-    """`up` makes commits wait only at its start. A running one may be waiting for this server, or be past that."""
+    """Return the instruction to start or restart `threefold up`, so that ``what`` is protected again.
+
+    `up` makes commits wait only at its start. A running one may be waiting for this server, or be past that.
+    """
     name = escape(shlex.quote(str(folder)))
     command = f"threefold up {name} --admin postgres"
     if is_free(folder) and in_image():

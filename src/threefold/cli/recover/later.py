@@ -21,7 +21,7 @@ from threefold.storage.stores.store import ObjectStore
 
 
 def check_later(given: RecoverOptions) -> None:
-    """Raises BadInput."""
+    """Check that the other options allow --files-later. Raises BadInput."""
     if given.no_files or given.files_into:
         raise BadInput(
             "cannot use --files-later with --no-files or --files-into",

@@ -15,7 +15,10 @@ from threefold.supervisor.up_lock import is_free
 
 
 def protection_steps(settings: Settings, config: Path, files: FilesOutcome) -> list[str]:
-    """In each step, a command follows a colon and two spaces."""
+    """Return the user's steps to protect the recovered database again.
+
+    In each step, a command follows a colon and two spaces.
+    """
     home, option = Home(settings.folder, settings), shlex.join(["--config", str(config.absolute())])
     steps = (
         [f"Write the key file again, with the passphrase:  {escape(home.key_export)}"] if home.lacks_key_file else []

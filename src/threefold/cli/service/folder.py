@@ -49,7 +49,7 @@ def folder_named(text: str) -> Path | str:
 
 
 def install_folder(folder: Path, roles: Sequence[Role], given: InstallOptions) -> None:
-    """Raises BadInput, Refused."""
+    """Install the systemd services for a folder of `threefold init`. Raises BadInput or Refused."""
     system = read_folder(folder)
     assert isinstance(system.settings, Settings)  # noqa: S101 - `read_folder` reads no other kind
     home = Home(folder, system.settings)

@@ -36,9 +36,10 @@ def system_files() -> dict[str, Path]:
 
 
 def all_systems(*, with_crm_only: bool = False) -> dict[str, Path]:
-    """`system_files` for ``--all``. Raises BadInput if there is none, or if a variable would make them all one.
+    """Return the settings file of each system on this host, by name, for ``--all``.
 
-    ``with_crm_only``: also the files that describe only a CRM, and so nothing to protect.
+    ``with_crm_only`` adds the files that describe only a CRM, and so nothing to protect. Raises BadInput if there is no
+    system, or if a variable would make them all one.
     """
     from threefold.assembly.settings.system_files import is_valid_crm_only  # noqa: PLC0415 - only with --all
 
@@ -69,7 +70,7 @@ def system_file(name: str) -> Path:
 
 
 def refuse_if_system_not_named(file: Path) -> None:
-    """Raises BadInput if the default settings file is missing on a host that has systems."""
+    """Ask for --system, by raising BadInput, if the default settings file is missing on a host with systems."""
     if file != Path(NAME) or file.exists():
         return
     try:
@@ -94,7 +95,7 @@ def _some_of(names: list[str]) -> str:
 
 
 def find_settings(folder: Path) -> Path:
-    """``threefold.toml`` in ``folder``, else the only one in a folder below it.
+    """Return the path of ``threefold.toml`` in ``folder``, else of the only one in a folder below it.
 
     If there is none, returns the path in ``folder``, and reading it raises an error with a hint. Raises BadInput if
     there are several.

@@ -13,7 +13,10 @@ _ANY_WIDTH: Final = 10_000
 
 
 class FittingTable(Table):
-    """``spare``: headers of the columns that a narrow terminal does not show. A caption names them."""
+    """A table that leaves out some columns if the terminal is too narrow.
+
+    ``spare`` holds the headers of these columns. A caption names them.
+    """
 
     spare: tuple[str, ...] = ()
 

@@ -30,7 +30,10 @@ JOBS: Final = frozenset({"snapshot", "prune", "store scrub", "drill run"})
 
 
 def log_mode(arguments: Sequence[str]) -> AbstractContextManager[None]:
-    """It applies to a server without a terminal or with THREEFOLD_LOG, and to a job that writes to the journal."""
+    """Return a context that turns the command's output into log records, if this command line calls for it.
+
+    That applies to a server without a terminal or with THREEFOLD_LOG, and to a job that writes to the journal.
+    """
     words = [each for each in arguments if not each.startswith("-")]
     names = {" ".join(words[:1]), " ".join(words[:2])}
     only_prints = {"-h", "--help", "--link", "--replace-link", "--now"} & {each.partition("=")[0] for each in arguments}
@@ -56,5 +59,8 @@ def stdout_is_log() -> bool:
 
 
 def _has_own_streams() -> bool:
-    """False if a stream is closed, or was replaced by a program that calls the command as a function."""
+    """Decide whether stdout and stderr are the process's own.
+
+    Returns False if a stream is closed, or was replaced by a program that calls the command as a function.
+    """
     return None not in (sys.stdout, sys.stderr) and sys.stderr is sys.__stderr__

@@ -44,7 +44,7 @@ def with_stored_systems(config: Path, error: BadInput) -> BadInput:
 
 @asynccontextmanager
 async def naming_other_systems(settings: Settings) -> AsyncIterator[None]:
-    """If the block fails and no store has the system of these settings, name the systems that they do have."""
+    """Name the stores' systems in an error of the block, if no store has the system of these settings."""
     try:
         yield
     except (NotFound, Unavailable) as error:

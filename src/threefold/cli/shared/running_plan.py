@@ -27,7 +27,10 @@ _REOPEN_PAUSE_S: Final = 10.0
 
 
 class RunningPlan:
-    """``service`` exists when ``opened`` is set. It is replaced when the settings change, or a store was replaced."""
+    """Runs the service of the off-site plan in this process.
+
+    ``service`` exists when ``opened`` is set. It is replaced when the settings change, or a store was replaced.
+    """
 
     service: PlanService
 

@@ -20,7 +20,10 @@ _POLL_S: Final = 2.0
 
 
 class SettingsReload:
-    """``check``: raises a ThreefoldError for settings that this process cannot change to while it runs."""
+    """Watches the settings file for changes that a running process can adopt.
+
+    ``check`` raises a ThreefoldError for settings that this process cannot change to while it runs.
+    """
 
     def __init__(self, path: Path, check: Callable[[Settings], object], clock: Clock, report: Report) -> None:
         self._path = path

@@ -111,7 +111,7 @@ class _Job:
     pace: Pace
 
     async def from_standby(self, active: str) -> SnapshotInfo | None:
-        """None: the primary has to be read."""
+        """Take the snapshot from the standby at the other site. Returns None if the primary has to be read."""
         settings, source = self.given.settings, self.given.source
         needed = source is Source.STANDBY
         if not needed and (source is Source.PRIMARY or settings.recovery.standby != "warm"):

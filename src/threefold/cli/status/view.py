@@ -33,7 +33,10 @@ _WIDTH: Final = 80
 
 
 def protection_lines(status: ProtectionStatus, stopped_folder: Path | None) -> list[RenderableType]:
-    """``stopped_folder``: the folder whose `threefold up` is stopped."""
+    """Render the part of `threefold status` that shows the protection, the leader and the stores.
+
+    ``stopped_folder`` is the folder whose `threefold up` is stopped.
+    """
     assessment, leader, seen, site = status.assessment, status.leader, status.leader_seen, wording.site_name(status)
     name = f"[bold]{status.system}[/]" + (f" at {escape(site)}" if site else "")
     lines: list[RenderableType] = [_headline(name, status), *_reasons(assessment, status.at)]

@@ -37,7 +37,11 @@ _MAX_SHOWN: Final = 5
 
 @dataclass(frozen=True, slots=True)
 class _Stores:
-    """``disks``: the names of the given folders. ``unlocked``: the stores that the settings exclude from the locks."""
+    """The stores on which `threefold store unhide` works.
+
+    ``disks`` holds the names of the given folders, and ``unlocked`` the stores that the settings exclude from the
+    locks.
+    """
 
     configs: list[StoreConfig]
     disks: Sequence[str] = ()
@@ -112,7 +116,10 @@ async def _system(roots: Sequence[StoreConfig], wanted: str | None) -> str:
 
 
 def _secret(given: UnhideOptions) -> Keyring | Opener:
-    """As `load_keyring` chooses: the options, the key file, the environment, a prompt."""
+    """Return the master keys, or the passphrase or shares that open them.
+
+    The order is that of `load_keyring`: the options, the key file, the environment, a prompt.
+    """
     if given.opener is not None:
         return given.opener
     if not given.store:

@@ -412,7 +412,10 @@ class ExistingPrimarySteps:
 
 
 async def _has_log(stack: Stack) -> bool:
-    """False also if that is unknown. `status` would not do: on a busy machine, it ends before the stores answer."""
+    """Decide whether the stores have a log, by running `threefold list`. Returns False if that is unknown.
+
+    `status` would not do: on a busy machine, it ends before the stores answer.
+    """
     try:
         return bool((await stack.run("list"))["log"])
     except ThreefoldError:

@@ -101,7 +101,7 @@ def _beside_services(home: Home, given: UpOptions, services: list[str]) -> None:
 
 
 def _start_the_rest(home: Home, given: UpOptions) -> None:
-    """With --service, start the units that do not run, and otherwise name them."""
+    """Start the folder's stopped systemd units if --service was given; otherwise warn about them."""
     if not (stopped := stopped_services(home.folder)):
         return
     arguments = ["service", "install", str(home.folder)]
@@ -121,7 +121,7 @@ def _stays(given: UpOptions, home: Home) -> bool:
 
 
 def _check_options(given: UpOptions, home: Home) -> None:
-    """Raises BadInput."""
+    """Check that the options of `threefold up` fit each other and the folder. Raises BadInput."""
     if given.agent:
         from threefold.supervisor.file_agents import local_agents  # noqa: PLC0415 - a slow import
 

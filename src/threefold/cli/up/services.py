@@ -41,7 +41,7 @@ class Installer:
     """Runs `threefold service install` beside `up`. That command ends `up` when the services are ready for it."""
 
     def __init__(self, home: Home, output: Output, *, requested: bool) -> None:
-        """``requested``: --service was given."""
+        """Prepare `threefold service install` for the folder. ``requested`` says that --service was given."""
         formats = ["--json"] * output.as_json + ["--quiet"] * output.quiet
         self._arguments = ["service", "install", str(home.folder), *formats]
         self._output = output

@@ -43,13 +43,15 @@ class Preview:
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """``prepare`` changes nothing. It receives the form's fields; ``job`` is the id that the job will have.
+    """An operation that the console offers: it is previewed, and then runs as a job.
 
-    ``page``: the path of the page that it belongs to. Its result is shown by templates/results/NAME.html.
-    ``clean_up``: runs without the console, after the command has ended in any way but success. It can run twice.
-    ``runs_to_end``: neither the operator nor the console's end stops the command.
-    ``group``: actions of one group run one at a time in a system. Default: its own name.
-    ``frees_group``: the step from which a running job no longer blocks its group.
+    ``prepare`` changes nothing. It receives the form's fields; ``job`` is the id that the job will have.
+
+    - ``page`` is the path of the page that the action belongs to. Its result is shown by templates/results/NAME.html.
+    - ``clean_up`` runs without the console, after the command has ended in any way but success. It can run twice.
+    - With ``runs_to_end``, neither the operator nor the console's end stops the command.
+    - Actions of one ``group`` run one at a time in a system. The default is the action's own name.
+    - ``frees_group`` is the step from which a running job no longer blocks its group.
     """
 
     name: str
@@ -61,5 +63,5 @@ class Action:
     frees_group: str = ""
 
     def blocks_group(self, job: Job) -> bool:
-        """``job``: a running one of this action."""
+        """Decide whether a running job of this action still keeps other jobs of its group from starting."""
         return all(step.get("step") != self.frees_group for step in job.output().steps)

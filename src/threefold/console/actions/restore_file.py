@@ -31,7 +31,10 @@ _START_S: Final = 2.0
 
 @dataclass(frozen=True, slots=True)
 class _Choice:
-    """``version``: of the path, or of the first entry below it. ``files`` and ``size``: of all that is restored."""
+    """The file or folder that the operator has chosen to restore.
+
+    ``version`` is that of the path, or of the first entry below it. ``files`` and ``size`` cover all that is restored.
+    """
 
     set: str
     path: bytes

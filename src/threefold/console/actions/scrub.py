@@ -86,7 +86,7 @@ async def _prepare_repair(visit: Visit, fields: Fields) -> Preview:
 
 
 def _lacking(contents: Contents, name: str) -> StoreListing:
-    """For each purpose, the difference to the store that has most."""
+    """Estimate what the store ``name`` lacks: for each purpose, the difference to the store that has most."""
     lacking = StoreListing()
     for purpose, own in contents.stores[name].holds.items():
         lacking.objects += max(each.holds[purpose].objects for each in contents.stores.values()) - own.objects

@@ -74,7 +74,10 @@ async def _failback(visit: Visit, _: Fields) -> Preview:
 async def _preview(
     parts: Components, request: SwitchRequest, title: str, arguments: list[str], *, forced: bool = False
 ) -> Preview:
-    """If saved work is at risk, the command accepts its loss, and the form asks for that consent."""
+    """Build the confirmation page of a switch of sites from a dry run.
+
+    If saved work is at risk, the command accepts its loss, and the form asks for that consent.
+    """
     plan = await dry_run(parts, journal_of(parts), request, forced=forced, accepts_loss=True)
     refused, waiting = refusal(request, forced=forced, accepts_loss=True), plan["unconfirmed_bytes"]
     consent = f"I accept that work which was saved only at {request.active.site} is missing at {request.to}."

@@ -20,7 +20,10 @@ _RUNNER: Final = "threefold.console.jobs.runner"  # it runs as a process, and im
 
 
 class Jobs:
-    """``environment``: added for the commands, such as the passphrase."""
+    """Starts, finds and cancels the console's jobs.
+
+    ``environment`` holds variables that are added for the commands, such as the passphrase.
+    """
 
     def __init__(self, folder: Path, environment: Mapping[str, str]) -> None:
         self._folder = folder / "jobs"
@@ -28,7 +31,7 @@ class Jobs:
         self._runners: list[subprocess.Popen[bytes]] = []
 
     def folder_of(self, system: str, job_id: str) -> Path:
-        """Raises NotFound for an invalid id."""
+        """Return the folder that holds a job's files. Raises NotFound for an invalid id."""
         if not ID.fullmatch(job_id):
             raise _not_found()
         return self._system_folder(system) / job_id
@@ -38,7 +41,7 @@ class Jobs:
         return job and self._settled(job)
 
     def get(self, system: str, job_id: str) -> Job:
-        """Raises NotFound."""
+        """Return the job with this id. Raises NotFound if the system has none."""
         if job := self.find(system, job_id):
             return job
         raise _not_found()
@@ -52,7 +55,10 @@ class Jobs:
         return [job for job in self.of_system(system) if job.end() is None]
 
     def start(self, job: Job) -> None:
-        """Raises Unavailable if the job cannot be recorded: nothing runs outside the audit trail."""
+        """Record a job, and start the process that runs it.
+
+        Raises Unavailable if the job cannot be recorded: nothing runs outside the audit trail.
+        """
         with self.recording(job) as lock:
             self._start_runner(job, lock)
 
@@ -72,7 +78,7 @@ class Jobs:
             os.close(lock)
 
     def cancel(self, job: Job) -> None:
-        """Raises Refused."""
+        """Ask a running job to stop. Raises Refused for a job that cannot be cancelled."""
         if job.runs_to_end or job.link:
             raise Refused("this job cannot be cancelled", hint="wait for its result")
         if job.end() is None:
@@ -119,7 +125,7 @@ class Jobs:
 
 
 def _lock(folder: Path) -> int:
-    """Raises BlockingIOError if another process holds it."""
+    """Lock a folder, and return the file descriptor. Raises BlockingIOError if another process has the lock."""
     lock = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
     try:
         if not try_lock(lock):

@@ -34,7 +34,7 @@ State = Literal["done", "failed", "cancelled", "interrupted"]
 
 @dataclass(frozen=True, slots=True)
 class End:
-    """``left``: why the clean-up failed."""
+    """How and when a job ended. ``left`` says why the clean-up failed."""
 
     state: State
     at: str
@@ -44,7 +44,10 @@ class End:
 
 @dataclass(slots=True)
 class Output:
-    """``steps``: the last progress line of each step. A command can have both a result and an error."""
+    """What a job's command has printed so far.
+
+    ``steps`` holds the last progress line of each step. A command can have both a result and an error.
+    """
 
     steps: list[Json] = field(default_factory=list)
     notes: list[Json] = field(default_factory=list)
@@ -54,7 +57,11 @@ class Output:
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """``link``: the path of the page of a job that runs inside the console, below the overview. It has no runner."""
+    """One run of a console action, as its folder records it.
+
+    ``link`` is set for a job that runs inside the console, and so has no runner. It is the path of the job's page,
+    below the overview.
+    """
 
     folder: Path
     action: str
@@ -111,7 +118,7 @@ class Job:
 
 
 def load_job(folder: Path) -> Job | None:
-    """None if the job was never saved."""
+    """Read the job that ``folder`` records, or return None if the job was never saved."""
     found = _read(folder / _JOB)
     return Job(**found | {"folder": folder}) if found else None
 
@@ -154,7 +161,7 @@ def _read(path: Path) -> Json:
 
 
 def _parse(data: bytes) -> Json:
-    """Empty for a line that is still being written."""
+    """Parse a JSON object of a job's files. The result is empty for a line that is still being written."""
     with suppress(ValueError):
         found = json.loads(data)
         return found if isinstance(found, dict) else {}

@@ -103,7 +103,7 @@ async def _file(visit: Visit) -> Response:
 
 
 async def _read(visit: Visit) -> tuple[Files, Summary]:
-    """Only a report whose signature is valid."""
+    """Read the drill report that the request names. Raises NotFound unless its signature is valid."""
     name = visit.request.path_params["report"]
     if number_of(name) is None:
         raise NotFound("report not found", hint="choose one from the list of drills")

@@ -18,7 +18,10 @@ _MIN_LAG_SCALE_S: Final = 1.0
 
 @dataclass(frozen=True, slots=True)
 class Chart:
-    """``bars``: the step and height of each value. ``gaps``: the steps that no DRaaS server has measured."""
+    """A bar chart over time on the overview page.
+
+    ``bars`` holds the step and height of each value, and ``gaps`` the steps that no DRaaS server has measured.
+    """
 
     title: str
     meaning: str
@@ -30,7 +33,7 @@ class Chart:
 
 
 def charts_of(history: History, now: float) -> tuple[Chart, ...]:
-    """Empty if the history has no value of the last hours."""
+    """Build the overview's charts of waits and lags. There are none without a value of the last hours."""
     waits, lags = history.waits_s(now), history.lags_s(now)
     first = next((step for step, lag in enumerate(lags) if lag is not None), None)
     if first is None:

@@ -18,7 +18,10 @@ from threefold.operations.status.wording import Tone
 
 @dataclass(frozen=True, slots=True)
 class Fact:
-    """``value``: a few words. ``note``: a message. ``at``: the moment that the value is about."""
+    """One key figure on the overview page.
+
+    ``value`` is a few words, ``note`` a message, and ``at`` the moment that the value is about.
+    """
 
     value: str
     tone: Tone

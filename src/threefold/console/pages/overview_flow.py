@@ -43,7 +43,7 @@ class Flow(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """``inflow``: from the node before it."""
+    """A box in the overview's diagram of the data flow. ``inflow`` is the flow from the node before it."""
 
     icon: str
     title: str
@@ -67,7 +67,10 @@ class Lane:
 
 @dataclass(frozen=True, slots=True)
 class Picture:
-    """``site``: the active one; empty if it is unknown."""
+    """The overview's diagram of how data flows from the active site through the stores to the standby.
+
+    ``site`` is the active site, and empty if it is unknown.
+    """
 
     site: str
     lanes: tuple[Lane, ...]
@@ -83,7 +86,7 @@ class Picture:
 
 
 def picture_of(status: ProtectionStatus, site_names: tuple[str, ...]) -> Picture:
-    """``site_names``: those of the settings, the primary's first."""
+    """Build the diagram of the data flow. ``site_names`` are those of the settings, the primary's first."""
     site = status.sites.active.site if status.sites.active else ""
     other = next((name for name in site_names if name != site), "") if site else ""
     stores, standby = _stores(status), _standby(status, other)
@@ -199,7 +202,7 @@ def _standby(status: ProtectionStatus, site: str) -> Node:
 
 
 def milliseconds(seconds: float) -> str:
-    """As `duration`, but short times in milliseconds."""
+    """Format a time like `duration`, but show times below a second in milliseconds."""
     if seconds == 0 or seconds >= 0.9995:
         return duration(seconds)
     return f"{1000 * seconds:.{1 if seconds < 0.00995 else 0}f} ms"

@@ -23,7 +23,11 @@ _MARGIN: Final = 0.05
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """``kind``: snapshot, unusable, restore-point, switch or mass-change. ``link``: below the system's overview."""
+    """A marker on the time axis of the recovery points.
+
+    ``kind`` is snapshot, unusable, restore-point, switch or mass-change. ``link`` is a path below the system's
+    overview.
+    """
 
     at: datetime
     kind: str
@@ -39,7 +43,7 @@ class Axis:
 
     @classmethod
     def of(cls, name: str, times: Iterable[datetime], now: datetime) -> Axis:
-        """``times``: what the range "all" has to include."""
+        """Build the time axis for the range ``name``, ending ``now``. The range "all" includes all ``times``."""
         length = RANGES[name][1] or max((now - min(times, default=now)) * (1 + _MARGIN), _MIN_LENGTH)
         return cls(now - length, now)
 

@@ -25,7 +25,10 @@ from threefold.workflows.disaster.switch_host import is_carried_out_here
 
 @dataclass(frozen=True, slots=True)
 class SiteCard:
-    """``role``: None if no agent has ever reported. ``agent``: its report, if that is current."""
+    """What the console shows about one site.
+
+    ``role`` is None if no agent has ever reported. ``agent`` is the agent's report, if that is current.
+    """
 
     name: str
     address: str

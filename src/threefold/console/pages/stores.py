@@ -25,7 +25,10 @@ from threefold.workflows.disaster.sheet_page import to_html
 
 @dataclass(frozen=True, slots=True)
 class StoreRow:
-    """``write_ms``: the median time of the leader's writes; 0 if it is unknown."""
+    """One store in the console's table of stores.
+
+    ``write_ms`` is the median time of the leader's writes, or 0 if it is unknown.
+    """
 
     name: str
     provider: str
@@ -36,7 +39,7 @@ class StoreRow:
 
 
 def rows_of(settings: Settings, status: ProtectionStatus | None) -> list[StoreRow]:
-    """``status``: None before the first measurement."""
+    """Build a table row for each store of the settings. ``status`` is None before the first measurement."""
     lives = bool(status and status.leader_seen and status.leader_seen.lives)
     lines = {each.name: each for each in status.leader.stores} if status and status.leader else {}
     observed = {each.name: each for each in status.stores} if status else {}

@@ -20,7 +20,10 @@ _MEASURING: Final = "being measured"
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """``headline`` is None until the system is measured. ``rank``: the lowest is the worst."""
+    """One system in the console's list of systems.
+
+    ``headline`` is None until the system is measured. The lowest ``rank`` is the worst.
+    """
 
     name: str
     rank: tuple[bool, int, bool] = (True, len(GRAVEST) - 1, True)

@@ -26,7 +26,10 @@ class Destination:
 
 @dataclass(frozen=True, slots=True)
 class Routing:
-    """``others``: active addresses of the group that the settings do not name."""
+    """The destinations of the telephone system, which decide where new calls go.
+
+    ``others`` holds the active addresses of the group that the settings do not name.
+    """
 
     destinations: tuple[Destination, ...]
     others: tuple[str, ...] = ()
@@ -62,7 +65,7 @@ class Connector(Protocol):
 
     @property
     def name(self) -> str:
-        """``Kamailio``, ``webhook``."""
+        """Return the kind of telephone connection for messages: ``Kamailio`` or ``webhook``."""
         ...
 
     async def routing(self) -> Routing | None:

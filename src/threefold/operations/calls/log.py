@@ -25,7 +25,10 @@ _NOT_YET: Final = "the stores have not taken it yet"
 
 
 class CallLog:
-    """``documents``: the stored documents, or the error that occurred when the stores were opened."""
+    """The records of all switches of the telephone calls, in the stores and in local spool folders.
+
+    ``documents`` is the stored documents, or the error that occurred when the stores were opened.
+    """
 
     def __init__(self, documents: StoredDocuments | ThreefoldError, spool_folders: Sequence[Path] = ()) -> None:
         self.damaged: dict[str, Damaged] = {}  # the records that `read` has left out
@@ -44,7 +47,7 @@ class CallLog:
         return one_for_each_switch([*self._spool, *self._stored])
 
     async def read(self, names: Sequence[str], *, skip_damaged: bool = False) -> list[CallRecord]:
-        """Raises Unavailable, Damaged."""
+        """Read the records of these switches. Raises Unavailable, and Damaged unless ``skip_damaged`` is set."""
         read = self._read_if_intact if skip_damaged else self._read
         records: list[CallRecord | None] = []
         for start in range(0, len(names), _PARALLEL_READS):

@@ -18,9 +18,10 @@ _POSITIONS = {
 
 @dataclass(frozen=True, slots=True)
 class CallStatus:
-    """``wanted``: the centre of the last successful switch, "main" before the first; None if the log is unreadable.
+    """Where telephone calls should go according to the log, and where the telephone system sends them.
 
-    ``routing``: None for a webhook, which reports no state, and if ``system_error`` says why it is unknown.
+    ``wanted`` is the centre of the last successful switch, "main" before the first, and None if the log is unreadable.
+    ``routing`` is None for a webhook, which reports no state, and if ``system_error`` says why it is unknown.
     """
 
     connector: str
@@ -68,7 +69,7 @@ class CallStatus:
         return f"{_POSITIONS[self.position]}, but should go to the {self.wanted} centre"
 
     def as_record(self) -> dict[str, Any]:
-        """For JSON."""
+        """Return the status of the calls as a dictionary for JSON."""
         destinations = self.routing.destinations if self.routing else ()
         return {
             "connector": self.connector,

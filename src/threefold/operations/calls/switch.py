@@ -28,7 +28,7 @@ T = TypeVar("T")
 
 
 async def _within(seconds: float, work: Awaitable[T]) -> T | None:
-    """None if it fails or takes longer: calls move anyway."""
+    """Await optional work for at most ``seconds``. Return None if it fails or is late: calls move anyway."""
     with suppress(TimeoutError, ThreefoldError):
         async with asyncio.timeout(seconds):
             return await work
@@ -36,7 +36,10 @@ async def _within(seconds: float, work: Awaitable[T]) -> T | None:
 
 
 class CallSwitch:
-    """``connector`` reads the secrets each time, so a missing one is a failed switch, and stops no service."""
+    """Moves telephone calls between the contact centres, and logs each switch.
+
+    ``connector`` reads the secrets each time, so a missing one is a failed switch, and stops no service.
+    """
 
     def __init__(
         self, name: str, connector: Callable[[], Connector], log: CallLog, clock: Clock, *, automatic: bool = False

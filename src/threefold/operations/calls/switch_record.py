@@ -51,7 +51,7 @@ class CallRecord:
         return self.outcome == "done"
 
     def as_record(self) -> dict[str, Any]:
-        """For JSON."""
+        """Return the record of the switch as a dictionary for JSON."""
         return {**asdict(self), "at": self.at.isoformat(), "ok": self.ok}
 
 
@@ -92,7 +92,7 @@ def stem_of(name: str) -> str:
 
 
 def one_for_each_switch(names: Iterable[str]) -> list[str]:
-    """For each request the name of its first outcome, else of its beginning; oldest first."""
+    """Choose one record name for each switch: its first outcome, else its beginning. The oldest is first."""
     chosen: dict[str, str] = {}
     for name in sorted(names, key=lambda name: (not name.endswith(ENDED), name)):
         if name.endswith((BEGUN, ENDED)):

@@ -83,7 +83,7 @@ class Prices:
 
 
 def money(value: float) -> str:
-    """``1,234``, ``12.30``, ``0.05``: amounts from 100 on have no decimals."""
+    """Format an amount of money, without decimals from 100 on: ``1,234``, ``12.30``, ``0.05``."""
     return f"{value:,.0f}" if value >= 100 else f"{value:.2f}"
 
 

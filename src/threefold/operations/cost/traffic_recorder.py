@@ -98,7 +98,7 @@ class TrafficRecorder:
 
 
 async def while_idle(verb: str, stores: Mapping[str, ObservedStore], clock: Clock) -> None:
-    """In the files agent, wait until it sends a request for a file. In other processes, return immediately."""
+    """Wait until the files agent sends a request for a file. In other processes, return immediately."""
 
     def requests() -> int:
         return sum(each.requests for store in stores.values() for each in store.traffic() if each.purpose == FILES)

@@ -226,7 +226,7 @@ async def _use_as(login: Login, copy: Copy, clock: Clock) -> Check:
 
 
 async def _next_transaction(copy: Copy) -> int:
-    """It grows with every transaction that has written."""
+    """Return the copy's next transaction id, which grows with every transaction that has written."""
     return int((await copy.rows("SELECT pg_snapshot_xmax(pg_current_snapshot())::text"))[0][0])
 
 

@@ -27,7 +27,7 @@ _BLOCK_BYTES: Final = 4096
 
 @dataclass(frozen=True, slots=True)
 class Tariff:
-    """``providers``: by the name of the store."""
+    """The prices from which a drill's cost is computed. ``providers`` gives the provider of each store name."""
 
     prices: Prices
     providers: Mapping[str, Provider]
@@ -54,7 +54,11 @@ class FileLoad:
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """``stored_bytes``: of the snapshot's chunks in a store. ``read_bytes_s``: of one connection; 0: not measured."""
+    """The amounts of data that a drill has to read, for its estimate.
+
+    ``stored_bytes`` is the size of the snapshot's chunks in a store. ``read_bytes_s`` is the throughput of one
+    connection, or 0 if it was not measured.
+    """
 
     database_bytes: int
     stored_bytes: int

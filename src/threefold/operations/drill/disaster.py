@@ -58,7 +58,7 @@ class DisasterWatch:
 
     @contextmanager
     def listening(self) -> Iterator[None]:
-        """In this block, a recovery counts also after its end."""
+        """Watch for a real recovery during the block, so that one is noticed even after it has ended."""
         with watching("recover", self._system) as self._recovery_has_begun:
             yield
 
@@ -112,7 +112,10 @@ class DisasterWatch:
         return f"the agent of {site} reports the active site as lost: {agent.sentence}" if lost else ""
 
     async def _leader(self) -> str:
-        """Without agents, only the leader shows that a recovery may be needed."""
+        """Return the sign of a disaster that the leader's beacon shows, or "" if there is none.
+
+        Without agents, only the leader shows that a recovery may be needed.
+        """
         leader = await current_leader(self._stores, self._keyring, self._clock)
         if leader is None or leader.state == "stopped":
             return ""

@@ -21,9 +21,10 @@ _OTHER_PATHS: Final = "A hard link or a second mount of production's files is no
 
 @dataclass(frozen=True, slots=True)
 class FileAccess:
-    """``recovered``: by the set's name. ``mounted``: the recovered path for each original one, parents first.
+    """Which files the drill's command sees: the recovered ones, and possibly those of production.
 
-    ``exposed``: production's paths that nothing protects.
+    ``recovered`` gives the recovered path for each set's name. ``mounted`` gives the recovered path for each original
+    one, parents first. ``exposed`` holds production's paths that nothing protects.
     """
 
     recovered: Mapping[str, Path] = field(default_factory=dict)
@@ -63,7 +64,10 @@ class FileAccess:
 
 
 def file_access(sets: Mapping[Path, Sequence[Path]], sandbox: Sandbox, *, isolate: bool, cwd: Path) -> FileAccess:
-    """``sets``: production's paths for each recovered one, which has the set's name."""
+    """Choose how to keep the drill's command from production's files: by mounts, by denial, or not at all.
+
+    ``sets`` gives production's paths for each recovered path, which has the set's name.
+    """
     recovered = {path.name: path for path in sets}
     here = dict(sorted((old.resolve(), new) for new in sets for old in sets[new] if os.path.exists(old)))  # noqa: PTH110
     if not here:

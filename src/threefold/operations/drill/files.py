@@ -67,7 +67,10 @@ async def load_of(sets: Sequence[ReferencedSet]) -> FileLoad:
 
 @dataclass
 class DrilledFiles:
-    """``folder``: gets each set under its name. ``unmatched``: the first files that fail a check, with the reasons."""
+    """Recovers the sets of files in a drill, and compares them with the rows that refer to them.
+
+    ``folder`` gets each set under its name. ``unmatched`` holds the first files that fail a check, with the reasons.
+    """
 
     folder: Path
     log: StepLog
@@ -101,7 +104,10 @@ class DrilledFiles:
         return Check(name, None, f"{detail}; {doubt}") if doubt else Check(name, passed=True, detail=detail)
 
     async def compare(self, each: ReferencedSet, copy: Copy) -> Check | None:
-        """None for a single file without a query, such as a key: no row refers to it. Raises BadInput."""
+        """Check a set's recovered files against the rows of the copy that refer to them.
+
+        Returns None for a single file without a query, such as a key: no row refers to it. Raises BadInput.
+        """
         name, target = f"References of the set {each.name}", self.folder / each.name
         if each.references is None or each.database is None:
             return None if target.is_file() else Check(name, None, "the set has no `references` in [[files]]")

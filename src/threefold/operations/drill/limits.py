@@ -18,7 +18,10 @@ _CRM: Final = "The CRM's mail servers, webhooks, erasure ledger and telephone sy
 
 
 def general_limits(wanted: ApplicationCheck, sets: Sequence[str], *, has_crm: bool) -> Iterator[str]:
-    """``sets``: the names in [[files]]. With them, the drill finds out later which files the command can reach."""
+    """Yield the sentences that say what a drill with these settings does not check.
+
+    ``sets`` holds the names in [[files]]. With sets, the drill finds out later which files the command can reach.
+    """
     command = wanted.command and not sets
     readers = [name for name, used in (("command", command), ("test instance", wanted.url)) if used]
     files = f"Files outside the database and outside [[files]] ({', '.join(sets)}) were not recovered or checked."
@@ -33,7 +36,10 @@ def general_limits(wanted: ApplicationCheck, sets: Sequence[str], *, has_crm: bo
 
 
 def machine_limits(needs: Needs, replaced: Sequence[str]) -> Iterator[str]:
-    """``replaced``: the primary's settings for which the copy had other values."""
+    """Yield the sentences that say what the drill does not prove about a recovery on a new machine.
+
+    ``replaced`` names the primary's settings for which the copy had other values.
+    """
     lists = {"extensions": needs.extensions, "locales": needs.locales}
     named = "".join(f"; {kind}: {', '.join(names)}" for kind, names in lists.items() if names)
     yield f"A new machine needs the software that the copy took from this one: PostgreSQL with its dictionaries{named}."

@@ -31,6 +31,6 @@ async def turn(clock: Clock, note: Callable[[str], None], name: str = _SCHEDULED
 
 
 def give_way_for_memory() -> None:
-    """If memory runs out, Linux kills this process and its children before any other."""
+    """Ask Linux to kill this process and its children before any other if memory runs out."""
     with suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text("1000")

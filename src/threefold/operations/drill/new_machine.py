@@ -41,9 +41,10 @@ SELECT unnest(ARRAY[datcollate, datctype]) FROM pg_database EXCEPT VALUES ('C'),
 
 @dataclass(frozen=True, slots=True)
 class AccessRules:
-    """``known``: they are the primary's. ``need_tls``: each rule for clients on other machines requires TLS.
+    """What the recovered pg_hba.conf demands of clients.
 
-    Without such rules, the other network rules decide.
+    ``known`` says that the rules are the primary's. ``need_tls`` says that each rule for clients on other machines
+    requires TLS. Without such rules, the other network rules decide.
     """
 
     known: bool = True
@@ -84,7 +85,10 @@ class Needs:
 
 
 async def inspect_needs(copy: Copy, rules: AccessRules, record: ServerRecord, disabled: Sequence[str]) -> Needs:
-    """``disabled``: the libraries that the isolation has switched off."""
+    """Find out from the copy what a new machine needs besides the data, such as extensions and TLS files.
+
+    ``disabled`` names the libraries that the isolation has switched off.
+    """
     data, settings = copy.server.data_dir, dict(await copy.rows(_SETTINGS))
     links = [each for each in (*data.iterdir(), *data.glob("pg_tblspc/*")) if each.is_symlink()]
     used = [*links, *(Path(name) for (name,) in await copy.rows(_CONFIGURATION) if name)]

@@ -85,7 +85,10 @@ async def prepare(
     find_binaries: Callable[[int], Binaries],
     note: Callable[[str], None],
 ) -> Preparation:
-    """Raises what the plan of a recovery raises."""
+    """Plan the drill's recovery to the latest state, and estimate what it takes.
+
+    Raises what the plan of a recovery raises.
+    """
     vault = Vault(stores, keyring, clock, note=note)
     doubt = doubt_about(await current_leader(stores, keyring, clock), clock.now())
     catalogue = await vault.catalogue()  # before the log, which then reaches every snapshot's end

@@ -34,7 +34,10 @@ _MAX_LOST_BYTES: Final = 64 * 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class LogAtStart:
-    """``doubt``: why the primary may have confirmed commits that the log lacks; "": it cannot have."""
+    """The log as it was when the drill began.
+
+    ``doubt`` says why the primary may have confirmed commits that the log lacks. It is "" if that is impossible.
+    """
 
     log: OpenLog
     doubt: str

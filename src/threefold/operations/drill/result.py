@@ -164,7 +164,7 @@ class Check:
 
 @dataclass(frozen=True, slots=True)
 class TableResult:
-    """``checksum``: of the table's rows, independent of their order."""
+    """The row count and checksum of one recovered table. The checksum does not depend on the rows' order."""
 
     database: str
     table: str
@@ -174,7 +174,10 @@ class TableResult:
 
 @dataclass(frozen=True, slots=True)
 class ForeignKeyResult:
-    """``orphans``: rows without their parent. ``validated``: False for NOT VALID, which may have orphans."""
+    """The result of checking one foreign key in the recovered copy.
+
+    ``orphans`` counts the rows without their parent. ``validated`` is False for NOT VALID, which may have orphans.
+    """
 
     database: str
     table: str

@@ -63,7 +63,7 @@ class Drill:
             self._interrupted.set_result(reason)
 
     async def estimate(self) -> DrillResult:
-        """Only the first step. It writes nothing."""
+        """Run only the drill's first step, the estimate. It writes nothing."""
         await self._steps.estimate()
         return self._steps.result
 
@@ -83,7 +83,10 @@ class Drill:
         return result and replace(result, clean_up=by_next)
 
     async def run(self) -> DrillResult:
-        """Raises Refused, and leaves nothing, during a disaster and where the disk is too small."""
+        """Run the whole drill, clean up, and return its result.
+
+        Raises Refused, and leaves nothing, during a disaster and where the disk is too small.
+        """
         workspace = self._setup.workspace
         try:
             with self._setup.watch.listening():

@@ -39,9 +39,10 @@ class CrmPart(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class DrillSetup:
-    """``promote_source``: opens the copy of a managed database for writes; None for other systems.
+    """Everything that a drill needs from the settings and the machine.
 
-    ``not_checked``: the limits that follow from the settings, as sentences.
+    ``promote_source`` opens the copy of a managed database for writes, and is None for other systems. ``not_checked``
+    holds the limits that follow from the settings, as sentences.
     """
 
     stores: Mapping[str, ObservedStore]

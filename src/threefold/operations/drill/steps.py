@@ -45,7 +45,10 @@ _NO_CHECK: Final = Check("The application itself", None, "no check is set up; ad
 
 
 class Steps:
-    """``on_begin``: is called when a step has begun. ``announce``: shows the estimate."""
+    """Runs the steps of a drill, and collects their results.
+
+    ``on_begin`` is called when a step has begun. ``announce`` shows the estimate.
+    """
 
     def __init__(
         self,
@@ -70,7 +73,7 @@ class Steps:
         self._stored_plan: PlanExport | None = None
 
     async def run(self) -> None:
-        """Raises the error of the step that fails, which stays `current`."""
+        """Run the drill's steps in order. Raises the error of the step that fails, which stays `current`."""
         prepared = await self.estimate()
         own = own_settings(prepared.record, prepared.binaries.major)
         with self._step("recover"):

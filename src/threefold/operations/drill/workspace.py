@@ -28,7 +28,10 @@ def already_running() -> Refused:
 
 
 def _open_folders(root: Path) -> None:
-    """Only root can empty a recovered folder that is read-only. Links are not followed."""
+    """Make all folders below ``root`` writable, so that they can be deleted. Links are not followed.
+
+    Only the superuser can empty a recovered folder that is read-only.
+    """
     for folder, names, _ in os.walk(root) if os.geteuid() else ():
         for path in (Path(folder, name) for name in names):
             with suppress(OSError):

@@ -29,7 +29,10 @@ _ADDRESS: Final = re.compile(r"(\[[0-9a-fA-F:.]+\]|(?:[\w-]{1,63}\.)*[\w-]{1,63}
 
 @dataclass(frozen=True, slots=True)
 class MetricsAddress:
-    """``host``: an IPv6 address is in brackets. ``port``: None selects a free one."""
+    """The address at which a process serves its metrics.
+
+    An IPv6 address in ``host`` is in brackets. A ``port`` of None selects a free one.
+    """
 
     host: str
     port: int | None
@@ -42,7 +45,7 @@ class MetricsAddress:
 
 
 def parse_address(text: str | None) -> MetricsAddress | None:
-    """None for "off". Raises BadInput."""
+    """Parse the value of --metrics-listen. Returns None for "off". Raises BadInput."""
     if text == "off":
         return None
     match = _ADDRESS.fullmatch(text or "127.0.0.1")

@@ -24,7 +24,10 @@ _NOT_MEMBERS: Final = frozenset({"learner", "joining"})
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """``store_problems``: for each store, why it does not count for commits, or "". None: unknown."""
+    """The health of a system as the monitoring sees it at one moment.
+
+    ``store_problems`` says for each store why it does not count for commits, or "". It is None if that is unknown.
+    """
 
     health: Health
     store_problems: Mapping[str, str] | None = None
@@ -56,9 +59,10 @@ def condition_of(
     failure: WorkFailure | None = None,
     around: Surroundings | None = None,
 ) -> Condition:
-    """``snapshots``: their number; None: unknown. ``upgrade``: see `assess`.
+    """Judge the system's health from the leader's latest status and the surrounding facts.
 
-    ``failure`` replaces a reason and never changes the state, because another DRaaS server may lead.
+    ``snapshots`` is their number, or None if it is unknown. For ``upgrade``, see `assess`. ``failure`` replaces a
+    reason and never changes the state, because another DRaaS server may lead.
     """
     around, status = around or Surroundings(), feed.current(now)
     if (only := _without_leader(feed, now, failure)) is not None or status is None:

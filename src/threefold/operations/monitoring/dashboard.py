@@ -148,7 +148,10 @@ def _quantile(metric: str, by: str = "system") -> str:
 
 
 def _unknown(metric: str, code: int, by: str = "system") -> str:
-    """``code`` for each series of the time range, so that one that has ended stays visible."""
+    """Build a PromQL query that gives ``code`` for each series that the dashboard's time range contains.
+
+    A series that has ended thus stays visible.
+    """
     return f"{code} * group by ({by}) (last_over_time(threefold_{metric}{_OF_SYSTEM}[$__range]))"
 
 

@@ -64,7 +64,7 @@ class _Claim(NamedTuple):
 
 
 class SenderLock:
-    """``owner``: a unique id of this sender."""
+    """A lock in the stores that decides which process sends the alerts. ``owner`` is this sender's unique id."""
 
     def __init__(self, owner: str) -> None:
         self._owner = owner

@@ -34,9 +34,10 @@ _TASK_HINTS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """``fault``: its name. ``measured``: false if the fault is that this process cannot observe the system.
+    """The observation that one fault is present or absent, with the text for its message.
 
-    ``at_once``: its message does not wait for [alerts] delay.
+    ``fault`` is its name. ``measured`` is false if the fault is that this process cannot observe the system. With
+    ``at_once``, its message does not wait for [alerts] delay.
     """
 
     fault: str
@@ -49,7 +50,11 @@ class Finding:
 
 
 def of_protection(condition: Condition, *, after_guard: bool = False) -> Finding:
-    """``after_guard``: the guard has reported this fault's end. If it stayed open, a new one would get no message."""
+    """Return the finding that says whether the database is protected.
+
+    ``after_guard`` says that the guard has reported this fault's end. If the fault stayed open, a new one would get no
+    message.
+    """
     problem = condition.problem
     if problem is None:
         return Finding("protection", False, "the database is protected again", at_once=after_guard)

@@ -45,7 +45,7 @@ FAULT = Metric("threefold_files_fault", "1 if the set has a fault of this kind."
 
 
 class FilesFaults:
-    """``max_lag_s``: [alerts] max_files_lag; 0: no limit."""
+    """Watches the beacons of the files agents for faults. ``max_lag_s`` is [alerts] max_files_lag; 0 is no limit."""
 
     def __init__(self, sets: Sequence[WantedSet], clock: Clock, interval_s: float, max_lag_s: float) -> None:
         self.sets = sets

@@ -14,7 +14,10 @@ _GRACE_S: Final = 60.0  # the guard's recorder reports the end itself, unless it
 
 
 def going_on(cause: str, room: str) -> Finding:
-    """``room``: a sentence about the WAL that the primary can keep; may be empty."""
+    """Return the finding that work goes on unprotected because of ``cause``.
+
+    ``room`` is a sentence about the WAL that the primary can keep, and may be empty.
+    """
     text = f"work goes on unprotected: {cause}. A loss of the site would lose what is saved from now on. {room}"
     return Finding(GOES_ON, True, text.strip(), "threefold status shows the cause; the protection returns by itself")
 

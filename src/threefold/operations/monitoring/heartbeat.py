@@ -17,14 +17,17 @@ _POLL_S: Final = 1.0
 
 
 async def call_heartbeat(url: str) -> None:
-    """Raises Unavailable, without the URL in its text."""
+    """Send one GET request to the heartbeat URL. Raises Unavailable, without the URL in its text."""
     response = await send(Request("GET", url, proxy=True), _TIMEOUT_S)
     if not response.accepted:
         raise Unavailable(f"HTTP status {response.status}")
 
 
 class Heartbeat:
-    """``url`` reads the address, which may be a secret. ``failure``: why the last call failed."""
+    """Calls the heartbeat URL periodically while the system is protected.
+
+    ``url`` reads the address, which may be a secret. ``failure`` says why the last call failed.
+    """
 
     def __init__(self, url: Callable[[], str | None], delay_s: float) -> None:
         self.failure = ""

@@ -25,7 +25,10 @@ _CA_SETTING = "smtp_ca_file in [alerts]"
 
 @dataclass(frozen=True, slots=True)
 class MailServer:
-    """``tls``: "starttls", "tls" or "none". ``tokens`` replace the password."""
+    """The SMTP server through which alerts are sent, with its login.
+
+    ``tls`` is "starttls", "tls" or "none". ``tokens`` replace the password.
+    """
 
     host: str
     port: int
@@ -37,7 +40,7 @@ class MailServer:
     tokens: Tokens | None = None
 
     def send(self, recipient: str, message: Message, now: datetime) -> None:
-        """Raises Unavailable."""
+        """Send a message by e-mail to one recipient. Raises Unavailable."""
         attempt = partial(self._send, recipient, self._compose(recipient, message, now))
         try:
             if self.tokens:

@@ -17,7 +17,10 @@ _CRITICAL: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """``id`` is the same for each attempt to deliver it. ``facts``: further fields of the webhook's JSON."""
+    """An alert or other notification, for delivery by e-mail or webhook.
+
+    ``id`` is the same for each attempt to deliver it. ``facts`` holds further fields of the webhook's JSON.
+    """
 
     id: str
     event: str

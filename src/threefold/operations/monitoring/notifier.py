@@ -29,7 +29,10 @@ _MAX_SENDING_S: Final = 15.0  # no further delivery begins after this time, beca
 
 
 class Notifier:
-    """``sender``: the name of this process in messages."""
+    """Logs the faults that begin and end, and delivers messages about them to the channels.
+
+    ``sender`` is the name of this process in messages.
+    """
 
     def __init__(self, system: str, sender: str, clock: Clock, report: Report) -> None:
         self.channels: Mapping[str, Channel] = {}
@@ -51,7 +54,7 @@ class Notifier:
         self._delivering = asyncio.Lock()
 
     def observe(self, findings: Mapping[Finding, float]) -> None:
-        """``findings``: as `Debouncer.lasting` returns them."""
+        """Take the current findings, as `Debouncer.lasting` returns them, and wake the sender if it has work."""
         if not set(findings.values()) <= set(self._findings.values()):
             self._read_due = -inf
         self._findings = findings

@@ -114,7 +114,10 @@ class SiteFaults:
         idle_since: Callable[[], float] = lambda: inf,
         archives: Callable[[], bool] = lambda: True,
     ) -> None:
-        """``led_site``: the active site; None while this process does not lead. An agent wakes an idle leader."""
+        """Measure the faults of the sites periodically into ``findings``, until cancelled.
+
+        ``led_site`` returns the active site, or None while this process does not lead. An agent wakes an idle leader.
+        """
         try:
             while True:
                 site, findings = led_site(), []

@@ -58,7 +58,11 @@ class Cached(Generic[T]):
         force: bool = False,
         idle_since: float = inf,
     ) -> None:
-        """``idle_since``: for a fact whose change wakes the leader. What an idle leader has read stays valid longer."""
+        """Read the value again if ``interval_s`` has passed. A failed read keeps the previous value.
+
+        ``idle_since`` is given for a fact whose change wakes the leader. What an idle leader has read stays valid
+        longer.
+        """
         now = self._clock.monotonic()
         if idle_since <= self._read_at and now - self._read_at < _IDLE_INTERVALS * interval_s:
             self._expires_at = now + 2 * interval_s + _GRACE_S
@@ -112,7 +116,7 @@ class SlowFacts:
         return notice.sentence if notice and notice.in_progress else ""
 
     def upgrade_age_s(self) -> float | None:
-        """For how long an upgrade has been in progress. 0: none is. None: unknown."""
+        """Return for how many seconds an upgrade has been in progress: 0 if none is, None if that is unknown."""
         notice = self._notice.value
         if notice is None:
             return None

@@ -16,7 +16,7 @@ _FAULT: Final = "source"
 
 
 class SourceFault:
-    """``measure``: returns the condition of the copy at a site."""
+    """Watches the copy of a managed database for faults. ``measure`` returns the copy's condition at a site."""
 
     def __init__(self, measure: Callable[[str], Awaitable[CopyCondition]], interval_s: float) -> None:
         self.findings: list[Finding] = []
@@ -25,7 +25,10 @@ class SourceFault:
         self._interval_s = interval_s
 
     async def run(self, led_site: Callable[[], str | None], clock: Clock) -> None:
-        """``led_site``: the active site; None while this process does not lead."""
+        """Measure the copy's condition periodically into ``findings``, until cancelled.
+
+        ``led_site`` returns the active site, or None while this process does not lead.
+        """
         try:
             while True:
                 site = led_site()

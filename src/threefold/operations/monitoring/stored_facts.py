@@ -40,7 +40,10 @@ class StoreAccess:
 
 @dataclass(frozen=True, slots=True)
 class Snapshots:
-    """``keys``: the manifests that were read. ``times``: the Unix time of each readable snapshot."""
+    """The stored snapshots, as the monitoring last read them.
+
+    ``keys`` names the manifests that were read. ``times`` holds the Unix time of each readable snapshot.
+    """
 
     keys: frozenset[str] | None
     times: tuple[float, ...]
@@ -49,7 +52,10 @@ class Snapshots:
 
 @dataclass(frozen=True, slots=True)
 class Drills:
-    """``recovered``: the Unix time at which `threefold recover --start` last succeeded."""
+    """The evidence that a recovery works: the drills, and the last real recovery.
+
+    ``recovered`` is the Unix time at which `threefold recover --start` last succeeded.
+    """
 
     history: History
     recovered: float
@@ -105,7 +111,10 @@ async def read_scrub_time(access: StoreAccess) -> float | None:
 
 
 async def read_drills(access: StoreAccess) -> Drills | None:
-    """Raises Unavailable."""
+    """Read the history of the drills and the time of the last recovery from the stores.
+
+    Returns None if that time is unknown. Raises Unavailable.
+    """
 
     def times(body: bytes) -> list[str]:
         return [each.at for each in traffic.decode(body, "recover", access.keyring).recovered]

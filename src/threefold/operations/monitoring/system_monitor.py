@@ -120,7 +120,7 @@ class SystemMonitor:
         self._failure, self._retried_at = failure, inf
 
     def forget_observations(self) -> None:
-        """For other stores, which may hold another log."""
+        """Discard what was read from the stores, before a change to other stores that may hold another log."""
         self.feed, self._facts, self._losses = LeaderFeed(), SlowFacts(self._clock), LossWatch(self._report)
 
     async def run(self) -> None:
@@ -174,7 +174,10 @@ class SystemMonitor:
         return condition
 
     def _surroundings(self) -> Surroundings:
-        """Only the leader measures the files, the sites, the copy, the hosts and the forecast."""
+        """Collect the facts besides the leader's status on which the system's health is judged.
+
+        Only the leader measures the files, the sites, the copy, the hosts and the forecast.
+        """
         status = self.feed.status if self._leads() else None
         found = faults.damage_reasons(self._facts.damage.value, self._clock.now())
         found += faults.reasons_of(self.sites.findings if self.sites else ())

@@ -17,7 +17,10 @@ from threefold.kernel.file_lock import try_lock
 
 
 class TargetFile:
-    """``NAME.json`` in ``folder``; ``NAME.2.json`` if a running process has that name. Raises OSError."""
+    """The file that tells Prometheus where this process serves its metrics.
+
+    It is ``NAME.json`` in ``folder``, or ``NAME.2.json`` if a running process has that name. Raises OSError.
+    """
 
     def __init__(self, folder: Path, name: str) -> None:
         folder.mkdir(parents=True, exist_ok=True)

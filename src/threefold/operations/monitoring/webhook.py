@@ -23,7 +23,10 @@ class Webhook:
     form: Format | None = None  # None: by the URL
 
     def send(self, message: Message, now: datetime) -> None:
-        """Raises Unavailable. Only a test looks for an error in the answer: a wrong guess would repeat alerts."""
+        """Post a message to the webhook. Raises Unavailable.
+
+        Only a test message looks for an error in the answer's body: a wrong guess would repeat alerts.
+        """
         body = body_of(message, self.form or format_of(self.url))
         headers = webhook_headers(message.id, body, self.secret, now)
         max_bytes = _ANSWER_BYTES if message.event == "test" else 0

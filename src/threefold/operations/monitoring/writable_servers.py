@@ -20,7 +20,10 @@ _INTERVAL_S: Final = 5.0
 
 
 async def ask_hosts(dsn: str, timeout_s: float = SURVEY_S, grace_s: float = SURVEY_S) -> tuple[HostState, ...]:
-    """Empty for a dsn with one host. ``grace_s``: for the others, once a host is writable. Raises BadInput."""
+    """Ask each host of a dsn whether it accepts writes. The result is empty for a dsn with one host.
+
+    Once a host is writable, the other hosts have ``grace_s`` to answer. Raises BadInput.
+    """
     if not has_several(dsn):
         return ()
     async with HostWatch(dsn, timeout_s=timeout_s) as watch:
@@ -32,7 +35,10 @@ async def ask_hosts(dsn: str, timeout_s: float = SURVEY_S, grace_s: float = SURV
 
 
 class WritableServers:
-    """``hosts``: empty unless this process leads and the dsn has several."""
+    """Watches which hosts of the primary's dsn accept writes.
+
+    ``hosts`` is empty unless this process leads and the dsn has several.
+    """
 
     def __init__(self) -> None:
         self.hosts: tuple[HostState, ...] = ()

@@ -40,9 +40,10 @@ class CallOrder:
 def requested(
     incidents: Sequence[Incident], log: Sequence[CallRecord] | None, ids: Ids, now: datetime
 ) -> Iterator[CallOrder | Entry]:
-    """For each unanswered request from the CRM its order, or the entry that says why it is not carried out.
+    """Yield an order to move the calls for each unanswered request from the CRM.
 
-    ``log``: None if [calls] is not configured.
+    A request that is not carried out yields the timeline entry that says why. ``log`` is None if [calls] is not
+    configured.
     """
     requests = [(each, entry) for each in incidents for entry in each.of_kind("calls-requested")]
     answered = {entry.data.get("request") for each in incidents for entry in each.of_kind("calls")}

@@ -42,11 +42,12 @@ _STEP_TEXTS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class SiteFacts:
-    """``history``: the number of the last switch before the first start. ``agent``: a living one at the other site.
+    """What is known about the two sites and their switches, for the automatic entries of incidents.
 
-    ``suspect_since``: since when the active site fails, by an agent's reports. ``reported_at``: the first such report
-    that this process has seen. ``protection``: for the data of a step.
-    ``recorded``: the ids of all entries in the stores, also of incidents that the export no longer has.
+    ``history`` is the number of the last switch before the first start. ``agent`` is a living agent at the other site.
+    ``suspect_since`` says since when the active site fails, by an agent's reports, and ``reported_at`` is the first
+    such report that this process has seen. ``protection`` goes into the data of a step. ``recorded`` holds the ids of
+    all entries in the stores, also of incidents that the export no longer has.
     """
 
     primary: str
@@ -131,7 +132,10 @@ def _of_recovery(agent: AgentStatus, incidents: Sequence[Incident], ids: Ids) ->
 
 @dataclass(frozen=True, slots=True)
 class _Failure:
-    """``reported_at``: the agent's first report. ``detected_at``: when the site was given up."""
+    """The failure of a site, with its times.
+
+    ``reported_at`` is the agent's first report. ``detected_at`` is when the site was given up.
+    """
 
     site: str
     began_at: datetime
@@ -163,7 +167,10 @@ def _opened(failure: _Failure, facts: SiteFacts, incidents: Sequence[Incident], 
 
 
 def _detected(failure: _Failure, home: Incident, ids: Ids) -> Entry:
-    """It follows the earlier events, also if a clock is behind: otherwise the failure would be detected again."""
+    """Create the timeline entry which records in the incident ``home`` that a site's failure was detected.
+
+    The entry follows the earlier events, also if a clock is behind: otherwise the failure would be detected again.
+    """
     id_ = ids.of("detected", home.id, len(home.of_kind("detected")))
     at = max([failure.detected_at, *(each.at + timedelta(milliseconds=1) for each in _events(home))])
     return Entry(id_, home.id, at, "detected", failure.text, AUTOMATIC, {"site": failure.site})

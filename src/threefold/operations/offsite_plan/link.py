@@ -19,7 +19,10 @@ _NAME: Final = re.compile(r"link-(\d{6})")
 
 
 class StoredLink:
-    """``secret``: None until one was read or created."""
+    """Keeps the secret of the link to the plan's pages in the stores.
+
+    ``secret`` is None until one was read or created.
+    """
 
     def __init__(self, documents: StoredDocuments) -> None:
         self.secret: str | None = None

@@ -18,7 +18,10 @@ _MAX_ALL_CLEAR_AGE_S: Final = 5.0  # from the start of the measurement
 
 
 class Measuring:
-    """``unknown``: the findings without a measurement."""
+    """Measures the protection for the plan's findings, and shares each measurement among the readers.
+
+    ``unknown`` holds the findings that are shown without a measurement.
+    """
 
     def __init__(
         self, measure: Callable[[], Awaitable[Measured]], unknown: tuple[str, ...], clock: Clock, report: Report

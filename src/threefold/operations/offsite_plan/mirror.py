@@ -44,7 +44,10 @@ class Mirror:
         return len(self._site.entries.known.keys() - self._filed)
 
     async def save(self) -> None:
-        """Raises a ThreefoldError if the stores do not have the database's state."""
+        """Update the stores' copy of the plan from the CRM, and record the success or the problem.
+
+        Raises a ThreefoldError if the stores do not have the database's state.
+        """
         site = self._site
         if self._clock.monotonic() < self._pause_until:
             return

@@ -29,9 +29,10 @@ class Measured:
 
 @dataclass(frozen=True, slots=True)
 class Overview:
-    """``shown``: the copy that readers get. ``call_log``: None without [calls].
+    """The plan, the incidents and the calls at one moment, as pages and commands show them.
 
-    ``mirrors``: this process keeps the stores and the CRM in step.
+    ``shown`` is the copy that readers get. ``call_log`` is None without [calls]. ``mirrors`` says that this process
+    keeps the stores and the CRM in step.
     """
 
     system: str
@@ -52,7 +53,7 @@ class Overview:
 
     @property
     def plan(self) -> Json:
-        """Empty if the stores have none."""
+        """Return the plan that readers get. It is empty if the stores have none."""
         return self.shown.plan if self.shown else {}
 
     @property
@@ -105,7 +106,10 @@ class Overview:
             yield sentence(self.crm_problem)
 
     def as_record(self, copy: PlanCopy | None, measured: Measured) -> dict[str, Any]:
-        """For JSON. ``plan`` is as the stores have it, and ``findings`` adds the measured ones to its own."""
+        """Return the overview as a dictionary for JSON.
+
+        The field ``plan`` is as the stores have it, and ``findings`` adds the measured findings to the plan's own.
+        """
         log = self.call_log
         calls = {
             "centre": self.centre,

@@ -36,7 +36,10 @@ _PRUNE_INTERVAL_S: Final = 3600.0
 
 
 class PlanService:
-    """``replaced``: is set when a store was replaced, so that the stores must be opened again."""
+    """The background work of the off-site plan: it mirrors the CRM, watches the sites and moves the calls.
+
+    ``replaced`` is set when a store was replaced, so that the stores must be opened again.
+    """
 
     def __init__(self, site: PlanSite, watch: SiteWatch) -> None:
         self.site = site

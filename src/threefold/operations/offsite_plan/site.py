@@ -34,7 +34,11 @@ _PROBE_TIMEOUT_S: Final = 3.0
 
 @dataclass(frozen=True, slots=True)
 class SiteDeps:
-    """``has_crm``: [crm] is configured. ``crm``: None if it is not used. ``calls``: None without [calls]."""
+    """The stores, keys and connections with which a `PlanSite` works.
+
+    ``has_crm`` says that [crm] is configured. ``crm`` is None if the CRM is not used, and ``calls`` is None without
+    [calls].
+    """
 
     system: str
     stores: Mapping[str, ObjectStore]
@@ -48,7 +52,10 @@ class SiteDeps:
 
 
 class PlanSite:
-    """``confirmed_at``: when the database last had what the stores have. ``crm_problem``: why it has not since."""
+    """This process's view of the plan, the incidents and the call log in the stores.
+
+    ``confirmed_at`` is when the database last had what the stores have. ``crm_problem`` says why it has not since.
+    """
 
     def __init__(self, deps: SiteDeps) -> None:
         self.deps = deps
@@ -131,7 +138,7 @@ class PlanSite:
         await self.add(call_rules.logged(self.incidents(), self.call_log, self.ids, self.deps.clock.now()))
 
     async def load_calls(self) -> None:
-        """Raises Unavailable."""
+        """Read the log of the call switches again into ``call_log``. Raises Unavailable."""
         if self.deps.calls is not None:
             log = await self.deps.calls.log()
             ids = {each.id for each in log}  # a switch may have ended since the listing

@@ -29,7 +29,10 @@ class _Suspicion(NamedTuple):
 
 
 class SiteWatch:
-    """``facts``: None until the journal was read. ``sites``: the names of both sites."""
+    """Follows the journal of switches and the agent's reports, to notice when the active site fails.
+
+    ``facts`` is None until the journal was read. ``sites`` holds the names of both sites.
+    """
 
     def __init__(self, site: PlanSite, journal: SwitchJournal, sites: tuple[str, str], without_quorum: str) -> None:
         self.facts: SiteFacts | None = None

@@ -27,7 +27,10 @@ _CONCURRENT_READS: Final = 16
 
 
 class StoredEntries:
-    """``known``: the entries that were read or written, by id. An entry never changes, so it is read once."""
+    """Reads and writes the timeline entries of incidents in the stores.
+
+    ``known`` holds the entries that were read or written, by id. An entry never changes, so it is read once.
+    """
 
     def __init__(self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, report: Report) -> None:
         self.known: dict[str, Entry] = {}

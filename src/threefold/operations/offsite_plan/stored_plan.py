@@ -35,7 +35,10 @@ class Saved(StrEnum):
 
 
 class StoredPlan:
-    """``current`` and ``approved``: the newest copies that `load` or `save` has seen."""
+    """Reads and writes the copies of the plan in the stores.
+
+    ``current`` and ``approved`` are the newest copies that `load` or `save` has seen.
+    """
 
     def __init__(self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> None:
         self.documents = StoredDocuments(stores, keyring, clock, KIND)
@@ -68,7 +71,7 @@ class StoredPlan:
             self._keep(APPROVED, await self._newest(copies.series(names, APPROVED), self.approved))
 
     async def read(self, name: str) -> PlanCopy:
-        """Raises NotFound, Unavailable, Damaged."""
+        """Read the copy of the plan with this name. Raises NotFound, Unavailable or Damaged."""
         known = name in copies.series(self.names, CURRENT) + copies.series(self.names, APPROVED)
         body = await self.documents.read(name) if known else None
         if body is None:

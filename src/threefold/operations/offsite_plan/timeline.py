@@ -33,7 +33,7 @@ class Entry:
 
     @classmethod
     def from_record(cls, record: Json) -> Entry:
-        """Raises KeyError, TypeError or ValueError for an invalid record."""
+        """Build a timeline entry from its JSON form. Raises KeyError, TypeError or ValueError if it is invalid."""
         at, data = datetime.fromisoformat(record["at"]), dict(record["data"])
         return cls(record["id"], record["incident"], at, record["kind"], record["text"], record["author"], data)
 
@@ -50,7 +50,11 @@ class Ids:
 
 @dataclass(frozen=True, slots=True)
 class Incident:
-    """``document``: the CRM's summary; None until the CRM has the incident. ``ids``: its own, and its duplicates'."""
+    """An incident with the entries of its timeline.
+
+    ``document`` is the CRM's summary, and None until the CRM has the incident. ``ids`` holds its own id and those of
+    its duplicates.
+    """
 
     id: str
     title: str

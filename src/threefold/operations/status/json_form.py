@@ -56,7 +56,7 @@ def status_json(whole: SystemStatus) -> dict[str, Any]:
 
 
 def systems_json(systems: Sequence[ProtectionStatus]) -> dict[str, Any]:
-    """``systems``: the worst first."""
+    """Return the status of several systems for JSON. ``systems`` must begin with the worst."""
     rows = [
         {"system": each.system, "active_site": each.sites.active and each.sites.active.site, **_protection_facts(each)}
         for each in systems

@@ -38,9 +38,11 @@ class Written:
 
 @dataclass(frozen=True, slots=True)
 class Activity:
-    """``measured``: from the log. ``averages``: between the snapshots before that. Both are oldest first.
+    """How much WAL the database wrote over time, and its restore points.
 
-    ``searched_since``: the restore points are those from this time on; None: those of the whole part of the log.
+    ``measured`` comes from the log, and ``averages`` from the intervals between the snapshots before that. Both are
+    oldest first. The restore points are those from ``searched_since`` on, or of the whole part of the log if that is
+    None.
     """
 
     measured: Sequence[Written] = ()
@@ -51,7 +53,10 @@ class Activity:
 
 @dataclass(frozen=True, slots=True)
 class _Piece:
-    """``samples``: the time of a record, if one has a time, and the size of the WAL around it."""
+    """What was found in one piece of the WAL.
+
+    Each of ``samples`` is the time of a record, if one has a time, and the size of the WAL around it.
+    """
 
     samples: list[tuple[datetime | None, int]]
     restore_points: list[TimedRecord]
@@ -64,7 +69,10 @@ class ActivityReader:
     _known: dict[tuple[int, int, int, int], _Piece] = field(default_factory=dict)
 
     async def read(self, log: OpenLog, snapshots: Sequence[Summary], since: datetime) -> Activity:
-        """``snapshots``: the usable ones of ``log``, oldest first. Raises Damaged, NotFound, Unavailable."""
+        """Read the recent WAL, back to ``since`` or a size limit, for its write activity and restore points.
+
+        ``snapshots`` are the usable ones of ``log``, oldest first. Raises Damaged, NotFound or Unavailable.
+        """
         extent, first = log.extent, segment_begin(snapshots[0])
         size = min(_PIECE_BYTES, extent.segment_size)
         starts = range(first, extent.end, size)[-(_MAX_READ_BYTES // size) :]

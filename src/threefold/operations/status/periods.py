@@ -20,7 +20,10 @@ END: Final = datetime.max.replace(tzinfo=UTC)
 
 @dataclass(frozen=True, slots=True)
 class Period:
-    """``reason``: why it is not recoverable. ``points``: those of the part of the log that serves it."""
+    """A span of time, and whether the database can be recovered to the moments in it.
+
+    ``reason`` says why it is not recoverable. ``points`` are those of the part of the log that serves it.
+    """
 
     since: datetime
     until: datetime

@@ -26,10 +26,13 @@ from threefold.storage.vault.revisions import original
 
 @dataclass(frozen=True, slots=True)
 class RecoveryPoints:
-    """``extent``: None without a log. ``until``: the last moment that can be recovered, if it is known.
+    """The snapshots and the log of one part of the log, which determine what can be recovered.
 
-    ``lost``: the start of the last segment that no answering store lists. ``doubt``: why commits after the log's end
-    may be missing, as the wait has a limit; ``declared``: what periods without protection say. Empty if not read.
+    ``extent`` is None without a log. ``until`` is the last moment that can be recovered, if it is known. ``lost`` is
+    the start of the last segment that no answering store lists.
+
+    ``doubt`` says why commits after the log's end may be missing, as the wait has a limit. ``declared`` holds what
+    periods without protection say. They are empty if they were not read.
     """
 
     extent: Extent | None

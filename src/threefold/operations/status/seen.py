@@ -30,7 +30,10 @@ _MAX_CLOCK_DIFFERENCE_S: Final = 5.0
 def leader_seen(
     leader: LeaderStatus | None, primary: PrimaryAnswer | ThreefoldError, now: datetime, *, asked: bool = False
 ) -> LeaderSeen | None:
-    """``asked``: an idle leader has had the time to answer a request for a beacon."""
+    """Derive from the leader's beacon its state, the beacon's age, and whether its process has ended.
+
+    ``asked`` says that an idle leader has had the time to answer a request for a beacon.
+    """
     if leader is None:
         return None
     commits = leader.commits
@@ -114,7 +117,7 @@ def _process_end(leader: LeaderStatus) -> str:
 
 
 def process_state(machine: str, pid: int) -> Literal["ended", "suspended", ""]:
-    """Empty if the process runs, or if its state is unknown."""
+    """Tell whether a process has ended or is suspended. Returns "" if it runs, or if its state is unknown."""
     if machine != this_machine():
         return ""
     try:

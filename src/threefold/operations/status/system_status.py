@@ -97,7 +97,10 @@ class ProtectionStatus:
 
 @dataclass(frozen=True, slots=True)
 class SystemStatus:
-    """``points``: the recovery points, or the reason why they are unknown. ``outlook``: None without one."""
+    """The full status of one system: its protection, its recovery points and its watcher.
+
+    ``points`` is the recovery points, or the reason why they are unknown. ``outlook`` is None if there is none.
+    """
 
     protection: ProtectionStatus
     points: RecoveryPoints | ThreefoldError

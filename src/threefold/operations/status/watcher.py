@@ -19,7 +19,10 @@ WatchSeen = WatchState | ThreefoldError | None  # None: no watcher has run
 
 @dataclass(frozen=True, slots=True)
 class Watcher:
-    """``state``: watching, behind, stopped, never started or unknown. ``alerts``: those of a day, the newest first."""
+    """The state of the watcher as the status shows it, with its recent alerts.
+
+    ``state`` is watching, behind, stopped, never started or unknown. ``alerts`` holds those of a day, the newest first.
+    """
 
     state: str
     reason: str

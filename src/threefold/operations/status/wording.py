@@ -142,7 +142,7 @@ def since(reason: Reason, now: datetime) -> str:
 
 
 def systems_summary(states: Iterable[str]) -> str:
-    """``3 systems: 1 degraded, 2 protected``."""
+    """Count the systems by state in one line, such as ``3 systems: 1 degraded, 2 protected``."""
     counts = Counter(states)
     return f"{plural(counts.total(), 'system')}: " + ", ".join(f"{number} {state}" for state, number in counts.items())
 
@@ -182,7 +182,10 @@ def files_rpo_text(condition: SetCondition) -> str:
 
 
 def store_state(line: StoreLine | None, seen: StoreSeen | None, *, lives: bool) -> Line:
-    """``lives``: whether the leader runs. If not, no store is written to, and the reported state is outdated."""
+    """Word a store's state, from the leader's report (``line``) and this process's own query (``seen``).
+
+    ``lives`` says whether the leader runs. If not, no store is written to, and the reported state is outdated.
+    """
     if seen is not None and not seen.answers:
         return Line(Tone.BAD, lead="no answer")
     if line is None or (seen is not None and not lives):

@@ -32,7 +32,7 @@ _POLL_S: Final = 0.5
 
 
 class Liveness:
-    """``known``: all processes of the system."""
+    """Finds out which registered processes still run. ``known`` holds all processes of the system."""
 
     def __init__(
         self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, known: Sequence[KnownProcess]

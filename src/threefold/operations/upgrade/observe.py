@@ -46,7 +46,10 @@ SELECT (SELECT system_identifier FROM pg_control_system()) AS system,
 
 
 async def running_cluster(primary: PrimaryAddress, clock: Clock, *, sync: bool) -> RunningCluster:
-    """Raises Unavailable, BadInput."""
+    """Query the primary for the facts that an upgrade needs, such as its version and its WAL position.
+
+    Raises Unavailable or BadInput.
+    """
     async with read_only_session(primary.dsn, application_name=_APPLICATION, timeout_s=_TIMEOUT_S) as session:
         (row,) = await session.rows(_CLUSTER, primary.slot, [*KEPT_SETTINGS, "data_checksums", "wal_segment_size"])
     with closing(PrimaryLink(primary, clock, _APPLICATION)) as link:
@@ -69,7 +72,10 @@ async def running_cluster(primary: PrimaryAddress, clock: Clock, *, sync: bool) 
 
 
 async def stored_cluster(vault: Vault, primary: RunningCluster | None) -> StoredCluster:
-    """Raises NotFound if there is no log, Unavailable, Damaged."""
+    """Read from the stores which database cluster they protect, with its version and the end of its log.
+
+    Raises NotFound if there is no log, Unavailable or Damaged.
+    """
     extent, catalogue = await asyncio.gather(read_extent(vault.stores, vault.keyring, vault.clock), vault.catalogue())
     own = [each for each in catalogue.summaries if each.system_identifier == extent.system_identifier]
     newest = max(own, key=lambda each: (each.part, each.stop), default=None)

@@ -123,7 +123,10 @@ class Registry:
         return [] if name == EARLIER_BUILDS else sorted(self._stores.keys() - done)
 
     async def _require_stopped(self, named: Sequence[KnownProcess], found: Sequence[KnownProcess]) -> None:
-        """Raises Refused if one of the processes of a name runs, or may run on another host."""
+        """Check that the ``named`` processes have stopped, before their registration is removed.
+
+        Raises Refused if one of them runs, or may run on another host.
+        """
         name = named[0].name
         if await Liveness(self._stores, self._keyring, self._clock, found).running(named):
             raise Refused(f"cannot remove {name}: it is running", hint="stop it first, or restart it with this version")

@@ -18,7 +18,10 @@ from threefold.storage.quorum.upgrade_notice import Successor, UpgradeNotice
 
 
 def check_target(seen: Situation, to_major: int) -> None:
-    """Raises BadInput unless ``to_major`` is 0, newer than the protected version, or the upgrade in progress."""
+    """Check the major version that --to names.
+
+    Raises BadInput unless ``to_major`` is 0, newer than the protected version, or that of the upgrade in progress.
+    """
     if 0 < to_major <= seen.stored.major and not (seen.notice.in_progress and to_major == seen.notice.to_major):
         raise BadInput(
             f"invalid --to {to_major}: the protected database has version {seen.stored.major}",
@@ -27,7 +30,10 @@ def check_target(seen: Situation, to_major: int) -> None:
 
 
 def begin(seen: Situation, to_major: int, now: str) -> UpgradeNotice:
-    """``to_major``: 0 for a minor upgrade. Raises BadInput, Refused."""
+    """Check that an upgrade may begin, and return the notice that announces it.
+
+    ``to_major`` is 0 for a minor upgrade. Raises BadInput or Refused.
+    """
     check_target(seen, to_major)
     # A minor upgrade writes only the notice, and only agents act on that.
     _require_feature(each for each in seen.processes if to_major or each.role == "standby")
@@ -140,7 +146,7 @@ def _require_protection(seen: Situation) -> None:
 
 
 def writable_primary(seen: Situation) -> RunningCluster:
-    """Raises Unavailable."""
+    """Return the running primary. Raises Unavailable if it does not answer or is in recovery."""
     if seen.primary is None:
         raise Unavailable(f"the primary does not answer: {seen.primary_error}", hint="start it, then try again")
     if seen.primary.in_recovery:

@@ -62,7 +62,10 @@ class StoredCluster:
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """``primary``: None if it does not answer, and ``primary_error`` says why."""
+    """The observed facts from which the stage and the next steps of an upgrade are decided.
+
+    ``primary`` is None if it does not answer, and ``primary_error`` says why.
+    """
 
     processes: Sequence[KnownProcess]
     notice: UpgradeNotice

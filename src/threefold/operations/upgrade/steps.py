@@ -22,7 +22,10 @@ _CHECKSUMS_BY_DEFAULT: Final = 18
 
 @dataclass(frozen=True, slots=True)
 class UpgradeStep:
-    """``command``: the shell command for it, if there is one. ``settings``: lines for postgresql.conf."""
+    """One instruction for the administrator during an upgrade.
+
+    ``command`` is the shell command for it, if there is one. ``settings`` holds lines for postgresql.conf.
+    """
 
     text: str
     command: str = ""

@@ -1,4 +1,4 @@
-"""The sets of the application's files, for prune and scrub: which objects are needed, and which versions expire.
+"""Decides for prune and scrub which objects of the application's files are needed, and which versions expire.
 
 Prune handles a set in two steps. A compaction writes a manifest without the versions that are older than every stored
 snapshot. The objects that this manifest replaces are then marked and deleted like all others. The horizon includes
@@ -30,7 +30,10 @@ from threefold.storage.vault.presence import has_one, presence_of
 
 @dataclass(slots=True)
 class FileGarbage:
-    """``undecided``: the keys of the sets whose objects cannot be deleted now. ``why``: the reason, by set."""
+    """The objects of the application's files that prune may delete, and those that it cannot judge now.
+
+    ``undecided`` holds the keys of the sets whose objects cannot be deleted now. ``why`` gives the reason for each set.
+    """
 
     unneeded: set[str] = field(default_factory=set)
     undecided: set[str] = field(default_factory=set)
@@ -39,7 +42,11 @@ class FileGarbage:
 
 @dataclass(frozen=True, slots=True)
 class PrunedSet:
-    """``kept``: which versions stay. ``expired``: the number of the others. ``moved_bytes``: into new packs."""
+    """The result of pruning one set of files.
+
+    ``kept`` says which versions stay, and ``expired`` counts the dropped versions. ``moved_bytes`` were copied into new
+    packs.
+    """
 
     kept: str
     expired: int = 0
@@ -49,7 +56,7 @@ class PrunedSet:
 
 
 def by_set(keys: Iterable[str]) -> dict[str, list[str]]:
-    """The keys of each set. Those of a later version belong to none."""
+    """Group object keys by the name of their set of files. Keys of a later Threefold version are left out."""
     found: dict[str, list[str]] = {}
     for key in keys:
         if parsed := object_keys.parse(key):
@@ -58,7 +65,7 @@ def by_set(keys: Iterable[str]) -> dict[str, list[str]]:
 
 
 def horizon_of(snapshots: Collection[Summary]) -> Horizon:
-    """A moment that no recovery from these snapshots precedes."""
+    """Return a moment that no recovery from these snapshots precedes."""
     return Horizon(
         min(line_of(each.part, each.timeline) for each in snapshots),
         min(each.start for each in snapshots),
@@ -67,7 +74,7 @@ def horizon_of(snapshots: Collection[Summary]) -> Horizon:
 
 
 class FileSets:
-    """All sets in the stores."""
+    """Finds the unneeded objects of all sets of files in the stores, and compacts the sets."""
 
     def __init__(self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> None:
         self._stores = stores
@@ -76,7 +83,10 @@ class FileSets:
         self._confirmed: set[str] = set()  # packs that two stores have returned by key
 
     async def garbage(self, listed: Sizes, listing: Collection[str]) -> FileGarbage:
-        """``listing``: the stores with a complete listing."""
+        """Find the listed objects that the newest manifest of their set has replaced.
+
+        ``listing`` names the stores with a complete listing.
+        """
         found = FileGarbage()
         self._confirmed &= listed.keys()
         for name, keys in by_set(listed).items():
@@ -90,6 +100,11 @@ class FileSets:
         return found
 
     async def _unneeded(self, name: str, keys: Iterable[str], listed: Sizes, listing: set[str]) -> set[str]:
+        """Return the keys of one set that its newest manifest replaces, if the replacement is safely stored.
+
+        Raises Unavailable unless the manifest and its packs are on two stores, and every store in ``listing`` lists
+        them.
+        """
         settled = await settled_manifest(SetStores(self._stores, self._keyring, self._clock, name))
         if settled is None:
             raise Unavailable("their newest manifest is not on two stores yet")
@@ -108,7 +123,10 @@ class FileSets:
     async def expire(
         self, name: str, horizon: Horizon, still_members: Callable[[], Awaitable[None]], *, repack: bool, dry_run: bool
     ) -> PrunedSet:
-        """Compact a set. Raises what ``still_members`` raises, except Unavailable."""
+        """Compact a set, which drops the versions of files that no recovery from ``horizon`` on needs.
+
+        Raises what ``still_members`` raises, except Unavailable.
+        """
         stores = SetStores(self._stores, self._keyring, self._clock, name, still_members=still_members)
         try:
             done = await compact(stores, horizon, repack=repack, dry_run=dry_run)
@@ -121,9 +139,10 @@ class FileSets:
 
 
 class NeededFiles:
-    """The keys of the objects with versions and content, for a scrub. They are read again after ``max_age_s``.
+    """Tells a scrub which objects hold needed versions and content of the application's files.
 
-    ``unreadable``: the prefixes of the manifests of sets whose list of files is lost. ``notes``: why, by set.
+    The keys are read again after ``max_age_s``. ``unreadable`` holds the prefixes of the manifests of sets whose list
+    of files is lost. ``notes`` says for each set why it could not be checked.
     """
 
     def __init__(self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, max_age_s: float) -> None:
@@ -136,7 +155,7 @@ class NeededFiles:
         self._cache: dict[str, tuple[float, set[str] | None]] = {}
 
     async def keys(self) -> list[str]:
-        """Of all sets, also the keys that no store lists."""
+        """Return the keys of the needed objects of all sets, including keys that no store lists."""
         try:
             names = await stored_sets(self._stores)
         except Unavailable as error:
@@ -145,12 +164,13 @@ class NeededFiles:
         return [key for name in names for key in await self._of(name) or ()]
 
     async def is_unneeded(self, key: str) -> bool:
-        """If that is unknown, the object counts as needed."""
+        """Decide whether the object's set can do without it. If that is unknown, it counts as needed."""
         parsed = object_keys.parse(key)
         keys = await self._of(parsed.name) if parsed else None
         return keys is not None and key not in keys
 
     async def _of(self, name: str) -> set[str] | None:
+        """Return the keys that the set ``name`` needs, from the cache if it is recent; None if they are unknown."""
         if name not in self._cache or self._clock.monotonic() - self._cache[name][0] > self._max_age_s:
             keys = None
             try:
@@ -163,6 +183,7 @@ class NeededFiles:
         return self._cache[name][1]
 
     async def _read(self, name: str) -> set[str]:
+        """Read from the stores which keys the set ``name`` needs. Raises Damaged if its manifest is missing."""
         stores = SetStores(self._stores, self._keyring, self._clock, name)
         found = set(await needed(stores))
         if not found and await stores.newest(object_keys.CLAIMS):  # only a set with files is compacted

@@ -22,7 +22,10 @@ _LATENCY_SAMPLES: Final = 20  # small reads of each store, to measure its curren
 
 @dataclass(slots=True)
 class StoreStatus:
-    """One store. ``holds``: contents by purpose; claims, keys and timelines count as `other`."""
+    """The contents, the last scrub's findings and the score of one store.
+
+    ``holds`` gives the contents by purpose; claims, keys and timelines count as `other`.
+    """
 
     name: str
     holds: dict[str, StoreListing] = field(default_factory=dict)
@@ -33,12 +36,15 @@ class StoreStatus:
 
     @property
     def total(self) -> StoreListing:
+        """Return the number and size of the store's objects over all purposes."""
         holds = self.holds.values()
         return StoreListing(sum(each.objects for each in holds), sum(each.bytes for each in holds))
 
 
 @dataclass(slots=True)
 class Inventory:
+    """The status of every store, and the record of the last scrub."""
+
     stores: list[StoreStatus]
     scrub: ScrubRecord
 
@@ -46,7 +52,10 @@ class Inventory:
 async def take_inventory(
     stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, health: HealthBook
 ) -> Inventory:
-    """A store that does not answer is included, with the reason in ``trouble``."""
+    """Count what each store holds, measure its latency, and compute its score.
+
+    A store that does not answer is included, with the reason in ``trouble``.
+    """
     found = {name: StoreStatus(name) for name in stores}
     record = await read_record(stores, keyring)
     await asyncio.gather(
@@ -67,6 +76,7 @@ async def take_inventory(
 
 
 async def _measure_latency(store: ObjectStore) -> None:
+    """Send small reads to the store, so that its health statistics show its current latency."""
     for _ in range(_LATENCY_SAMPLES):
         await store.read(object_keys.FORMAT)
 
@@ -74,6 +84,7 @@ async def _measure_latency(store: ObjectStore) -> None:
 async def _add_holdings(
     stores: Mapping[str, ObjectStore], prefix: str, clock: Clock, found: Mapping[str, StoreStatus]
 ) -> None:
+    """Count the objects under ``prefix`` on each store, and add them to the store's status in ``found``."""
     silent: dict[str, str] = {}
     purpose = PURPOSES.get(prefix, "other")
     for name, holding in (await holdings(stores, prefix, clock, silent)).items():

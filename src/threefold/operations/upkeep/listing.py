@@ -59,6 +59,7 @@ class _StoreListing:
         self.trouble = ""
 
     async def fill(self, clock: Clock) -> None:
+        """Fetch the next page if the current one is used up. Set ``trouble`` if all attempts fail."""
         for attempt in range(_TRIES):
             if self.page or self.last:
                 return
@@ -90,9 +91,13 @@ class StoreListing:
 async def holdings(
     stores: Mapping[str, ObjectStore], prefix: str, clock: Clock, silent: dict[str, str]
 ) -> dict[str, StoreListing]:
-    """Count objects and bytes for each store, one page in memory at a time."""
+    """Count the objects and bytes under ``prefix`` for each store, with one page in memory at a time.
+
+    ``silent`` receives the stores whose listing fails, with the reason.
+    """
 
     async def count(name: str, store: ObjectStore) -> None:
+        """Add up one store's listing, page by page."""
         listing = _StoreListing(store, prefix, "")
         while not (listing.last and not listing.page):
             await listing.fill(clock)

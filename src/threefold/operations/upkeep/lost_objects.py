@@ -15,14 +15,17 @@ from threefold.storage.vault.manifest import Summary
 
 @dataclass(frozen=True, slots=True)
 class RecoveryPoint:
-    """``snapshot`` replayed up to ``lsn``."""
+    """A state that can be recovered: ``snapshot``, replayed up to ``lsn``."""
 
     snapshot: str
     lsn: Lsn
 
 
 def wal_begin(snapshot: Summary) -> Lsn:
-    """The first byte of WAL that a snapshot needs: PostgreSQL reads the first page of a segment before the others."""
+    """Return the first byte of WAL that a snapshot needs: the start of the segment in which it begins.
+
+    PostgreSQL reads the first page of a segment before the others.
+    """
     return segment_start(segment_no(snapshot.start, snapshot.segment_size), snapshot.segment_size)
 
 
@@ -33,9 +36,11 @@ def newest_point(
     pieces: Sequence[Piece],
     segment_bytes: int,
 ) -> RecoveryPoint | None:
-    """``lost``: keys of lost objects. ``packs_of``: the pack keys of each snapshot with a readable manifest.
+    """Return the newest point that can be recovered without the ``lost`` objects, or None if there is none.
 
-    ``pieces``: the pieces of all parts of the log. A point in a later part is newer, whatever its LSN.
+    A snapshot counts if none of its packs is lost and its log reaches the end of its backup. It can be replayed up to
+    the first lost segment. ``packs_of`` holds the pack keys of each snapshot with a readable manifest, and ``pieces``
+    the pieces of all parts of the log. A point in a later part is newer, whatever its LSN.
     """
     points = []
     for name, packs in packs_of.items():
@@ -50,6 +55,7 @@ def newest_point(
             points.append(RecoveryPoint(name, Lsn(reach)))
 
     def age(point: RecoveryPoint) -> tuple[int, Lsn, Lsn]:
+        """Return the sort key by which the newest point is the greatest."""
         snapshot = snapshots[point.snapshot]
         return snapshot.part, point.lsn, snapshot.stop
 
@@ -57,7 +63,7 @@ def newest_point(
 
 
 def _holes(lost: Collection[str], pieces: Sequence[Piece], segment_bytes: int) -> list[tuple[int, int]]:
-    """The byte ranges of the log that only lost segments held."""
+    """Return the byte ranges of the log that only lost segments held."""
     holes = []
     for key in lost:
         found = object_keys.segment_of(key)

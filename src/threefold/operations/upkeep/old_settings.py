@@ -28,7 +28,10 @@ _PREFIX: Final = f"{DOCUMENTS}/{DOCUMENT_KIND}/"
 def unneeded_settings(
     listed: Mapping[str, Collection[str]], snapshots: Collection[Summary], newest_part: int
 ) -> set[str]:
-    """The keys of the documents that precede all stored ``snapshots``. ``listed``: the stores that list each key."""
+    """Return the keys of the settings documents that no recovery from the stored ``snapshots`` reads.
+
+    ``listed`` gives for each key the stores that list it.
+    """
     parsed = {key: DocumentName.parse(key.removeprefix(_PREFIX)) for key in listed if key.startswith(_PREFIX)}
     names = {key: name for key, name in parsed.items() if name is not None}
     on_two_stores = [name for key, name in names.items() if len(listed[key]) >= QUORUM]
@@ -40,6 +43,10 @@ def unneeded_settings(
         in_force.setdefault(snapshot.part, []).append(_in_force_at_start(on_two_stores, snapshot))
 
     def is_unneeded(name: DocumentName) -> bool:
+        """Decide whether a later document had replaced this one before each snapshot of its part of the log.
+
+        In an earlier part without snapshots, only the newest document of all is needed.
+        """
         part = part_of(name.line)
         if part not in in_force:
             return part < newest_part and name < newest
@@ -49,6 +56,7 @@ def unneeded_settings(
 
 
 def _in_force_at_start(names: Collection[DocumentName], snapshot: Summary) -> DocumentName | None:
+    """Return the last settings document on the snapshot's timeline before its start, or None."""
     line, time = line_of(snapshot.part, snapshot.timeline), min(snapshot.started, snapshot.stopped)
     earlier = (each for each in names if each.line == line and each.lsn <= snapshot.start and each.loaded <= time)
     return max(earlier, default=None)

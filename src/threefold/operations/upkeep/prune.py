@@ -1,7 +1,7 @@
 """Deletes objects that no recovery point needs, in two phases: mark now, delete in a later run after the grace period.
 
 A run first deletes the objects of due marks that are still unneeded, then marks newly unneeded objects. Before it
-deletes anything, it writes a *delete intent* to two stores (in the code a `intent`; vault/delete_intents.py has the
+deletes anything, it writes a *delete intent* to two stores (vault/delete_intents.py has the
 safety argument) and surveys the stores again. Objects that have become reachable by then are spared. reachability.py
 defines reachability.
 
@@ -69,7 +69,7 @@ _INTENT_EXPIRED_AFTER: Final = 2 * _INTENT_VALID_FOR
 
 @dataclass(slots=True)
 class PruneReport:
-    """What is marked and deleted. Byte counts are totals over all stores."""
+    """What a prune run has marked, deleted and kept. Byte counts are totals over all stores."""
 
     dry_run: bool
     kept: Mapping[str, str] = field(default_factory=dict)
@@ -91,6 +91,7 @@ class PruneReport:
 
 
 async def _always_members() -> None:
+    """Stand in for the membership check if the caller gives none: never report a change."""
     return
 
 
@@ -110,10 +111,13 @@ class Prune:
         still_members: Callable[[], Awaitable[None]] = _always_members,
         file_sets: Collection[str] = (),
     ) -> None:
-        """``repack`` None disables repacking. ``still_members`` raises Unavailable if the membership has changed.
+        """Prepare a run that keeps what ``policy`` requires.
 
-        After a membership change, a process that queries two of the new stores could miss an intent that is only on two
-        of the old ones. ``file_sets``: the sets in the settings; others keep all their versions.
+        ``repack`` None disables repacking. ``file_sets`` names the sets in the settings; other sets keep all their
+        versions.
+
+        ``still_members`` raises Unavailable if the membership has changed. After such a change, a process that queries
+        two of the new stores could miss an intent that is only on two of the old ones.
         """
         self._stores = stores
         self._keyring = keyring
@@ -126,7 +130,10 @@ class Prune:
         self._surveyor = Surveyor(stores, keyring, clock, progress, policy, fork_bytes=fork_bytes)
 
     async def run(self, *, dry_run: bool = False) -> PruneReport:
-        """Raises Unavailable if fewer than two stores list completely, Refused if a listing contradicts a mark."""
+        """Delete the unneeded objects whose grace period is over, repack, and mark newly unneeded objects.
+
+        Raises Unavailable if fewer than two stores list completely, and Refused if a listing contradicts a mark.
+        """
         marks = await read_marks(self._stores, self._keyring)
         seen = await self._surveyor.survey()
         now = self._clock.now()
@@ -178,7 +185,11 @@ class Prune:
     async def _process_mark(  # noqa: C901 - a step of the protocol, whose order is its safety
         self, mark: Mark, expired: Sequence[str], before: SurveyResult, report: PruneReport
     ) -> None:
-        """Delete the objects of one due mark. ``expired``: keys of old intents for this mark that no run uses."""
+        """Delete the objects of one due mark that are still unneeded, then remove or narrow the mark.
+
+        The order makes this safe: write a delete intent, survey again, and delete only what both surveys find unneeded.
+        ``before`` is the first survey. ``expired`` holds the keys of old intents for this mark that no run uses.
+        """
         intent_keys = list(expired)
         due = mark.keys & before.verdict.keys
         candidates = frozenset(await self._deletable(due, before.survey, report))
@@ -241,6 +252,7 @@ class Prune:
         return intent
 
     async def _delete_everywhere(self, keys: Sequence[str]) -> None:
+        """Ask every store to delete these marks or intents, and ignore the answers."""
         for store in self._stores.values() if keys else ():
             await store.delete(keys)
 
@@ -256,7 +268,10 @@ class Prune:
         await self._delete_everywhere(keys)
 
     async def _deletable(self, due: frozenset[str] | set[str], survey: Survey, report: PruneReport) -> set[str]:
-        """The due keys that can be deleted now: not locked, and not referenced by a locked manifest."""
+        """Return the due keys that can be deleted now: not locked, and not referenced by a locked manifest.
+
+        The locks that were found are added to ``report``.
+        """
         for key, until in (await self._locked(due, survey)).items():
             report.locked[key] = max(until, report.locked.get(key, until))
         free = deletable_now(survey, due, report.locked.keys() & due)
@@ -264,11 +279,12 @@ class Prune:
         return free
 
     async def _locked(self, keys: Collection[str], survey: Survey) -> dict[str, datetime]:
-        """The keys under a retention lock, each with the time its last lock ends."""
+        """Return those of ``keys`` that are under a retention lock, each with the time its last lock ends."""
         now, room = self._clock.now(), asyncio.Semaphore(_MAX_CONCURRENT_LOCK_QUERIES)
         found: dict[str, datetime] = {}
 
         async def ask(key: str, name: str) -> None:
+            """Query the lock of ``key`` on the store ``name``, and record it if it has not ended."""
             async with room:
                 until = await self._stores[name].locked_until(key)
             # If the store does not answer, the delete request will show whether the object is locked.
@@ -280,12 +296,17 @@ class Prune:
         return found
 
     def _already_deleted(self, mark: Mark, survey: Survey) -> set[str]:
+        """Return the keys of the mark that no store lists any more."""
         return {key for key in mark.keys if not any(key in keys for keys in survey.listed.values())}
 
     async def _delete(
         self, store: ObjectStore, to_delete: frozenset[str], survey: Survey, report: PruneReport, intent: Mark
     ) -> None:
-        """Delete on one store, manifests first. Stops early if the store does not answer or the intent is not valid."""
+        """Delete the objects ``to_delete`` on one store, manifests first, and record the result in ``report``.
+
+        Stops early if the store does not answer, if the intent is not valid, or if the store still lists a deleted
+        manifest.
+        """
         name = store.name
         for prefix in PREFIXES:
             sizes = survey.listed[prefix]
@@ -345,9 +366,10 @@ class Prune:
         return ""
 
     async def _intent_is_valid(self, intent: Mark) -> bool:
-        """Whether the intent is recent and still on two stores. Checked before every delete request.
+        """Decide whether this run may still delete: its intent is recent and still on two stores.
 
-        The process may have been suspended, without its clock showing it, and another run may have removed the intent.
+        The membership must be unchanged too. This is checked before every delete request. The process may have been
+        suspended, without its clock showing it, and another run may have removed the intent.
         """
         if self._clock.now() - intent.at >= _INTENT_VALID_FOR:
             return False
@@ -438,9 +460,11 @@ class Prune:
             )
 
     def _new_id(self, now: datetime) -> str:
+        """Return a unique id for a mark, which begins with the time ``now``."""
         return f"{now:%Y%m%dT%H%M%SZ}-{self._clock.new_id()[:8]}"
 
     def _add_notes(self, report: PruneReport, seen: SurveyResult) -> None:
+        """Explain in the report why objects are kept, and on which stores nothing is deleted."""
         if seen.verdict.blocked:
             report.notes.append(f"packs and segments are kept: {seen.verdict.blocked}")
         if seen.verdict.held_by_epoch:
@@ -454,24 +478,29 @@ class Prune:
 
 
 def _is_expired(intent: Mark, now: datetime) -> bool:
-    """Whether the intent is so old that no run deletes by it."""
+    """Decide whether the intent is so old that no run deletes by it."""
     return now - intent.at >= _INTENT_EXPIRED_AFTER
 
 
 def _superseded(marks: Sequence[Mark]) -> list[Mark]:
-    """Marks replaced by another of the same time with fewer keys: `_process_mark` removed the spared keys."""
+    """Return the marks that another mark of the same time, with a part of their keys, replaces.
+
+    `_process_mark` writes such a replacement to remove the spared keys.
+    """
     return [mark for mark in marks if any(other.at == mark.at and other.keys < mark.keys for other in marks)]
 
 
 def _manifest_bytes(survey: Survey, names: Iterable[str]) -> dict[str, int]:
+    """Return the size of each named snapshot's manifest: the largest that a store lists."""
     return {name: max(survey.listed["snapshots"][snapshot_key(name)].values()) for name in names}
 
 
 def _uniform_sizes(survey: Survey) -> dict[str, int]:
-    """Sizes of the packs whose listed copies all have the same size."""
+    """Return the sizes of the packs whose listed copies all have the same size."""
     found = {key: set(sizes.values()) for key, sizes in survey.listed["packs"].items()}
     return {key: sizes.pop() for key, sizes in found.items() if len(sizes) == 1}
 
 
 def _total_bytes(survey: Survey, keys: Sequence[str]) -> int:
+    """Add up the listed sizes of these objects over all stores."""
     return sum(sum(survey.listed[key.partition("/")[0]].get(key, {}).values()) for key in keys)

@@ -92,6 +92,10 @@ class PruneDecision:
 def decide_prune(
     survey: Survey, policy: RetentionPolicy, now: datetime, *, fork_bytes: int = FORK_BYTES
 ) -> PruneDecision:
+    """Decide which snapshots the retention policy keeps, and which objects no kept snapshot needs.
+
+    The module's docstring gives the rules. Without a usable snapshot, no object is unneeded.
+    """
     heads, replaced = _revisions(survey)
     usable = [survey.summaries[name] for name in heads]
     if not usable:
@@ -142,7 +146,10 @@ def _add_segments(found: PruneDecision, survey: Survey, fork_bytes: int) -> None
 
 
 def _revisions(survey: Survey) -> tuple[list[str], set[str]]:
-    """For each usable snapshot the revision that a recovery uses, and all revisions that it makes redundant."""
+    """Choose for each usable snapshot the revision that a recovery uses.
+
+    Returns the chosen revisions, and all revisions that they make redundant.
+    """
     heads, replaced = [], set()
     for revisions in by_original(survey.summaries).values():
         usable = [name for name in revisions if name not in survey.unusable]
@@ -157,7 +164,7 @@ def _revisions(survey: Survey) -> tuple[list[str], set[str]]:
 
 
 def deletable_now(survey: Survey, due: Collection[str], locked: Collection[str]) -> set[str]:
-    """The ``due`` keys that can be deleted although the ``locked`` ones stay.
+    """Return the ``due`` keys that can be deleted although the ``locked`` objects stay.
 
     A locked manifest keeps its packs and its log: a store never holds a manifest whose packs were deleted there.
     """
@@ -166,6 +173,7 @@ def deletable_now(survey: Survey, due: Collection[str], locked: Collection[str])
     log = WalNeeds(first_needed_lsns(survey.summaries[name] for name in staying), PART_MAX + 1)
 
     def is_needed(key: str) -> bool:
+        """Decide whether a snapshot with a locked manifest needs this pack or segment."""
         return log.needs(key, survey.segment_bytes) if key.startswith(f"{object_keys.WAL}/") else key in needed
 
     return {key for key in due if key not in locked and not is_needed(key)}

@@ -50,9 +50,10 @@ _MAX_PASS_INTERVAL_S: Final = 3600.0
 
 @dataclass(slots=True)
 class RenewalResult:
-    """The result of one pass. ``locked``: number of needed objects with a sufficient lock, for each store.
+    """The result of one pass that extends retention locks.
 
-    ``longer``: how many of these locks this pass extended.
+    ``locked`` counts for each store the needed objects with a sufficient lock, and ``longer`` those of them whose lock
+    this pass extended.
     """
 
     until: datetime
@@ -78,7 +79,10 @@ class Renewal:
         progress: Progress | None = None,
         once: bool = False,
     ) -> None:
-        """``once``: only one pass will run, so a manifest cannot wait for a later one."""
+        """Prepare to keep the needed objects locked, for one ``period`` at a time.
+
+        ``once`` says that only one pass will run, so a manifest cannot wait for a later one.
+        """
         self._stores = stores
         self._locking = {name: store for name, store in stores.items() if name in locking}
         self._keyring = keyring
@@ -92,7 +96,7 @@ class Renewal:
         self._first_seen: dict[str, float] = {}  # snapshots, by the monotonic clock
 
     async def run_pass(self) -> RenewalResult:
-        """Run one pass over all needed objects. Store failures are reported in the result and not raised."""
+        """Extend the locks of all needed objects. Store failures are reported in the result and not raised."""
         now = self._clock.now()
         done = RenewalResult(now + self._period)
         free, settled = await self._find_unneeded(done)
@@ -114,13 +118,17 @@ class Renewal:
         return done
 
     async def _replaced_wrapped_keys(self) -> set[str]:
-        """Wrapped keys that a newer copy replaces: their locks must end. If a store fails, none: all stay locked."""
+        """Return the wrapped keys that a newer copy replaces, because their locks must end.
+
+        If a store fails, the result is empty, and all wrapped keys stay locked.
+        """
         try:
             return {copy.key for copy in await copies(self._stores, self._keyring) if copy.replaced}
         except ThreefoldError:
             return set()
 
     async def _unneeded_documents(self) -> set[str]:
+        """Return the keys of the documents that their writer removes, so that their locks may end."""
         keys = [seen.key async for seen in union(self._locking, DOCUMENTS, self._clock, {})]
         replaced = {key for prefix in _REPLACED_DOCUMENTS for key in [k for k in keys if k.startswith(prefix)][:-1]}
         return replaced | {key for key in keys if key.startswith(_TEMPORARY_DOCUMENTS)}
@@ -135,7 +143,10 @@ class Renewal:
         return done
 
     async def _find_unneeded(self, done: RenewalResult) -> tuple[set[str], set[str] | None]:
-        """Returns the keys whose locks may expire, and the manifests that are final (None: treat all as final)."""
+        """Return the keys whose locks may expire, and the keys of the manifests that are final.
+
+        If the survey fails, no lock may expire, and the second value is None: all manifests count as final.
+        """
         try:
             seen = await self._surveyor.survey()
         except ThreefoldError as error:
@@ -157,10 +168,12 @@ class Renewal:
         }
 
     async def _extend_locks(self, done: RenewalResult, keys: Iterable[str], names: Collection[str]) -> None:
+        """Extend in parallel the locks of ``keys`` on those locking stores that are in ``names``."""
         wanted = [(name, key) for key in keys for name in self._locking if name in names]
         await asyncio.gather(*(self._extend_lock(done, self._locking[name], key) for name, key in wanted))
 
     async def _extend_lock(self, done: RenewalResult, store: ObjectStore, key: str) -> None:
+        """Extend one copy's lock if less than half a period is left, and record the result in ``done``."""
         name, enough = store.name, self._clock.now() + self._period / 2
         held: datetime | Unknown | None = self._known.get((name, key))
         if not isinstance(held, datetime) or held < enough:
@@ -179,7 +192,7 @@ class Renewal:
 
 
 async def keep_locked(renewal: Renewal, clock: Clock, report: Report, period: timedelta) -> None:
-    """Run passes until cancelled, and log failures and extended locks."""
+    """Renew the retention locks periodically until cancelled, and log failures and extended locks."""
     reported: dict[str, str] = {}
     while True:
         done = await renewal.run_pass()

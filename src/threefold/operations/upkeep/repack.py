@@ -83,6 +83,8 @@ class RepackReport:
 
 @dataclass(frozen=True, slots=True)
 class _Chunk:
+    """A live chunk on its way from an old pack into a new one."""
+
     name: bytes
     place: ChunkLocation  # in the old pack
     compressed: bytes
@@ -105,7 +107,10 @@ class Repack:
         self._done = Repacked()
 
     async def run(self, plan: RepackPlan, named: Mapping[str, Manifest]) -> Repacked:
-        """``named``: the manifests of ``plan.snapshots``. Store failures are reported in the result and not raised."""
+        """Copy the live chunks of the plan's packs into new packs, and write revisions of their manifests.
+
+        ``named`` holds the manifests of ``plan.snapshots``. Store failures are reported in the result and not raised.
+        """
         self._progress.step("repack", f"repacking {len(plan.packs)} packs", total=plan.copied)
         try:
             await self._copy(plan, named)
@@ -120,6 +125,10 @@ class Repack:
     # --- the chunks ---
 
     async def _copy(self, plan: RepackPlan, named: Mapping[str, Manifest]) -> None:
+        """Copy the live chunks of the sparse packs into new packs, and wait until every store has those.
+
+        A pack with a chunk that no store has intact is left unchanged.
+        """
         live = _live_chunks({each.pack for each in plan.packs}, named)
         for sparse in plan.packs:
             try:
@@ -141,6 +150,7 @@ class Repack:
         room = asyncio.Semaphore(_MAX_CONCURRENT_READS)
 
         async def read(group: list[tuple[ChunkLocation, bytes]]) -> list[_Chunk]:
+            """Read a group of adjacent chunks, and compress them for the new pack."""
             async with room:
                 plain = await self._vault.chunks([(name, place) for place, name in group])
                 return await asyncio.to_thread(
@@ -157,6 +167,7 @@ class Repack:
         return [chunk for answer in answers if not isinstance(answer, BaseException) for chunk in answer]
 
     async def _add(self, chunk: _Chunk) -> None:
+        """Put a chunk into the new pack, unless it was copied before, and record its new location."""
         place = self._by_name.get(chunk.name)
         if place is None:
             place = self._by_name[chunk.name] = self._builder.add(chunk.name, chunk.place.size, chunk.compressed)
@@ -165,6 +176,7 @@ class Repack:
             await self._start_upload()
 
     async def _start_upload(self) -> None:
+        """Finish and verify the pack that is being built, and upload it in the background."""
         if self._builder.empty:
             return
         builder, self._builder = self._builder, self._new_pack()
@@ -176,16 +188,22 @@ class Repack:
         self._uploads.add(asyncio.create_task(self._put(key, body)))
 
     async def _wait_for_upload(self) -> None:
+        """Wait until at least one upload of a new pack has ended, and raise its error if it failed."""
         done, self._uploads = await asyncio.wait(self._uploads, return_when=asyncio.FIRST_COMPLETED)
         for task in done:
             task.result()
 
     def _new_pack(self) -> PackBuilder:
+        """Begin an empty pack with a new id."""
         return PackBuilder(packs.new_pack_id(self._clock.now(), self._clock.new_id()), self._keyring)
 
     # --- the manifests ---
 
     async def _revise(self, manifest: Manifest) -> None:
+        """Write a new revision of a manifest that names the new locations of its moved chunks.
+
+        Raises Unavailable if a prune may be deleting an object that the revision names.
+        """
         places = [self._moved.get(place, place) for place in manifest.places]
         if places == list(manifest.places):
             return  # all its sparse packs were left unchanged
@@ -210,6 +228,7 @@ class Repack:
         """Create the object on every store and read it back from each. Raises Unavailable, Damaged."""
 
         async def on(store: ObjectStore) -> None:
+            """Write the object to one store, and check that the store returns the same bytes."""
             await create_with_retry(store, key, body, self._clock, timeout_s=_WRITE_TIMEOUT_S)
             for again in range(_TRIES):
                 answer = await store.read(key)
@@ -228,6 +247,7 @@ class Repack:
 
 
 def _live_chunks(sparse: set[str], named: Mapping[str, Manifest]) -> dict[str, dict[ChunkLocation, bytes]]:
+    """Return for each sparse pack the location and name of every chunk that these manifests reference."""
     found: dict[str, dict[ChunkLocation, bytes]] = {pack: {} for pack in sparse}
     for manifest in named.values():
         for name, place in zip(manifest.names, manifest.places, strict=True):

@@ -78,7 +78,10 @@ class Repairer:
         segment_bytes: int = object_keys.SEGMENT_BYTES,
         replaced: Collection[str] = (),
     ) -> None:
-        """``replaced``: wrapped keys that newer ones replace, and that are not restored."""
+        """Prepare to verify and repair copies on ``stores``, at the rate that ``pace`` allows.
+
+        ``replaced`` names the wrapped keys that newer ones replace. They are not restored.
+        """
         self._stores = stores
         self._keyring = keyring
         self._codec = codec
@@ -92,7 +95,10 @@ class Repairer:
         self.read_objects = dict.fromkeys(stores, 0)
 
     async def read_copies(self, seen: ListedCopies, *, first: int = 0) -> dict[str, ObjectCopy]:
-        """Read and verify each store's copy, one body in memory at a time. ``first``: index of the first store."""
+        """Read and verify each store's copy of an object, with one body in memory at a time.
+
+        ``first`` is the index of the store that is read first.
+        """
         names = list(self._stores)
         known: dict[bytes, bool] = {}  # digest of a verified body → whether it is a log entry
         copies = {}
@@ -103,7 +109,10 @@ class Repairer:
     async def repair(
         self, seen: ListedCopies, log: LogFacts | None, *, only: str | None = None, first: int = 0
     ) -> list[Defect]:
-        """Verify all copies and repair them. ``only``: the one store to change; None for all."""
+        """Verify all copies of an object, repair those that can be repaired safely, and return the defects.
+
+        ``only`` names the one store that may be changed; None allows all.
+        """
         copies = await self.read_copies(seen, first=first)
         decision = plan_repair(seen.key, copies, log, replaced=seen.key in self._replaced)
         if decision.fine:
@@ -137,6 +146,10 @@ class Repairer:
     async def _damaged(
         self, key: str, name: str, copy: ObjectCopy, good: list[str], decision: RepairPlan, only: str | None
     ) -> list[Defect]:
+        """Replace the damaged copy on the store ``name`` if the plan allows it, and return the defect to report.
+
+        The result is empty if ``only`` names another store.
+        """
         if name in decision.replace and _may_change(only, name):
             why = await self._replace(key, name, [each for each in good if each != name])
             return [Defect(name, key, "damaged", f"{copy.why}; {why}" if why else copy.why, mended=not why)]
@@ -146,6 +159,10 @@ class Repairer:
         return [Defect(name, key, "damaged", f"{copy.why}; {why}" if why else copy.why)]
 
     async def _copy(self, name: str, seen: ListedCopies, known: dict[bytes, bool]) -> ObjectCopy:
+        """Read the copy on the store ``name``, and classify it as intact, damaged, absent or unknown.
+
+        A store that repeatedly fails to answer is added to ``away``, and is not queried again.
+        """
         if name in self.away:
             return ObjectCopy(CopyState.UNKNOWN, why=self.away[name])
         body = await self._read(name, seen)
@@ -165,6 +182,10 @@ class Repairer:
         return await asyncio.to_thread(self._verified, seen.key, body, known)
 
     def _verified(self, key: str, body: bytes, known: dict[bytes, bool]) -> ObjectCopy:
+        """Verify the bytes of a copy, and describe it as intact or damaged.
+
+        ``known`` caches the verified digests, so that equal copies are verified once.
+        """
         try:
             digest = self._digest(key, body)
             if digest not in known:
@@ -174,7 +195,10 @@ class Repairer:
         return ObjectCopy(CopyState.WHOLE, len(body), digest, known[digest])
 
     def _digest(self, key: str, body: bytes) -> bytes:
-        """Equal for equivalent copies: two writers may have encrypted one document with two nonces. Raises Damaged."""
+        """Return a digest that is equal for equivalent copies of an object. Raises Damaged.
+
+        A document is decrypted first, because two writers may have encrypted it with two nonces.
+        """
         is_document = prefix_of(key) == object_keys.DOCUMENTS
         return sha256(open_document(key, self._keyring, body) if is_document else body).digest()
 
@@ -195,6 +219,7 @@ class Repairer:
         return False
 
     async def _read(self, name: str, seen: ListedCopies) -> bytes | Gone | Unknown:
+        """Read an object from the store ``name`` with retries, and count its bytes against the rate limit."""
         answer: bytes | Gone | Unknown = Unknown("not requested")
         for attempt in range(_TRIES):
             answer = await self._stores[name].read(seen.key)
@@ -242,6 +267,7 @@ class Repairer:
         return found
 
     def _is_intact(self, key: str, body: bytes) -> bool:
+        """Decide whether ``body`` passes the verification for an object under ``key``."""
         try:
             self._check(key, body)
         except Damaged:
@@ -254,6 +280,7 @@ class Repairer:
         return await self._create(key, name, bodies[0]) if bodies else NO_SOURCE
 
     async def _create(self, key: str, name: str, body: bytes) -> str:
+        """Write ``body`` to the store ``name``. Return why that failed, or "" if an intact copy is there."""
         answer: Stored | KeyTaken | Unknown = Unknown("not requested")
         for attempt in range(_TRIES):
             answer = await create_confirmed(self._stores[name], key, body)
@@ -299,9 +326,11 @@ class Repairer:
 
 
 def _may_change(only: str | None, name: str) -> bool:
+    """Decide whether a repair that is limited to the store ``only`` (None: no limit) may change ``name``."""
     return only is None or only == name
 
 
 def _position(key: str) -> tuple[int, int]:
+    """Return the epoch and the slot that a key in log/ names."""
     _, epoch, slot = key.split("/")
     return int(epoch, 16), int(slot, 16)

@@ -86,6 +86,8 @@ _MAY_BE_A_SEAL: Final = "it may be a seal: seals are never deleted, and a damage
 
 
 class CopyState(Enum):
+    """What a read has shown about one store's copy of an object."""
+
     WHOLE = "whole"
     DAMAGED = "damaged"
     ABSENT = "absent"
@@ -118,7 +120,7 @@ class LogFacts:
     earlier: tuple[tuple[int, tuple[int, int]], ...] = ()
 
     def is_covered(self, at: tuple[int, int]) -> bool:
-        """Whether a segment holds the bytes of this slot, so that the slot is not needed."""
+        """Decide whether a segment holds the bytes of this (epoch, slot), so that the slot is not needed."""
         own = next((covered for ended_by, covered in self.earlier if at[0] < ended_by), self.covered)
         return at < own and not (at[1] == 0 and at[0] in self.kept)
 
@@ -140,20 +142,26 @@ class RepairPlan:
 
     @property
     def fine(self) -> bool:
+        """Return whether there is nothing to repair or report: no copy is missing, damaged or unknown."""
         return not (self.missing or self.damaged or self.unknown)
 
 
 def prefix_of(key: str) -> str:
+    """Return the first component of an object key, such as "packs"."""
     return key.partition("/")[0]
 
 
 def cursor_prefix(prefix: str) -> str:
-    """How a scrub's record names the prefix. Earlier versions fail on later ones, and take "" as the start."""
+    """Return the name under which a scrub's record stores this prefix as its cursor.
+
+    Documents and files are stored as "": earlier versions of Threefold fail on these prefixes, and take "" as the
+    start.
+    """
     return "" if prefix in {object_keys.DOCUMENTS, object_keys.FILES} else prefix
 
 
 def position_of(key: str) -> tuple[int, int] | None:
-    """(epoch, slot) of a key in log/."""
+    """Return the (epoch, slot) of a key in log/, or None if the key has another form."""
     parts = key.split("/")
     try:
         return (int(parts[1], 16), int(parts[2], 16)) if len(parts) == 3 else None
@@ -164,9 +172,10 @@ def position_of(key: str) -> tuple[int, int] | None:
 def plan_repair(
     key: str, copies: Mapping[str, ObjectCopy], log: LogFacts | None, *, replaced: bool = False
 ) -> RepairPlan:
-    """``log`` is None if the log could not be read: then nothing in log/ is changed.
+    """Decide which copies of one object to create or replace, by the rules for its kind of object.
 
-    ``replaced``: the object is a wrapped key that a newer one replaces. It is being removed, so it is not restored.
+    ``log`` is None if the log could not be read: then nothing in log/ is changed. ``replaced`` says that the object is
+    a wrapped key that a newer one replaces. It is being removed, so it is not restored.
     """
     if replaced:
         return RepairPlan(unknown=_stores_in_state(copies, CopyState.UNKNOWN))
@@ -187,7 +196,7 @@ def plan_repair(
 
 
 def _content(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
-    """For objects that are verified by their content: any intact copy may be copied."""
+    """Plan the repair of an object that is verified by its content, so that any intact copy may be copied."""
     found = _new_decision(copies)
     whole = _stores_in_state(copies, CopyState.WHOLE)
     found.missing = _stores_in_state(copies, CopyState.ABSENT)
@@ -201,13 +210,14 @@ def _content(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
 
 
 def document_sources(copies: Mapping[str, ObjectCopy]) -> list[str]:
-    """The stores that hold the body of a document that counts."""
+    """Return the stores that hold the winning body of a document, from which a repair may copy."""
     whole = {name: copy.digest for name, copy in copies.items() if copy.state is CopyState.WHOLE}
     winner = winning_digest(list(whole.values()))
     return [name for name, digest in whole.items() if digest == winner]
 
 
 def _document(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
+    """Plan the repair of a document. A body that only one store holds is copied only if all stores answer."""
     sources, found = document_sources(copies), _new_decision(copies)
     if not sources and not found.damaged:
         return found  # it was removed after the listing
@@ -220,17 +230,22 @@ def _document(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
 
 
 def is_file_slot(key: str) -> bool:
+    """Decide whether the key names a slot in the journal of the application's files."""
     return key.startswith(f"{file_keys.PREFIX}/{file_keys.JOURNAL}/")
 
 
 def slot_sources(copies: Mapping[str, ObjectCopy]) -> list[str]:
-    """The stores with the copy that counts in a slot of the files' journal."""
+    """Return the stores with the copy that counts in a slot of the files' journal.
+
+    Seals count if two stores hold one. Otherwise the entry counts, and a single seal only if no store returns an entry.
+    """
     whole = _stores_in_state(copies, CopyState.WHOLE)
     seals = [name for name in whole if not copies[name].entry]
     return seals if len(seals) >= QUORUM else [name for name in whole if copies[name].entry] or seals
 
 
 def _in_files(key: str, copies: Mapping[str, ObjectCopy]) -> RepairPlan:
+    """Plan the repair of an object of the application's files. Its claims and runs are never replaced."""
     parsed = file_keys.parse(key)
     if parsed is None:
         return RepairPlan()  # of a later version
@@ -244,6 +259,7 @@ def _in_files(key: str, copies: Mapping[str, ObjectCopy]) -> RepairPlan:
 
 
 def _file_slot(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
+    """Plan the repair of a slot in the files' journal, without deleting a seal or overruling an entry."""
     sources = slot_sources(copies)
     found = _content({name: copy for name, copy in copies.items() if name in sources or not copy.digest})
     if not sources:
@@ -260,7 +276,7 @@ def _file_slot(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
 
 
 def _announcement(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
-    """For membership announcements: copied to stores that lack them, and never deleted."""
+    """Plan the repair of a membership announcement: it is copied to stores that lack it, and never deleted."""
     found = _content(copies)
     found.replace = ()
     found.why |= dict.fromkeys(found.damaged, _DAMAGED_ANNOUNCEMENT)
@@ -268,6 +284,11 @@ def _announcement(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
 
 
 def _in_log(key: str, copies: Mapping[str, ObjectCopy], log: LogFacts | None) -> RepairPlan:
+    """Plan the repair of a slot of the log.
+
+    An entry that counts and is in no segment yet is restored. A seal of an earlier epoch is copied to stores that lack
+    it. A damaged copy that may be a seal is only reported.
+    """
     found, at = _new_decision(copies), position_of(key)
     if log is None or at is None:
         why = "the log is unreadable, so the correct content of this slot is unknown" if at else "unknown key format"
@@ -300,6 +321,10 @@ def _in_log(key: str, copies: Mapping[str, ObjectCopy], log: LogFacts | None) ->
 
 
 def _copy_if_two_agree(copies: Mapping[str, ObjectCopy], why: str) -> RepairPlan:
+    """Plan the repair of an object that is never deleted: copy it only if two stores hold identical copies.
+
+    ``why`` is the reason that is reported for a damaged copy.
+    """
     found = _new_decision(copies)
     found.why = dict.fromkeys(found.damaged, why)
     if _majority_digest(copies):
@@ -321,6 +346,10 @@ def _mark_minority_damaged(copies: Mapping[str, ObjectCopy]) -> dict[str, Object
 
 
 def _replace(found: RepairPlan, whole: int, stores: tuple[str, ...] | list[str]) -> None:
+    """Plan to replace the damaged copies on ``stores`` if two others are intact; otherwise record why not.
+
+    ``whole`` is the number of intact copies after the missing ones are created.
+    """
     if whole >= QUORUM:  # these intact copies are on other stores than the damaged ones
         found.replace = tuple(stores)
         return
@@ -330,16 +359,18 @@ def _replace(found: RepairPlan, whole: int, stores: tuple[str, ...] | list[str])
 
 
 def _new_decision(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
+    """Begin a plan that names the stores with a damaged or unknown copy, and changes nothing yet."""
     return RepairPlan(
         damaged=_stores_in_state(copies, CopyState.DAMAGED), unknown=_stores_in_state(copies, CopyState.UNKNOWN)
     )
 
 
 def _stores_in_state(copies: Mapping[str, ObjectCopy], state: CopyState) -> tuple[str, ...]:
+    """Return the names of the stores whose copy is in ``state``."""
     return tuple(name for name, copy in copies.items() if copy.state is state)
 
 
 def _majority_digest(copies: Mapping[str, ObjectCopy]) -> bytes:
-    """The digest that at least two intact copies share, or b"" if there is none."""
+    """Return the digest that at least two intact copies share, or b"" if there is none."""
     digests = [copy.digest for copy in copies.values() if copy.state is CopyState.WHOLE]
     return next((digest for digest in digests if digests.count(digest) >= QUORUM), b"")

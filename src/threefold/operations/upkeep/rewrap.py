@@ -33,6 +33,7 @@ class Split:
 
 
 def new_split() -> Split:
+    """Create a random secret, split it into three shares, and test that two of them restore it."""
     secret = secrets.token_bytes(KEY_BYTES)
     number, words = shares.split(secret)
     if shares.combine(words[1:]).secret != secret:  # test the shares before the user gets them
@@ -41,7 +42,10 @@ def new_split() -> Split:
 
 
 def prepared(keyring: Keyring) -> Keyring:
-    """The keyring with a new prepared key. Unchanged if it already has one: an interrupted rotation continues."""
+    """Return the keyring with a new master key that decrypts, but does not encrypt yet.
+
+    A keyring that already has such a key is returned unchanged: an interrupted rotation continues.
+    """
     if keyring.prepared:
         return keyring
     return keyring.followed_by(new_master(secrets.token_bytes, keyring.ids))
@@ -68,13 +72,16 @@ def require_all_keys(there: Sequence[WrappedCopy], keyring: Keyring) -> None:
 
 
 def has(there: Sequence[WrappedCopy], *, by_shares: bool) -> bool:
-    """Whether a wrapped key for shares (``by_shares``) or for a passphrase is in use."""
+    """Decide whether a wrapped key for shares (``by_shares``), or else for a passphrase, is in use."""
     used = [copy.info for copy in there if not copy.replaced and not isinstance(copy.info, Damaged)]
     return any((info.split is not None) == by_shares for info in used)
 
 
 def of_kind(there: Sequence[WrappedCopy], opener: Opener) -> list[WrappedCopy]:
-    """The wrapped keys that a new opener of this kind replaces, including damaged ones, which nothing opens."""
+    """Return the wrapped keys that a new opener of this kind (passphrase or shares) replaces.
+
+    They include the damaged wrapped keys, which nothing opens.
+    """
     return [copy for copy in there if isinstance(copy.info, Damaged) or wrapped_keys.accepts_opener(copy.info, opener)]
 
 

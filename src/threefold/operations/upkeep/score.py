@@ -3,8 +3,7 @@
     score = 100 * answered**10 * sqrt(speed) * soundness
 
 - answered: the share of requests that got a definite answer, over the last 30 days (scrub_record.py). The tenth power
-makes a
-  store that fails one request in a hundred (0.904) much worse than one that fails one in a thousand (0.990).
+  makes a store that fails one request in a hundred (0.904) much worse than one that fails one in a thousand (0.990).
 - speed: (best p99 + 50 ms) / (own p99 + 50 ms); the fastest of the three stores has 1. Differences below 50 ms are
   hardly noticeable, because a commit does not wait for the slowest store. The square root lowers the weight, because a
   slow store costs time and not data.
@@ -50,6 +49,8 @@ class Tally:
 
 @dataclass(frozen=True, slots=True)
 class Score:
+    """A store's score from 0 to 100, with its three factors and the counts behind them."""
+
     score: float
     answered: float
     speed: float
@@ -60,7 +61,10 @@ class Score:
 
 
 def scores(tallies: Mapping[str, Iterable[Tally]]) -> dict[str, Score]:
-    """The score of each store. Tallies are ordered by day; the latency is that of the newest tally that has one."""
+    """Compute the score of each store from its daily tallies.
+
+    The tallies are ordered by day; the latency is that of the newest tally that has one.
+    """
     days = {name: list(each) for name, each in tallies.items()}
     p99 = {name: next((day.p99_ms for day in reversed(each) if day.p99_ms), 0.0) for name, each in days.items()}
     best = min((each for each in p99.values() if each), default=0.0)
@@ -68,6 +72,7 @@ def scores(tallies: Mapping[str, Iterable[Tally]]) -> dict[str, Score]:
 
 
 def _score(days: list[Tally], p99: float, best: float) -> Score:
+    """Compute one store's score from its tallies, its p99 latency and the ``best`` p99 of all stores."""
     requests, failures = sum(day.requests for day in days), sum(day.failures for day in days)
     objects, damaged = sum(day.objects for day in days), sum(day.damaged for day in days)
     answered = 1 - failures / requests if requests else 1.0

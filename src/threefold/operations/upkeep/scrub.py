@@ -89,6 +89,7 @@ class ScrubReport:
 
     @property
     def unmended(self) -> list[Defect]:
+        """Return the defects that were not repaired."""
         return [finding for finding in self.findings if not finding.mended]
 
 
@@ -145,6 +146,7 @@ class Scrub:
         return await self._run(before, fresh=True, only=only)
 
     async def _run(self, before: ScrubRecord, *, fresh: bool, only: str | None) -> ScrubReport:
+        """Verify and repair all prefixes, or resume the scrub ``before``, then store the record and report."""
         began = self._clock.monotonic()
         repairer = await self._begin(only)
         await copy_notice(self._all, [only] if only else self._stores, self._keyring)
@@ -179,6 +181,7 @@ class Scrub:
         return await self._report(resumed, began)
 
     async def _begin(self, only: str | None) -> Repairer:
+        """Read the format, prune's marks and the end of the log, and return the repairer for this run."""
         self._progress.step("scrub-log-end", "finding the end of the log", unit="objects")
         statuses = await Driver(self._all, self._clock).run(read_store_statuses(tuple(self._all)))
         agreed = agreed_format(statuses, self._keyring, QUORUM)
@@ -213,6 +216,7 @@ class Scrub:
         return repairer
 
     async def _read_earlier(self, newest: Extent) -> None:
+        """Read the extent of each earlier part of the log that has a snapshot."""
         if not newest.earlier:
             return
         for part in {each.part for each in (await self._vault.catalogue()).summaries} - {newest.part}:
@@ -221,6 +225,7 @@ class Scrub:
             )
 
     def _add_format_finding(self, name: str, body: bytes) -> None:
+        """Record a defect if ``body``, the format object of the store ``name``, is damaged."""
         try:
             Format.decode(body)
         except Damaged as damage:
@@ -232,6 +237,10 @@ class Scrub:
     async def _scrub_prefix(
         self, repairer: Repairer, prefix: str, after: str, only: str | None, known: set[str]
     ) -> None:
+        """Verify and repair the listed and the expected objects under ``prefix``, after the key ``after``.
+
+        A repair of the store ``only`` skips what that store lists like the others, except the ``known`` defects.
+        """
         total = None
         silent: dict[str, str] = {}
         if only is None:
@@ -261,6 +270,7 @@ class Scrub:
             repairer.away.setdefault(name, why)
 
     async def _scrub_batch(self, repairer: Repairer, batch: Sequence[ListedCopies], only: str | None) -> None:
+        """Repair some objects in parallel, record the defects that no prune or trim explains, and advance."""
         before = sum(repairer.read_bytes.values())
         found = await asyncio.gather(
             *(repairer.repair(seen, self._facts, only=only, first=place) for place, seen in enumerate(batch))
@@ -288,6 +298,7 @@ class Scrub:
             await write_record(self._all, self._record, self._keyring, self._clock)
 
     def _note_segments(self, batch: Sequence[ListedCopies], found: Sequence[Sequence[Defect]]) -> None:
+        """Remember each timeline's highest segment that is not lost, in case the log's end is unreadable."""
         for seen, findings in zip(batch, found, strict=True):
             at = object_keys.segment_of(seen.key)
             if at is not None and not any(finding.what == "lost" for finding in findings):
@@ -295,12 +306,13 @@ class Scrub:
                 self._wal_seen[timeline] = max(self._wal_seen.get(timeline, 0), number)
 
     def _note_finding(self, finding: Defect) -> None:
+        """Tell the user about a defect, and whether it was repaired."""
         done = "repaired" if finding.mended else finding.why
         where = f" on {finding.store}" if finding.store else ""
         self._progress.note(f"{finding.key} is {finding.what}{where}: {done}")
 
     async def _expected(self, prefix: str) -> dict[str, Sequence[str]]:
-        """Keys of objects that must exist, each with its alternative keys.
+        """Return the keys of the objects that must exist under ``prefix``, each with its alternative keys.
 
         The manifests name the packs; the extent of the log determines the segments.
         """
@@ -320,18 +332,19 @@ class Scrub:
         return {}
 
     async def _read_marks(self) -> None:
+        """Read which objects a prune has marked, and which it is deleting now."""
         marks = await read_marks(self._all, self._keyring)
         self._marked, self._being_deleted = marks.marked_keys(), marks.intent_keys()
         self._marks_at = self._clock.monotonic()
 
     async def _is_being_deleted(self, key: str) -> bool:
-        """Whether a prune is deleting this object. The delete intents are read again after a minute."""
+        """Decide whether a prune is deleting this object. The delete intents are read again after a minute."""
         if key in self._marked and self._clock.monotonic() - self._marks_at > _MAX_CACHE_AGE_S:
             await self._read_marks()
         return key in self._being_deleted
 
     async def _is_unneeded(self, key: str) -> bool:
-        """Whether no snapshot that is listed now needs the object. If that is unknown, it counts as needed."""
+        """Decide whether no snapshot that is listed now needs the object. If unknown, it counts as needed."""
         prefix = key.partition("/")[0]
         if prefix == object_keys.FILES:
             return await self._files.is_unneeded(key)
@@ -351,7 +364,7 @@ class Scrub:
         return not WalNeeds(begins, newest).needs(key, self._segment_bytes)
 
     async def _read_covered(self) -> None:
-        """Read again which entries are in segments. If that is unknown, the others still count as needed."""
+        """Read again which entries of the log are in segments. If that fails, the earlier facts stay."""
         if self._facts is None or self._extent is None:
             return
         with suppress(ThreefoldError):
@@ -360,13 +373,14 @@ class Scrub:
             self._facts = replace(self._facts, covered=now.covered, kept=now.kept)
 
     def _is_covered(self, key: str) -> bool:
+        """Decide whether ``key`` is an entry of the log whose bytes a segment holds."""
         at = position_of(key)
         return at is not None and self._facts is not None and self._facts.counts(*at) and self._facts.is_covered(at)
 
     async def _needs_now(self) -> dict[str, SnapshotNeeds] | None:
-        """What each snapshot needs, by manifest key.
+        """Return what each currently listed snapshot needs, by manifest key.
 
-        None if a listing is incomplete, a manifest is unreadable, or there is no snapshot.
+        Returns None if a listing is incomplete, a manifest is unreadable, or there is no snapshot.
         """
         silent: dict[str, str] = {}
         listed = [seen.key async for seen in union(self._stores, "snapshots", self._clock, silent)]
@@ -380,6 +394,7 @@ class Scrub:
         return {key: self._needs[key] for key in listed} if listed and not silent else None
 
     async def _read_manifests(self) -> None:
+        """Load the summary and the pack keys of each readable snapshot, unless they are loaded already."""
         if self._snapshots:
             return
         for summary in (await self._vault.catalogue()).summaries:
@@ -391,6 +406,7 @@ class Scrub:
             self._packs_of[summary.id] = manifest.pack_keys()
 
     def _update_record(self, repairer: Repairer, objects: Mapping[str, int], size: Mapping[str, int]) -> None:
+        """Add this run's counts to the scrub record. ``objects`` and ``size`` are its counts before the run."""
         now = self._clock.monotonic()
         day = f"{self._clock.now():%Y-%m-%d}"
         health = {each.name: each for each in self._health.snapshot(now)}
@@ -406,6 +422,7 @@ class Scrub:
                 tally.took(health[name])
 
     async def _report(self, resumed: bool, began: float) -> ScrubReport:
+        """Build the result of the run. If objects are lost, it names the newest recovery point that is left."""
         record = self._record
         lost = [finding.key for finding in record.findings if finding.what == "lost"]
         report = ScrubReport(
@@ -428,6 +445,7 @@ class Scrub:
         return report
 
     def _pieces(self) -> list[Piece]:
+        """Return the ranges of WAL, by timeline, in which to look for a recovery point after a loss."""
         if self._extent is not None:
             return [piece for extent in (*self._earlier.values(), self._extent) for piece in extent.pieces()]
         # The end of the log is unreadable, but the intact segments can still be recovered.
@@ -438,9 +456,10 @@ class Scrub:
 
 
 def log_facts(extent: Extent, earlier: Mapping[int, Extent]) -> LogFacts:
-    """Facts about the log's slots that stay true while a leader writes.
+    """Derive the facts about the log's slots that a repair needs. They stay true while a leader writes.
 
-    ``earlier``: the earlier parts of the log that have a snapshot. The slots of other earlier parts are not needed.
+    ``earlier`` holds the earlier parts of the log that have a snapshot. The slots of other earlier parts are not
+    needed.
     """
     found = extent.found
     epochs = sorted({span.epoch for span in found.spans} | {extent.epoch})
@@ -455,14 +474,14 @@ def log_facts(extent: Extent, earlier: Mapping[int, Extent]) -> LogFacts:
 
 
 def _covered(part: EarlierPart, extent: Extent | None) -> tuple[int, int]:
-    """The position (epoch, slot) below which no entry of this part is needed."""
+    """Return the position (epoch, slot) below which no entry of this earlier part of the log is needed."""
     if extent is None:
         return part.ended_by, 0
     return extent.found.segment.position if extent.found.segment else (0, 0)
 
 
 def _may_be_trimmed(seen: ListedCopies, findings: Sequence[Defect]) -> bool:
-    """Whether a trim could explain the findings about an entry: a listed copy is gone, or none was left to copy."""
+    """Decide whether a trim could explain an entry's defects: a listed copy is gone, or none was left to copy."""
     return prefix_of(seen.key) == object_keys.LOG and any(
         each.what == "lost" or (each.what == "missing" and (each.store in seen.sizes or each.why == NO_SOURCE))
         for each in findings
@@ -470,7 +489,7 @@ def _may_be_trimmed(seen: ListedCopies, findings: Sequence[Defect]) -> bool:
 
 
 def _of_covered_entry(findings: Sequence[Defect]) -> list[Defect]:
-    """The findings that remain true of an entry whose bytes a segment holds."""
+    """Return the defects that still matter for an entry whose bytes a segment holds: not missing or lost."""
     return [
         replace(each, why=f"{each.why}; {IN_A_SEGMENT}") if each.what == "damaged" and not each.mended else each
         for each in findings
@@ -479,5 +498,5 @@ def _of_covered_entry(findings: Sequence[Defect]) -> list[Defect]:
 
 
 def _listed_with_same_size(seen: ListedCopies, only: str) -> bool:
-    """Whether store ``only`` lists the object with the same size as every other store that lists it."""
+    """Decide whether store ``only`` lists the object with the same size as every other store that lists it."""
     return only in seen.sizes and len(set(seen.sizes.values())) == 1

@@ -46,10 +46,11 @@ class ScrubRecord:
 
     @property
     def is_complete(self) -> bool:
-        """Whether the scrub has finished, and no store was away."""
+        """Return whether the scrub has finished, and no store was unavailable."""
         return self.finished and not self.away
 
     def add(self, finding: Defect) -> None:
+        """Count a defect for its store, and keep its details unless `FINDINGS_MAX` are already kept."""
         counts = self.counts.setdefault(finding.store, {})
         counts[finding.what] = counts.get(finding.what, 0) + 1
         counts["mended"] = counts.get("mended", 0) + finding.mended
@@ -57,7 +58,10 @@ class ScrubRecord:
             self.findings.append(finding)
 
     def repaired(self, store: str, findings: Sequence[Defect]) -> ScrubRecord:
-        """Update the record with the ``findings`` of a repair of ``store``, and return it."""
+        """Mark the defects as repaired that a later repair of ``store`` has repaired, and return this record.
+
+        ``findings`` are the results of that repair.
+        """
         mended = {finding.key for finding in findings if finding.store == store and finding.mended}
         for place, finding in enumerate(self.findings):
             if finding.store == store and finding.key in mended and not finding.mended:
@@ -66,7 +70,7 @@ class ScrubRecord:
         return self
 
     def tally(self, day: str, store: str) -> Tally:
-        """The tally of ``store`` for ``day``, created if needed. Drops days beyond `DAYS_KEPT`."""
+        """Return the tally of ``store`` for ``day``, created if needed. Drops days beyond `DAYS_KEPT`."""
         made = self.days.setdefault(day, {}).setdefault(store, Tally())
         for old in sorted(self.days)[:-DAYS_KEPT]:
             del self.days[old]
@@ -74,20 +78,22 @@ class ScrubRecord:
 
 
 def encode(record: ScrubRecord, keyring: Keyring, nonce: bytes) -> bytes:
+    """Encrypt a scrub record into the bytes that the stores keep."""
     return _FORMAT.seal(asdict(record), KEY, keyring, nonce)
 
 
 def decode(body: bytes, keyring: Keyring) -> ScrubRecord:
-    """Raises Damaged."""
+    """Decrypt and parse a stored scrub record. Raises Damaged."""
     return _FORMAT.open(body, KEY, keyring, _record_from)
 
 
 def decode_complete(body: bytes, keyring: Keyring) -> str:
-    """The time in `COMPLETE_KEY`. Raises Damaged."""
+    """Return the start time of the newest complete scrub, from the body of `COMPLETE_KEY`. Raises Damaged."""
     return _FORMAT.open(body, COMPLETE_KEY, keyring, lambda stored: str(stored["started"]))
 
 
 def _record_from(stored: dict[str, Any]) -> ScrubRecord:
+    """Build a scrub record from its stored JSON form."""
     stored["findings"] = [Defect(**each) for each in stored["findings"]]
     stored["days"] = {
         day: {store: Tally(**tally) for store, tally in stores.items()} for day, stores in stored["days"].items()
@@ -96,7 +102,7 @@ def _record_from(stored: dict[str, Any]) -> ScrubRecord:
 
 
 async def read_record(stores: Mapping[str, ObjectStore], keyring: Keyring) -> ScrubRecord:
-    """The newest readable record of all stores, or a new one if there is none."""
+    """Return the newest readable scrub record of all stores, or a new one if there is none."""
     copies = await read_beacon(stores, KEY, lambda body: decode(body, keyring), within=None, wait_for_all=True)
     return copies.newest(lambda record: (record.started, record.beat)) or ScrubRecord()
 

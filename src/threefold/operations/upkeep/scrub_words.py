@@ -11,7 +11,7 @@ from threefold.operations.upkeep.scrub_record import ScrubRecord
 
 
 def verdict(report: ScrubReport, only: str | None) -> str:
-    """``only``: the store of a repair."""
+    """Sum up for the user what a scrub or repair has found. ``only`` names the store of a repair."""
     away = f"Incomplete: {' and '.join(report.away)} could not be read. " if report.away else ""
     if report.unmended:
         return f"{away}{plural(len(report.unmended), 'object')} could not be repaired."
@@ -22,6 +22,7 @@ def verdict(report: ScrubReport, only: str | None) -> str:
 
 
 def last_scrub(record: ScrubRecord) -> str:
+    """Say in one line when the last scrub started, and whether it finished."""
     if not record.run:
         return "No scrub yet. To verify everything: threefold store scrub"
     started = f"Last scrub started {moment(datetime.fromisoformat(record.started))}"
@@ -32,7 +33,7 @@ def last_scrub(record: ScrubRecord) -> str:
 
 
 def loss(report: ScrubReport) -> Damaged:
-    """The error for a report with lost objects."""
+    """Build the error for a scrub that found lost objects, with a hint on what can still be recovered."""
     named = ", ".join(report.lost[:3]) + (f" and {len(report.lost) - 3} more" if len(report.lost) > 3 else "")
     point = report.newest_point
     if all(key.startswith("documents/") for key in report.lost):

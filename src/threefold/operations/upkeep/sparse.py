@@ -57,10 +57,11 @@ def plan_repack(
     manifest_bytes: Mapping[str, int],
     thresholds: Thresholds,
 ) -> RepackPlan:
-    """``manifests``: the latest revision of each kept snapshot. ``manifest_bytes``: the sizes of these objects.
+    """Choose the packs to repack, the sparsest first. The plan is empty if it would free too little.
 
-    ``sizes``: the sizes of packs that have the same size on all stores. ``pinned``: packs that other kept manifests
-    also reference, so that repacking them would free nothing.
+    ``manifests`` holds the latest revision of each kept snapshot, and ``manifest_bytes`` the sizes of these objects.
+    ``sizes`` holds the sizes of packs that have the same size on all stores. ``pinned`` names the packs that other kept
+    manifests also reference, so that repacking them would free nothing.
     """
     live: dict[str, dict[int, int]] = {}  # pack → offset → bytes
     for manifest in manifests.values():

@@ -80,7 +80,10 @@ class Surveyor:
         self._confirmed: set[str] = set()  # snapshots whose packs and log were confirmed by key
 
     async def survey(self, *, own: str = "") -> SurveyResult:
-        """Raises Unavailable if fewer than two stores list completely. ``own``: key of this run's delete intent."""
+        """List the stores, read the manifests, and decide which objects no recovery needs.
+
+        ``own`` is the key of this run's delete intent. Raises Unavailable if fewer than two stores list completely.
+        """
         self._progress.step("prune-survey", "listing the objects in the stores", unit="objects")
         # List the snapshots first: the next survey finds those published from here on (vault/delete_intents.py).
         silent: dict[str, str] = {}
@@ -133,7 +136,10 @@ class Surveyor:
         return SurveyResult(survey, verdict, silent, files)
 
     async def _extents(self, newest: Extent, summaries: Iterable[Summary]) -> dict[int, Extent | str]:
-        """For each part of the log that has a snapshot: its extent, or why it is unreadable."""
+        """Return the extent of the newest part of the log and of each part with a snapshot.
+
+        For an unreadable part, the value is the reason.
+        """
         for part in {summary.part for summary in summaries} - self._earlier.keys() - {newest.part}:
             try:
                 self._earlier[part] = await read_extent(self._stores, self._keyring, self._clock, part=part)
@@ -142,7 +148,10 @@ class Surveyor:
         return {**self._earlier, newest.part: newest}
 
     async def _deleted_by_others(self, own: str) -> frozenset[str]:
-        """Keys that the delete intents of other prune runs name. Raises Refused, Unavailable."""
+        """Return the keys that the delete intents of other prune runs name.
+
+        Raises Refused if an intent is unreadable, and Unavailable if too few stores answer.
+        """
         marks = await read_marks(self._stores, self._keyring)
         if marks.unreadable_intent:
             raise Refused(
@@ -183,7 +192,11 @@ class Surveyor:
             )
 
     async def _with_missing_packs(self, names: Iterable[str]) -> tuple[set[str], set[str]]:
-        """Returns snapshots with a pack that no store has, and those with one not known to be on two (invariant 7)."""
+        """Query the packs of these snapshots by key, and return the snapshots that fail, in two sets.
+
+        A snapshot of the first set has a pack that all stores report absent. One of the second has a pack that is not
+        known to be on two stores (invariant 7).
+        """
         places = {name: packs.ends(self.manifests[name].places) for name in names}
         reaches: dict[str, int] = {}
         for ends in places.values():
@@ -194,7 +207,7 @@ class Surveyor:
         return lost, few - lost
 
     async def _with_missing_log(self, names: Iterable[str], segments: Segments, survey: Survey) -> set[str]:
-        """Snapshots whose log, from start to stop, is not completely known to be on two stores.
+        """Return the snapshots whose log, from start to stop, is not completely known to be on two stores.
 
         Queries two kinds of segments by key: the first of each snapshot, because prune deletes the log from its start
         on, and those that fewer than two stores list.
@@ -214,11 +227,15 @@ class Surveyor:
         return {name for name, parts in needed.items() if not few.isdisjoint(parts)}
 
     async def _with_missing_manifest(self, heads: set[str], survey: Survey, silent: Mapping[str, str]) -> set[str]:
-        """Revisions that would replace another, but whose manifest is not intact on every store with a full listing."""
+        """Return the revisions among ``heads`` that may not replace an earlier revision yet.
+
+        Their manifest is not intact on every store with a complete listing.
+        """
         several = {name for names in by_original(survey.summaries).values() if len(names) > 1 for name in names}
         stores = [store for name, store in self._stores.items() if name not in silent]
 
         async def reads(name: str) -> bool:
+            """Decide whether every store with a complete listing returns this manifest intact."""
             for store in stores:
                 body = await store.read(snapshot_key(name))
                 if not isinstance(body, bytes):
@@ -232,14 +249,17 @@ class Surveyor:
         return {name for name in sorted(heads & several - set(survey.behind)) if not await reads(name)}
 
     async def _list(self, prefix: str, silent: dict[str, str]) -> Sizes:
+        """Return each key under ``prefix`` with its size on each store. Add failing stores to ``silent``."""
         return {seen.key: seen.sizes async for seen in union(self._stores, prefix, self._clock, silent)}
 
     async def _read_manifests(self, listed: Sizes) -> tuple[dict[str, Summary], dict[str, frozenset[str]], list[str]]:
+        """Read the listed manifests, and return their summaries, their pack keys and the unreadable names."""
         unreadable = []
         names = [key.rpartition("/")[2] for key in listed]
         room = asyncio.Semaphore(_MAX_CONCURRENT_MANIFESTS)
 
         async def read(name: str) -> None:
+            """Read one manifest into the cache, or record that it is unreadable."""
             async with room:
                 try:
                     self.manifests[name] = await self._vault.manifest(name)
@@ -258,12 +278,12 @@ class Surveyor:
 
 
 def newest_epoch_start(extent: Extent) -> Lsn:
-    """The first byte of the newest epoch whose slot 0 is on two stores."""
+    """Return the LSN of the first byte of the newest epoch whose slot 0 is on two stores."""
     return extent.found.spans[-1].start if extent.found.spans else extent.start
 
 
 def _ends_by_part(names: Iterable[str], segment_bytes: int) -> dict[int, int]:
-    """For each part of the log, the end of the last segment among these keys."""
+    """Return for each part of the log the end of the last segment among these object keys."""
     found: dict[int, int] = {}
     for key in names:
         at = segment_of(key)
@@ -274,7 +294,7 @@ def _ends_by_part(names: Iterable[str], segment_bytes: int) -> dict[int, int]:
 
 
 def _unusable(summary: Summary, extents: Mapping[int, Extent | str]) -> str:
-    """Why the snapshot cannot be recovered, apart from missing packs; "" if it can."""
+    """Return why the snapshot cannot be recovered, apart from missing packs; "" if it can."""
     extent = extents[summary.part]
     if isinstance(extent, str):
         return f"its part of the log is unreadable: {extent}"
@@ -289,18 +309,25 @@ def _unusable(summary: Summary, extents: Mapping[int, Extent | str]) -> str:
 
 
 def _listed_by_too_few(needed: Iterable[str], listed: Sizes, stores: set[str]) -> bool:
-    """Whether fewer than two of ``stores`` list one of the objects. It may still exist: listings can be stale."""
+    """Decide whether one of the ``needed`` objects is listed by fewer than two of ``stores``.
+
+    The object may still exist there: listings can be stale.
+    """
     return any(len(stores & listed.get(key, {}).keys()) < QUORUM for key in needed)
 
 
 def _listing_stores(one_of: Iterable[str], listed: Sizes) -> int:
+    """Count the stores that list a segment under any of its possible keys, ``one_of``."""
     return len({store for key in one_of for store in listed.get(key, ())})
 
 
 def _incomplete_revisions(
     packs_of: Mapping[str, frozenset[str]], listed: Mapping[str, Sizes], stores: set[str]
 ) -> set[str]:
-    """Among snapshots with several revisions, the revisions that one of ``stores`` does not list completely."""
+    """Return the revisions whose manifest or packs are not listed with one size by all ``stores``.
+
+    Only snapshots with several revisions are examined.
+    """
     several = [name for names in by_original(packs_of).values() if len(names) > 1 for name in names]
     return {
         name
@@ -313,4 +340,5 @@ def _incomplete_revisions(
 
 
 def _same_on_all(sizes: Mapping[str, int], stores: set[str]) -> bool:
+    """Decide whether all ``stores`` list an object, and with the same size."""
     return stores <= sizes.keys() and len({sizes[name] for name in stores}) == 1

@@ -74,6 +74,8 @@ async def unwrap_from_stores(stores: Mapping[str, ObjectStore], clock: Clock, op
 
 @dataclass(slots=True)
 class _Trial:
+    """One attempt to open the master keys: the stores' answers so far, and the result of each copy tried."""
+
     stores: Mapping[str, ObjectStore]
     opener: Opener
     answers: dict[str, dict[str, bytes | Gone | Unknown]]  # key, store
@@ -84,6 +86,7 @@ class _Trial:
         gate = asyncio.Semaphore(_MAX_CONCURRENT_READS)
 
         async def read(key: str, name: str) -> None:
+            """Read one wrapped key from one store, and record the answer."""
             async with gate:
                 self.answers[key][name] = await self.stores[name].read(key)
 
@@ -97,7 +100,10 @@ class _Trial:
         )
 
     async def open(self) -> None:
-        """Try the new copies one at a time (each needs 128 MiB), starting with those identical on two stores."""
+        """Try the opener on each copy not tried yet, starting with those that are identical on two stores.
+
+        The copies are tried one at a time, because each attempt needs 128 MiB.
+        """
         lone = 0
         for holders, body in sorted(self._distinct_copies(), key=lambda each: -each[0]):
             if body not in self.tried and (holders >= QUORUM or lone < _MAX_SINGLE_STORE_COPIES):
@@ -109,17 +115,19 @@ class _Trial:
             lone += holders < QUORUM and isinstance(by_store, WrongOpener) and not isinstance(by_store, UnsuitedOpener)
 
     def _distinct_copies(self) -> Iterator[tuple[int, bytes]]:
+        """Yield each distinct body of each wrapped key as a pair: the number of stores with it, and the body."""
         for by_store in self.answers.values():
             there = [body for body in by_store.values() if isinstance(body, bytes)]
             yield from ((there.count(body), body) for body in dict.fromkeys(there))
 
     @property
     def _opened(self) -> list[Keyring]:
+        """Return the keyrings of the copies that have opened so far."""
         return [each for each in self.tried.values() if isinstance(each, Keyring)]
 
     @property
     def done(self) -> bool:
-        """Whether no answer of the remaining stores could change the result."""
+        """Return whether no answer of the remaining stores could change the result."""
         if self._opened:
             return all(
                 any(isinstance(body, bytes) for body in by_store.values()) or not _unanswered(by_store)
@@ -128,7 +136,7 @@ class _Trial:
         return all(self._refused(by_store) or not _unanswered(by_store) for by_store in self.answers.values())
 
     def _refused(self, by_store: Mapping[str, bytes | Gone | Unknown]) -> WrongOpener | None:
-        """The error for a copy that is identical on two stores and that the opener does not open; None if none."""
+        """Return the error for a copy that is identical on two stores and does not open; None if there is none."""
         there = [body for body in by_store.values() if isinstance(body, bytes)]
         for body in there:
             answer = self.tried.get(body)
@@ -137,6 +145,7 @@ class _Trial:
         return None
 
     def result(self) -> Keyring:
+        """Return one keyring with all master keys that were opened. If none was, raise the most telling error."""
         if found := self._opened:
             found.sort(key=lambda keyring: (-len(keyring.ids), keyring.ids))
             return Keyring(*dict.fromkeys(master for keyring in found for master in keyring.masters()))
@@ -147,6 +156,7 @@ class _Trial:
         raise (graver or tried or failed)[0]
 
     def _errors_for(self, key: str, by_store: Mapping[str, bytes | Gone | Unknown]) -> Iterator[ThreefoldError]:
+        """Yield the errors that explain to the user why the wrapped key under ``key`` did not open."""
         if refused := self._refused(by_store):
             yield refused
             return
@@ -170,4 +180,5 @@ class _Trial:
 
 
 def _unanswered(by_store: Mapping[str, bytes | Gone | Unknown]) -> dict[str, str]:
+    """Return the stores that have not answered the read of a wrapped key, each with the reason."""
     return {name: answer.reason for name, answer in by_store.items() if isinstance(answer, Unknown)}

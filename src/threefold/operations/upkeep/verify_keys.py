@@ -24,6 +24,8 @@ from threefold.storage.vault.chunk_store import Vault
 
 
 class KeyTestResult(StrEnum):
+    """The outcome of testing the keys on one object or kind of data."""
+
     OPENS = "opens"
     OTHER = "another key"  # intact, but the given keys or secrets do not open it
     REPLACED = "replaced"  # by a newer copy; a retention lock keeps this one, or it could not be removed yet
@@ -51,12 +53,13 @@ class Proofs:
 
     @property
     def good(self) -> bool:
+        """Return whether no test has failed. An absent, replaced or unchecked object is no failure."""
         fine = {KeyTestResult.OPENS, KeyTestResult.ABSENT, KeyTestResult.REPLACED, KeyTestResult.NOT_CHECKED}
         return all(each.found in fine for each in self.proofs)
 
     @property
     def complete(self) -> bool:
-        """Whether everything could be checked."""
+        """Return whether everything could be checked."""
         return not any(each.found is KeyTestResult.NOT_CHECKED for each in self.proofs)
 
 
@@ -69,6 +72,7 @@ async def prove(stores: Mapping[str, ObjectStore], clock: Clock, keyring: Keyrin
 
 
 async def _test_store(store: ObjectStore, clock: Clock, keyring: Keyring, opener: Opener | None) -> list[StoreKeyTest]:
+    """Test on one store that its wrapped keys open, and that the keyring decrypts its log and a snapshot."""
     found = await _test_wrapped_keys(store, keyring, opener)
     for what, trial in (("log", _read_log), ("newest manifest and a pack", _read_vault)):
         try:
@@ -79,6 +83,7 @@ async def _test_store(store: ObjectStore, clock: Clock, keyring: Keyring, opener
 
 
 async def _test_wrapped_keys(store: ObjectStore, keyring: Keyring, opener: Opener | None) -> list[StoreKeyTest]:
+    """Test the wrapped keys on one store. With an opener, intact ones for another kind of secret are skipped."""
     try:
         snapshots = await copies_on(store, keyring)
     except ThreefoldError as error:
@@ -106,6 +111,7 @@ async def _test_wrapped_keys(store: ObjectStore, keyring: Keyring, opener: Opene
 
 
 def _test_wrapped_key(copy: WrappedCopy, keyring: Keyring, opener: Opener | None) -> StoreKeyTest:
+    """Test that a wrapped key contains the keyring's master keys. Without an opener, only authenticate it."""
     assert not isinstance(copy.info, Damaged)  # noqa: S101 - the caller handles damaged copies
     if opener is None and copy.info.first:
         how = "written by the first version of Threefold: only its passphrase can verify it"
@@ -141,11 +147,13 @@ def _test_wrapped_key(copy: WrappedCopy, keyring: Keyring, opener: Opener | None
 
 
 async def _read_log(store: ObjectStore, clock: Clock, keyring: Keyring) -> str:
+    """Prove that the keyring decrypts the log on this store alone, and say how far the log reaches."""
     extent = await read_extent({store.name: store}, keyring, clock)
     return f"read up to {extent.end}, epoch {extent.epoch}"
 
 
 async def _read_vault(store: ObjectStore, clock: Clock, keyring: Keyring) -> str:
+    """Prove that the keyring decrypts this store's newest manifest and one chunk, and name the snapshot."""
     vault = Vault({store.name: store}, keyring, clock)
     catalogue = await vault.catalogue()
     snapshots = [*(summary.id for summary in catalogue.summaries), *catalogue.damaged]
@@ -158,6 +166,7 @@ async def _read_vault(store: ObjectStore, clock: Clock, keyring: Keyring) -> str
 
 
 def _result_of(error: ThreefoldError) -> KeyTestResult:
+    """Classify the error of a key test as another key, damage, absence or no answer."""
     if isinstance(error, UnknownMasterKey | BadInput):
         return KeyTestResult.OTHER
     if isinstance(error, Damaged):

@@ -18,13 +18,17 @@ from threefold.storage.vault.manifest import Summary
 
 @dataclass(frozen=True, slots=True)
 class WalNeeds:
-    """``begins``: part → the first LSN needed. Parts without one are needed in full if they are ``newest`` or later."""
+    """Tells which segments of the log are needed.
+
+    ``begins`` maps a part of the log to its first needed LSN. A part without an entry is needed in full if it is
+    ``newest`` or later, and otherwise not at all.
+    """
 
     begins: Mapping[int, Lsn]
     newest: int
 
     def needs(self, key: str, segment_bytes: int) -> bool:
-        """Whether the segment under ``key`` holds needed log. True if ``key`` is not a segment."""
+        """Decide whether the segment under ``key`` holds needed log. Any other kind of key counts as needed."""
         at = object_keys.segment_of(key)
         if at is None:
             return True
@@ -34,7 +38,7 @@ class WalNeeds:
 
 
 def first_needed_lsns(snapshots: Iterable[Summary]) -> dict[int, Lsn]:
-    """For each part of the log, the first LSN that these snapshots need."""
+    """Return for each part of the log the first LSN that these snapshots need."""
     found: dict[int, Lsn] = {}
     for snapshot in snapshots:
         begin = wal_begin(snapshot)

@@ -41,7 +41,7 @@ class WrappedCopy:
 
 
 async def copies_on(store: ObjectStore, keyring: Keyring) -> list[WrappedCopy]:
-    """Raises Unavailable."""
+    """Read and describe all wrapped keys on one store. Raises Unavailable if the store does not answer."""
     page = await store.list(WRAPPED)
     if not isinstance(page, Page):
         reason = page.reason if isinstance(page, Unknown) else "no response"
@@ -57,13 +57,19 @@ async def copies_on(store: ObjectStore, keyring: Keyring) -> list[WrappedCopy]:
 
 
 async def copies(stores: Mapping[str, ObjectStore], keyring: Keyring) -> list[WrappedCopy]:
-    """The wrapped keys on all stores. Raises Unavailable if a store fails: changing a key needs every store."""
+    """Read the wrapped keys on all stores.
+
+    Raises Unavailable if a store fails: changing a key needs every store.
+    """
     each_store = await asyncio.gather(*(copies_on(store, keyring) for store in stores.values()))
     return _with_replaced([copy for found in each_store for copy in found], keyring)
 
 
 def _with_replaced(found: list[WrappedCopy], keyring: Keyring) -> list[WrappedCopy]:
-    """Set ``replaced``, as far as ``keyring`` authenticates it: a forged copy must not declare all others replaced."""
+    """Return the copies with ``replaced`` set on each that a newer wrapped key replaces.
+
+    Only a newer key that ``keyring`` authenticates counts: a forged copy must not declare all others replaced.
+    """
     gone = obsolete_keys_in(((copy.key, copy.body) for copy in found), keyring)
     return [replace(copy, replaced=copy.key in gone) for copy in found]
 
@@ -105,6 +111,7 @@ async def remove(stores: Mapping[str, ObjectStore], old: list[WrappedCopy], note
 
 
 def _describe(key: str, body: bytes) -> WrappedKeyInfo | Damaged:
+    """Return the plain-text description of a wrapped key, or the damage if it is invalid or misplaced."""
     try:
         info = wrapped_keys.describe(body)
     except Damaged as damage:

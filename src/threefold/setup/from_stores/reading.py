@@ -51,10 +51,11 @@ class Promotion:
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """``settings.number`` is 0 if the stores have none: the tables are then made from the log.
+    """What the stores say about a system, from which its folder can be set up again.
 
-    ``formats``: of the stores that answer and have the log, by their given names. ``promotion``: None until
-    `with_last_switch`. ``sources``: the path from which each set of files was last stored, if it was read.
+    ``settings.number`` is 0 if the stores have no settings: the tables are then made from the log. ``formats`` covers
+    the stores that answer and have the log, by their given names. ``promotion`` is None until `with_last_switch`.
+    ``sources`` gives the path from which each set of files was last stored, if it was read.
     """
 
     keyring: Keyring = field(repr=False)

@@ -38,7 +38,10 @@ def is_recovered(settings: Settings) -> bool:
 
 
 def has_own_database(settings: Settings) -> bool:
-    """False while the dsn of such a folder still names the old primary. That site may be alive."""
+    """Decide whether the settings name the folder's own database.
+
+    Returns False while the dsn of a folder made from the stores still names the old primary. That site may be alive.
+    """
     return not is_new(settings) or is_recovered(settings)
 
 

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 
 class Dialogue:
-    """Without a terminal: every question has the empty answer, which selects its default."""
+    """Asks the user's choices during the setup.
+
+    This base class works without a terminal: every question has the empty answer, which selects its default.
+    """
 
     interactive = False
 

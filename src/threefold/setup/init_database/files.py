@@ -115,7 +115,10 @@ class Part:
 
 @dataclass(slots=True)
 class FileChoice:
-    """``own``: Threefold's folder and its stores. A set that contained one would store what it has just stored."""
+    """Determines with the user which of the application's files to protect.
+
+    ``own`` holds Threefold's folder and its stores. A set that contained one would store what it has just stored.
+    """
 
     login: Login
     own: Sequence[Path]
@@ -123,7 +126,10 @@ class FileChoice:
     parts: list[Part] = field(default_factory=list)
 
     def choose(self, applications: Sequence[Application], given: Sequence[str]) -> list[Part]:
-        """Raises BadInput for a value of ``given`` that cannot be protected."""
+        """Choose the sets of files from the recognised applications, the ``given`` paths and the user's answers.
+
+        Raises BadInput for a value of ``given`` that cannot be protected.
+        """
         for number, application in enumerate(applications):
             for preset in application.files:
                 name = self._unique(f"{preset.name}-{application.database}" if number else preset.name)

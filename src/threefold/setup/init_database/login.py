@@ -60,7 +60,10 @@ FROM pg_roles r WHERE rolname IN (session_user, %s) ORDER BY is_given DESC"""
 
 @dataclass(frozen=True, slots=True)
 class Login:
-    """``dsn`` and ``password`` are for the settings. ``reader`` is the given login, or None if it was rejected."""
+    """The login to an existing database that the setup has determined, and what it found there.
+
+    ``dsn`` and ``password`` are for the settings. ``reader`` is the given login, or None if it was rejected.
+    """
 
     dsn: str
     password: str | None = field(repr=False)
@@ -177,7 +180,7 @@ async def _role_facts(dsn: str, role: str) -> list[Row]:
 
 
 def _stored(given: dict[str, str]) -> str:
-    """Without secrets, and with absolute paths."""
+    """Return the connection string to write into the settings: without secrets, and with absolute paths."""
     kept = {name: value for name, value in given.items() if name not in _SECRETS}
     paths = {name: str(Path(kept[name]).absolute()) for name in _FILES if kept.get(name, "system") != "system"}
     return make_conninfo(**kept | paths)

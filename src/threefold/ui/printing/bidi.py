@@ -20,7 +20,10 @@ def starts_right_to_left(text: str) -> bool:
 
 
 def visual_order(line: str, *, right_to_left: bool) -> str | None:
-    """``line`` from left to right, with Arabic letters in their joined forms. None: FriBidi is not installed."""
+    """Reorder a line for printing from left to right, with Arabic letters in their joined forms.
+
+    Returns None if FriBidi is not installed or fails.
+    """
     library = _fribidi()
     if library is None:
         return None

@@ -23,7 +23,7 @@ class Facts:
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """``empty``: the sentence that is shown instead of a table without rows."""
+    """A table in a printable document. ``empty`` is the sentence that replaces a table without rows."""
 
     columns: tuple[str, ...]
     rows: tuple[tuple[str, ...], ...]
@@ -52,7 +52,7 @@ class Section:
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """``footer``: a line on every printed page."""
+    """A printable document, independent of its output format. ``footer`` is a line on every printed page."""
 
     title: str
     subtitle: str
@@ -65,7 +65,7 @@ class Document:
 
     @classmethod
     def from_record(cls, record: Mapping[str, Any]) -> Document:
-        """Raises KeyError or TypeError for an invalid record."""
+        """Build a document from its JSON form. Raises KeyError or TypeError for an invalid record."""
         sections = tuple(Section(each["title"], tuple(map(_block, each["blocks"]))) for each in record["sections"])
         return cls(record["title"], record["subtitle"], sections, record["footer"])
 

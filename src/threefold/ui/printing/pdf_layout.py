@@ -29,7 +29,11 @@ Cells = Sequence[Sequence[Line]]
 
 @dataclass
 class Page:
-    """``boxes``: left, top, width, height and colour. ``lines``: left, top and text. ``bookmarks``: top and title."""
+    """The positioned contents of one PDF page.
+
+    Each of ``boxes`` is left, top, width, height and colour. Each of ``lines`` is left, top and text. Each of
+    ``bookmarks`` is top and title.
+    """
 
     boxes: list[tuple[float, float, float, float, str]] = field(default_factory=list)
     lines: list[tuple[float, float, Line]] = field(default_factory=list)
@@ -50,7 +54,7 @@ class Page:
 
 
 def lay_out(document: Document, typesetter: Typesetter, warnings: Sequence[str] = ()) -> list[Page]:
-    """``warnings`` are printed below the title."""
+    """Distribute a document over PDF pages. ``warnings`` are printed below the title."""
     layout = _Layout(typesetter)
     layout.text(document.title, _TITLE)
     if document.subtitle:

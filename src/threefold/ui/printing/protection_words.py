@@ -33,7 +33,11 @@ class Fault:
 
 @dataclass(frozen=True, slots=True)
 class Drills:
-    """``passed_at``: when the newest passed drill began; None: none has passed. ``faults``: failed, or overdue."""
+    """What the drills say about the protection.
+
+    ``passed_at`` is when the newest passed drill began, or None if none has passed. ``faults`` reports a failed or
+    overdue drill.
+    """
 
     passed_at: datetime | None = None
     faults: tuple[Fault, ...] = ()
@@ -57,7 +61,10 @@ EXPLANATIONS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class MeasuredFinding:
-    """``text``: for all readers of the plan. ``remedy``: the cause and the command, for administrators."""
+    """A measured weakness of the protection, as the plan shows it.
+
+    ``text`` is for all readers of the plan. ``remedy`` gives administrators the cause and the command.
+    """
 
     text: str
     remedy: str = ""

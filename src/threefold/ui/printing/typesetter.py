@@ -29,7 +29,10 @@ class Style:
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """``runs``: pairs of a font's name and text, from left to right. ``indent``: from the left edge, in points."""
+    """One typeset line of text.
+
+    ``runs`` holds pairs of a font's name and text, from left to right. ``indent`` is from the left edge, in points.
+    """
 
     runs: tuple[tuple[str, str], ...]
     style: Style
@@ -37,7 +40,10 @@ class Line:
 
 
 class Typesetter:
-    """For one document. A character without a font is printed as its code, such as [U+4E2D]."""
+    """Sets the text of one document in lines, with a font for each character.
+
+    A character without a font is printed as its code, such as [U+4E2D].
+    """
 
     def __init__(self, fonts: Fonts) -> None:
         self._fonts = fonts

@@ -46,9 +46,10 @@ class Denial(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Exposure:
-    """``public_url``: of a proxy or with TLS. ``any_host``: this server has TLS, so the browser checks the name.
+    """Under which host names a web server may be reached.
 
-    ``only_public_host``: refuse every host name but that of ``public_url`` and the loopback names.
+    ``public_url`` is that of a proxy, or has TLS. ``any_host`` says that this server has TLS, so the browser checks the
+    name. ``only_public_host`` refuses every host name but that of ``public_url`` and the loopback names.
     """
 
     public_url: str | None = None
@@ -57,7 +58,10 @@ class Exposure:
 
 
 def guarded(app: ASGIApp, deny: Callable[[Request], Awaitable[Response | None]]) -> ASGIApp:
-    """``deny`` runs first for every request, and may change its scope. Every response gets the security headers."""
+    """Wrap a web application with an access check, and add the security headers to every response.
+
+    ``deny`` runs first for every request, and may change its scope. A response from it replaces that of ``app``.
+    """
 
     async def serve(scope: Scope, receive: Receive, send: Send) -> None:
         async def send_with_headers(message: Message) -> None:

@@ -31,7 +31,7 @@ _Serving = Callable[[], AbstractAsyncContextManager[object]]
 
 
 def check_address(address: str, example: str = "127.0.0.1:8090") -> None:
-    """Raises BadInput unless it is HOST:PORT."""
+    """Check that an address to listen on has the form HOST:PORT. Raises BadInput."""
     host, _, port = address.rpartition(":")
     if not host or not port.isdecimal() or int(port) > 65535:
         raise BadInput(f"invalid address {address!r}: it must be HOST:PORT", hint=f"for example {example}")
@@ -50,7 +50,10 @@ def listen_on_loopback(address: str, *, or_free_port: bool = False) -> socket.so
 
 
 def listen(address: str, *, or_free_port: bool = False) -> socket.socket:
-    """``address`` has passed `check_address`. Raises Refused if it is in use."""
+    """Open a listening socket at ``address``, which has passed `check_address`.
+
+    If that fails, ``or_free_port`` selects a free port; otherwise this raises Refused.
+    """
     host, _, port = address.rpartition(":")
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
@@ -65,7 +68,10 @@ def listen(address: str, *, or_free_port: bool = False) -> socket.socket:
 
 
 def check_certificate(files: tuple[Path, Path], section: str) -> tuple[Path, Path]:
-    """``files``: a certificate and its key, which ``section`` names. Raises BadInput if they cannot be used."""
+    """Check that a TLS certificate and its key can be loaded, and return their paths. Raises BadInput.
+
+    ``section`` is the section of the settings that names them.
+    """
     _load_certificate(files, f"{section} ")
     return files
 
@@ -81,7 +87,10 @@ def url_of(listener: socket.socket) -> str:
 
 
 class _Server(uvicorn.Server):
-    """``serving`` is entered when the server accepts connections, and left before it closes them."""
+    """A uvicorn server that logs no requests, and tells its owner when it serves.
+
+    ``serving`` is entered when the server accepts connections, and left before it closes them.
+    """
 
     def __init__(self, app: ASGIApp, serving: _Serving = nullcontext, **options: Any) -> None:
         super().__init__(
@@ -177,7 +186,10 @@ async def serve_until_cancelled(app: ASGIApp, listener: socket.socket, certifica
 
 
 def _plain_server(app: ASGIApp, files: tuple[Path, Path] | None) -> _Server:
-    """With ``files``, it serves TLS, and takes a renewed certificate without a restart."""
+    """Build an HTTP server for ``app``, without WebSockets and lifespan events.
+
+    With ``files``, it serves TLS, and takes a renewed certificate without a restart.
+    """
     certificate = _load_certificate(files) if files else None
     server = _Server(
         app,

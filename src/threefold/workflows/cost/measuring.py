@@ -55,7 +55,10 @@ def providers_of(settings: Settings, prices: Prices) -> dict[str, Provider]:
 
 
 async def measure_cost(parts: Components, prices: Prices, objectives: Objectives) -> CostReport | None:
-    """None if no traffic was counted yet. Lists most objects of the stores. Raises BadInput."""
+    """Compute the cost of the stores from their measured traffic and contents.
+
+    This lists most objects of the stores. Returns None if no traffic was counted yet. Raises BadInput.
+    """
     providers = providers_of(parts.settings, prices)
     priced = priced_stores(tuple(parts.stores), tuple(providers))
     notes: list[str] = []

@@ -30,7 +30,10 @@ _AFTER_ALL: Final = "/~"  # sorts after every key of a system
 
 @dataclass(slots=True)
 class Search:
-    """``paths``: of the systems, relative to the store's url. ``trouble``: why there may be more."""
+    """The systems that a search has found in one store.
+
+    ``paths`` are relative to the store's url. ``trouble`` says why there may be more.
+    """
 
     paths: list[str] = field(default_factory=list)
     trouble: Unknown | None = None

@@ -47,7 +47,10 @@ _OWN_DATABASE: Final = "Bring back the database, protect it again, and start the
 
 @dataclass(frozen=True, slots=True)
 class SheetStore:
-    """``access``: what opens the store. ``has_key``: the sheet has a line for where that is kept."""
+    """A store as the recovery sheet lists it.
+
+    ``access`` says what opens the store. With ``has_key``, the sheet has a line for where that is kept.
+    """
 
     name: str
     address: str
@@ -57,7 +60,7 @@ class SheetStore:
 
 @dataclass(frozen=True, slots=True)
 class Sheet:
-    """``files``: the name and the path of each set."""
+    """The contents of a system's recovery sheet. ``files`` holds the name and the path of each set."""
 
     system: str
     date: str

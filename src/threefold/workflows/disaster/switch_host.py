@@ -14,12 +14,18 @@ from threefold.kernel.file_lock import is_locked
 
 
 def why_no_primary_here() -> str:
-    """Empty unless this process has a container of its own (the Containerfile sets the variable)."""
+    """Return why this process must not start a primary, or "" if it may.
+
+    It must not if it has a container of its own (the Containerfile sets the variable).
+    """
     return "a database in this container would end with it" if "THREEFOLD_IMAGE" in os.environ else ""
 
 
 def why_not_here(site: Site, *, promoting: bool = False) -> str:
-    """Empty if it can. ``promoting``: the switch has completed its copy, which has to be here. May wait for DNS."""
+    """Return why this machine cannot run the database of ``site``, or "" if it can. May wait for DNS.
+
+    ``promoting`` says that the switch has completed its copy, which has to be here.
+    """
     folder = site.data_dir
     if obstacle := why_no_primary_here():
         return obstacle

@@ -40,7 +40,10 @@ async def read_request(
     here: bool = False,
     without_files: bool = False,
 ) -> SwitchRequest:
-    """Raises BadInput for an unknown site, Refused during an upgrade, Unavailable."""
+    """Collect the facts for a requested switch of sites: the active site, the agents and the leader.
+
+    Raises BadInput for an unknown site, Refused during an upgrade, or Unavailable.
+    """
     active = await journal.active()
     site = site_of(parts.settings, to or _default_target(parts.settings, active, here=here))
     stores, keyring, clock = parts.stores, parts.keyring, parts.clock
@@ -82,7 +85,7 @@ async def dry_run(
 
 
 async def cluster_warning(settings: Settings, request: SwitchRequest) -> str:
-    """Empty unless the active site is a cluster whose manager still runs."""
+    """Return a warning if the active site is a cluster whose manager still runs; otherwise ""."""
     dsn = request.active.dsn or next((each.dsn for each in settings.sites() if each.name == request.active.site), "")
     if request.running or not dsn or not has_several(dsn):
         return ""

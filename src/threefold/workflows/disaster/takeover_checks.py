@@ -12,7 +12,10 @@ from threefold.workflows.disaster.recovery import protected_server
 
 
 async def refuse_during_switch(parts: Components, into: Path) -> None:
-    """Raises Refused, Unavailable."""
+    """Check that no switch is under way, and that no site's agent uses the folder ``into``.
+
+    Raises Refused or Unavailable.
+    """
     newest = (await journal_of(parts).read()).newest
     if newest is not None and newest.under_way:
         raise Refused(f"a switch to {newest.target} is under way", hint="wait for it, or abandon it first")

@@ -46,7 +46,10 @@ _SESSION: Final = "threefold recorder"
 
 
 class GuardRecorder:
-    """``tell`` receives what the stores have said (None: they did not answer), and the keys of ended periods."""
+    """Does the guard's work with the stores and the alerts: it records the periods without protection.
+
+    ``tell`` receives what the stores have said (None if they did not answer), and the keys of ended periods.
+    """
 
     def __init__(self, settings: Settings, clock: Clock, tell: Callable[[Standing | None, set[str]], None]) -> None:
         self._settings = settings

@@ -101,7 +101,10 @@ async def monitoring(process: str, system: str | None, listen: str | None) -> As
 
 
 def _failure(process: str, error: Exception) -> WorkFailure:
-    """Only the text of a ThreefoldError is known to contain no secret."""
+    """Describe a process's error for the monitoring.
+
+    Other errors than a ThreefoldError are named only by their type, because their text may contain a secret.
+    """
     protects = process == "protect"
     subject = "the DRaaS server" if protects else f"the {process}"
     if isinstance(error, ThreefoldError):

@@ -37,7 +37,10 @@ _LISTING_TIMEOUT_S: Final = 1.5
 
 @dataclass(slots=True)
 class SharedBySystems:
-    """``max_age_s``: for which secrets, keys and the answers that change rarely are kept."""
+    """The clock, the opener and the store clients that all open systems of one process share.
+
+    Secrets, keys and the answers that change rarely are kept for ``max_age_s``.
+    """
 
     clock: Clock
     opener: Opener | None
@@ -80,7 +83,7 @@ class OpenSystem:
 
     @property
     def settings(self) -> Settings:
-        """As they are in the file now."""
+        """Return the system's settings as they are in the file now."""
         content = b""
         with suppress(OSError):  # `load_system` reports it
             content = self._file.read_bytes()
@@ -90,7 +93,10 @@ class OpenSystem:
 
     @asynccontextmanager
     async def use(self) -> AsyncIterator[tuple[Components, StatusMemory]]:
-        """As `open_for_status`. After an error that an outdated key can cause, the next use reads the keys again."""
+        """Lend the system's open components, as `open_for_status` gives them, and its status memory.
+
+        After an error that an outdated key can cause, the next use reads the keys again.
+        """
         async with self._lock:
             parts, opened = await self._current()
             opened.users += 1

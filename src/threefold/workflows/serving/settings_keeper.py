@@ -42,7 +42,7 @@ _CERTIFICATE_BEGIN: Final = "-----BEGIN CERTIFICATE-----"
 
 
 class SettingsKeeper:
-    """``file``: the settings file of this process."""
+    """Keeps the stores' copy of the settings up to date. ``file`` is the settings file of this process."""
 
     def __init__(self, parts: Components, feed: LeaderFeed, file: Path) -> None:
         self._parts = parts

@@ -60,7 +60,10 @@ class _System:
 
 
 class Supervisor:
-    """``files``: returns each system's settings file, by name."""
+    """Runs ``work`` for each of several systems in one process.
+
+    ``files`` returns each system's settings file, by name.
+    """
 
     def __init__(
         self, files: Callable[[], Mapping[str, Path]], work: SystemWork, scope: SystemScope, clock: Clock

@@ -116,7 +116,7 @@ async def read_status(
 
 
 async def read_protection(parts: Components, *, used_s: float = 0.0) -> ProtectionStatus:
-    """`read_status` without the recovery points, the watcher and the applications that lack [[files]]."""
+    """Measure the protection: `read_status` without recovery points, watcher and applications that lack [[files]]."""
     return await _Queries(parts, used_s).run()
 
 
@@ -158,7 +158,7 @@ def unknown_status(name: str, error: ThreefoldError) -> ProtectionStatus:
 async def open_for_status(
     settings: Settings, opener: Opener | None, ask: Callable[[], Opener | None] = lambda: None
 ) -> AsyncIterator[Components]:
-    """`open_parts` without a write, and without a wait for the membership. Raises what `load_keyring` raises."""
+    """Open a system like `open_parts`, but neither write nor wait for the membership. Raises as `load_keyring`."""
     async with open_stores(settings) as (all_stores, health, clock):
         named = named_stores(settings)
         without_joining = {name: store for name, store in all_stores.items() if name != named.joining}
@@ -185,7 +185,7 @@ class _Queries:
     async def run(
         self, note: Callable[[str], None] | None = None, *, recognises: bool = False, searches: bool = True
     ) -> ProtectionStatus:
-        """With ``note``, this also starts to read what `recovery_points` and `watcher` return."""
+        """Measure the protection. With ``note``, also start the reads for `recovery_points` and `watcher`."""
         memory, recent, system = self._memory, self._memory.recent, self._settings.system
         expected_dsn = memory.dsn or system.dsn
         query, source, hosts = self._ask_site(expected_dsn)
@@ -245,7 +245,7 @@ class _Queries:
         return replace(status, commits=commits, losses=lost, hosts=await hosts, manager=commits.manager)
 
     async def recovery_points(self, *, extend_deadline: bool) -> RecoveryPoints | ThreefoldError:
-        """``extend_deadline``: allow more time for a long log, as all stores answer."""
+        """Await the recovery points, or return the error. ``extend_deadline`` allows more time for a long log."""
         if extend_deadline:
             self._deadline = self._clock.monotonic() + _LOG_TIMEOUT_S
         if self._points_task is None:

@@ -37,7 +37,10 @@ def setup_of(settings: Settings) -> Setup:
 
 
 async def forecast_of(settings: Settings, dsn: str | None, clock: Clock, timeout_s: float) -> Forecast:
-    """``dsn``: of the active site. A provider renews the certificates of its own endpoints, so those are left out."""
+    """Read the forecast of coming faults from the primary (``dsn``, of the active site) and certificates.
+
+    A provider renews the certificates of its own endpoints, so those are left out.
+    """
     certificates: dict[str, str | Path] = {}
     for store in settings.store:
         if store.endpoint and store.endpoint.startswith("https:"):

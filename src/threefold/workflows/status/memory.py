@@ -25,7 +25,7 @@ class KeptLinks:
         self._idle: dict[str, tuple[PrimaryLink, asyncio.TimerHandle]] = {}  # by connection string
 
     async def ask(self, primary: PrimaryAddress, clock: Clock, within: float) -> PrimaryAnswer:
-        """As `PrimaryLink.ask`."""
+        """Query the primary's state like `PrimaryLink.ask`, over a connection that is kept for the next query."""
         until, (link, timer) = clock.monotonic() + within, self._idle.pop(primary.dsn, (None, None))
         answer = None
         if link is not None and timer is not None:
@@ -49,10 +49,11 @@ class KeptLinks:
 
 @dataclass(slots=True)
 class StatusMemory:
-    """``dsn``: that of the active site at the last measurement.
+    """What repeated measurements of a system's status keep from one to the next.
 
-    ``primaries``: by DSN, the address, and whether it has several hosts. Parsing is a quarter of a measurement's work.
-    ``probe``: None if ``recent`` keeps nothing.
+    ``dsn`` is that of the active site at the last measurement. ``primaries`` gives for each DSN the address, and
+    whether it has several hosts: parsing is a quarter of a measurement's work. ``probe`` is None if ``recent`` keeps
+    nothing.
     """
 
     recent: RecentAnswers

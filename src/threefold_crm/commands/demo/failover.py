@@ -45,7 +45,7 @@ def _customers(switch: SwitchMeasurements) -> str:
 
 
 def failover_closing_note(run: TwoSites, *, keep: bool, folder: object) -> str:
-    """With ``keep``, the commands to use and stop the running demo; otherwise what remains of it."""
+    """Return the demo's last message: with ``keep`` the commands to use and stop it, otherwise what remains."""
     if not keep:
         return (
             f"Everything is stopped. The files remain in {run.home.folder}."

@@ -233,7 +233,7 @@ def outcome_table(outcome: DemoOutcome) -> RenderableType:
 
 
 def closing_note(world: World, *, keep: bool, folder: object) -> str:
-    """With ``keep``, the commands to use and stop the running demo; otherwise what remains of it."""
+    """Return the demo's last message: with ``keep`` the commands to use and stop it, otherwise what remains."""
     if not keep:
         return (
             f"Everything is stopped. The files remain in {world.home.folder}."

@@ -49,7 +49,7 @@ class Inventory:
 
     @property
     def all_warnings(self) -> list[str]:
-        """``warnings``, and that the list may be incomplete or that the chain has forked."""
+        """Return ``warnings``, and a further one if the list may be incomplete or the chain has forked."""
         if self.trouble:
             last = f"{self.trouble}, so the stores may have further reports"
         else:
@@ -60,7 +60,7 @@ class Inventory:
         return ["here"] * (name in self.local) + ["stores"] * bool(self.is_stored(name))
 
     def is_stored(self, name: str) -> bool | None:
-        """None: unknown."""
+        """Return whether the stores have the report ``name``, or None if that is unknown."""
         return None if self.listing is None else name in self.listing.reports or name in self.uploaded
 
 

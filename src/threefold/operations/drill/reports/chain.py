@@ -16,7 +16,10 @@ from threefold.operations.drill.reports.summary import Summary, chain_ends, in_o
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """``kind``: changed, missing, reordered, foreign, damaged, or unknown if the stores did not answer."""
+    """A defect that the verification has found in a drill report or in the chain of reports.
+
+    ``kind`` is changed, missing, reordered, foreign, damaged, or unknown if the stores did not answer.
+    """
 
     report: str
     kind: str
@@ -67,7 +70,10 @@ def _gaps(numbers: set[int | None], newest: int) -> Iterator[Problem]:
 
 
 def expectation_problems(summaries: Sequence[Summary], expected: int | str) -> Iterator[Problem]:
-    """``expected``: the number of the newest report, or the beginning of its hash."""
+    """Yield a problem if the report that the user expects is missing.
+
+    ``expected`` is the number of the newest report, or the beginning of its hash.
+    """
     newest = max((each.number for each in summaries), default=0)
     if isinstance(expected, int):
         if newest < expected:
@@ -82,7 +88,10 @@ def is_expected(summary: Summary, expected: int | str) -> bool:
 
 
 def fork_warning(summaries: Sequence[Summary]) -> str:
-    """Empty unless several reports lack a successor. For a chain without missing reports."""
+    """Return a warning if the chain has forked, so that several reports lack a successor; otherwise "".
+
+    The chain must have no missing reports.
+    """
     ends = chain_ends(summaries)
     if len(ends) < 2:
         return ""

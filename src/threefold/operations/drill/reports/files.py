@@ -84,7 +84,7 @@ def pack(files: Files) -> bytes:
 
 
 def unpack(body: bytes) -> dict[str, bytes]:
-    """Raises Damaged."""
+    """Split a stored drill report into its files, by name. Raises Damaged if it is invalid."""
     try:
         record = json.loads(body)
         return {name: b64decode(record[name]) for name in FILE_NAMES}

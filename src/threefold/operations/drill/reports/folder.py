@@ -33,7 +33,7 @@ def entries(folder: Path) -> list[Path]:
 
 
 def report_folders(folder: Path) -> list[Path]:
-    """Raises BadInput."""
+    """Return the subfolders of ``folder`` that hold a drill report. Raises BadInput."""
     return [each for each in entries(folder) if is_report(each)]
 
 

@@ -17,7 +17,10 @@ _RETRY_DAYS: Final = (1, 2, 4, 7)
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """``passed``: the newest passed drill. ``attempts``: the failed and stopped drills after it, oldest first."""
+    """The recent drills, as far as the schedule depends on them.
+
+    ``passed`` is the newest passed drill. ``attempts`` holds the failed and stopped drills after it, oldest first.
+    """
 
     passed: Summary | None = None
     attempts: tuple[Summary, ...] = ()
@@ -45,7 +48,7 @@ class History:
 
 @dataclass(frozen=True, slots=True)
 class Due:
-    """``run``: whether `drill run --if-due` starts a drill now. ``text``: the reason, as a sentence."""
+    """The decision whether `drill run --if-due` starts a drill now (``run``), with the reason in ``text``."""
 
     run: bool
     text: str
@@ -54,14 +57,21 @@ class Due:
 
 @dataclass(frozen=True, slots=True)
 class DrillSchedule:
-    """``every``, ``next_due``: from [drill]. ``max_age``: [alerts] max_drill_age, if it is set; zero: never overdue."""
+    """Decides when the next drill is due, and when it is overdue.
+
+    ``every`` and ``next_due`` come from [drill]. ``max_age`` is [alerts] max_drill_age, if it is set; zero means never
+    overdue.
+    """
 
     every: timedelta
     next_due: date | None = None
     max_age: timedelta | None = None
 
     def due_at(self, passed_at: datetime | None) -> datetime | None:
-        """None: no drill has passed and no day is set, so a drill is due at once."""
+        """Return when the next drill is due, given the time of the last passed one.
+
+        Returns None if no drill has passed and no day is set, so that a drill is due at once.
+        """
         if self.next_due is not None:
             day = datetime.combine(self.next_due, time(), UTC)
             if passed_at is None or passed_at < day - self._early:

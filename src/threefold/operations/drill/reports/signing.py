@@ -27,7 +27,7 @@ _PEM: Final = re.compile(r"-----BEGIN PUBLIC KEY-----([^-]*)-----END PUBLIC KEY-
 
 @dataclass(frozen=True, slots=True)
 class PublicKey:
-    """``der``: the key as SubjectPublicKeyInfo."""
+    """An Ed25519 key that verifies the signatures of drill reports. ``der`` is its SubjectPublicKeyInfo."""
 
     der: bytes
 
@@ -92,7 +92,10 @@ class Signer:
         return self._keys[-1].sign(message)
 
     def key_records(self) -> list[dict[str, str]]:
-        """For report.json. ``endorsement``: the previous key's signature of the PEM text, in Base64."""
+        """Describe each public signing key for report.json.
+
+        The field ``endorsement`` is the previous key's signature of the PEM text, in Base64.
+        """
         return [
             {
                 "fingerprint": key.fingerprint,

@@ -28,9 +28,11 @@ class Link:
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """``previous``: empty for the first report, and several after a fork. ``key``: the signing key's fingerprint.
+    """The main facts of one drill report, and its place in the chain of reports.
 
-    ``rates``: for estimates after this drill; the defaults if an earlier build wrote the report or its summary.
+    ``previous`` is empty for the first report, and has several links after a fork. ``key`` is the signing key's
+    fingerprint. ``rates`` serve the estimates after this drill; they are the defaults if an earlier build wrote the
+    report or its summary.
     """
 
     name: str
@@ -58,7 +60,7 @@ class Summary:
 
     @classmethod
     def of_report(cls, record: Mapping[str, Any], sha256: str) -> Summary:
-        """``record``: the contents of report.json. Raises KeyError or TypeError if it is invalid."""
+        """Build the summary from the contents of report.json. Raises KeyError or TypeError if they are invalid."""
         drill = record["drill"]
         failure, point = drill["failure"], drill["recovery_point"]
         return cls(
@@ -98,7 +100,7 @@ def report_name(number: int, drill_id: str) -> str:
 
 
 def number_of(name: str) -> int | None:
-    """None: ``name`` is not the name of a report."""
+    """Return the number in a drill report's name, or None if ``name`` is not the name of a report."""
     match = _NAME.fullmatch(name)
     return int(match[1]) if match else None
 

@@ -38,7 +38,11 @@ class Selection:
 
 @dataclass
 class Verification:
-    """``reports``: by the names of their folders. ``compared``: with the stores, which know the newest report."""
+    """The result of verifying drill reports.
+
+    ``reports`` is keyed by the names of their folders. ``compared`` says that they were compared with the stores, which
+    know the newest report.
+    """
 
     reports: dict[str, Examined]
     problems: list[Problem] = field(default_factory=list)
@@ -68,7 +72,10 @@ class Verification:
 
 
 def select(path: Path, *, alone: bool = False) -> Selection:
-    """``path``: a report's file or folder, a folder of reports, or the one above it. Raises BadInput."""
+    """Find the report folders to verify for the path that the user gave.
+
+    ``path`` is a report's file or folder, a folder of reports, or the folder above that. Raises BadInput.
+    """
     if not path.exists():
         raise BadInput(f"{path} not found", hint="name the folder of a report, or the folder that has all of them")
     if not path.is_dir() and path.name not in FILE_NAMES:
@@ -97,7 +104,10 @@ def _before(folder: Path) -> list[Path]:
 def verify_files(
     selection: Selection, trusted: Sequence[PublicKey], *, follow_endorsements: bool, links: bool
 ) -> Verification:
-    """``links``: also check the chain. Raises BadInput if a file cannot be read."""
+    """Verify the selected reports on disk against the trusted keys, and with ``links`` also their chain.
+
+    Raises BadInput if a file cannot be read.
+    """
     reports = {
         folder.name: examine(read_report(folder), trusted, follow_endorsements=follow_endorsements)
         for folder in selection.folders
@@ -121,7 +131,10 @@ def verify_files(
 
 
 async def verify_with_stores(selection: Selection, archive: ReportArchive, *, alone: bool = False) -> Verification:
-    """``alone``: without the chain. Raises BadInput if a file cannot be read."""
+    """Verify the selected reports with the system's own keys, and compare them with those in the stores.
+
+    With ``alone``, the chain is not checked. Raises BadInput if a file cannot be read.
+    """
     found = verify_files(selection, archive.keys, follow_endorsements=False, links=not alone)
     await compare_with_stores(found, archive, single=selection.single or alone)
     return found

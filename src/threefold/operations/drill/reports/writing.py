@@ -23,7 +23,10 @@ _TREND_FIELDS: Final = ("name", "began_at", "plan", "outcome", "recovery_seconds
 def write_files(
     result: DrillResult, number: int, earlier: Sequence[Summary], signer: Signer, *, stores_reached: bool
 ) -> tuple[Summary, Files]:
-    """``earlier``: all known reports. ``stores_reached``: False if the stores may have further ones."""
+    """Produce the signed files of a drill's report, linked to the earlier reports, and its summary.
+
+    ``earlier`` holds all known reports. ``stores_reached`` is False if the stores may have further ones.
+    """
     position = Position(
         number=number,
         name=report_name(number, result.id),

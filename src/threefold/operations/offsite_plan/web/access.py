@@ -40,7 +40,7 @@ def check_request(request: Request, exposure: Exposure) -> Denial | None:
 
 
 async def refresh_for_page(site: PlanSite, max_age_s: float = _MAX_AGE_S) -> None:
-    """If the stores are slow, the page shows what was read before."""
+    """Refresh the plan from the stores for a page. If they are slow, the page shows what was read before."""
     await site.refresh(max_age_s=max_age_s, wait_s=_WAIT_FOR_STORES_S if site.loaded else _WAIT_AT_START_S)
 
 

@@ -25,7 +25,10 @@ from threefold.ui.web.access import Exposure, guarded
 
 
 def create_app(site: Callable[[], PlanSite], exposure: Exposure) -> ASGIApp:
-    """``site`` returns the current one: it is replaced when the settings change."""
+    """Build the web application that serves the plan's pages.
+
+    ``site`` returns the current `PlanSite`, which is replaced when the settings change.
+    """
     routes = [
         *(Route(path or "/", partial(_answer, handler), methods=[method]) for method, path, handler in PAGES),
         Mount("/static", StaticFiles(directory=assets.STATIC)),

@@ -24,7 +24,7 @@ Fields = Mapping[str, str]
 
 
 def opening(fields: Fields, scenarios: Mapping[str, str], ids: Ids, now: datetime) -> Entry:
-    """Raises BadInput."""
+    """Turn a submitted form into the timeline entry that opens a new incident. Raises BadInput."""
     title, scenario = _line(fields, "title", "the title", MAX_TITLE), fields.get("scenario", "")
     if scenario not in scenarios:
         raise BadInput("the scenario is required", hint="choose one from the list")
@@ -46,7 +46,7 @@ def entry(fields: Fields, incident: Incident, ids: Ids, now: datetime) -> Entry:
 
 
 def call_order(fields: Fields, incident: Incident, ids: Ids) -> CallOrder:
-    """Raises BadInput."""
+    """Turn a submitted form into the order to move the calls to a contact centre. Raises BadInput."""
     to, author = fields.get("to"), author_of(fields)
     if to not in {"main", "second"}:
         raise BadInput("the contact centre is required", hint="use one of the buttons")

@@ -37,8 +37,9 @@ _AUTHOR_KEPT_S: Final = 365 * 86400
 
 @dataclass(frozen=True, slots=True)
 class PlanVisit:
-    """``base``: the path of the plan's page. ``shows_forms``: False for a reader whose POST the server refuses.
+    """One request for a page of the plan, with the means to answer it.
 
+    ``base`` is the path of the plan's page. ``shows_forms`` is False for a reader whose POST the server refuses.
     ``frame`` makes the response from the status and the content, which is HTML with an attribute ``title``.
     """
 
@@ -59,7 +60,10 @@ class PlanVisit:
         sent: forms.Fields | None = None,
         **context: Any,
     ) -> Response:
-        """``sent``: the fields of a form that was refused. They are shown again, with the same token."""
+        """Render the template ``name`` as the response, with the HTTP status that fits ``error``.
+
+        ``sent`` holds the fields of a form that was refused. They are shown again, with the same token.
+        """
         fields = {"author": unquote(self.request.cookies.get(_AUTHOR_COOKIE, "")), **(sent or {})}
         fields["form"] = fields.get("form") or self.site.deps.clock.new_id()
         context.update(base=self.base, shows_forms=self.shows_forms, page=name, overview=overview, error=error)

@@ -29,7 +29,10 @@ _PURPOSES: Final = {SWITCHES: "switch", degraded.DEGRADED: degraded.DEGRADED, in
 
 
 def verify(key: str, body: bytes, keyring: Keyring) -> None:
-    """Raises Damaged, or its subclass UnknownMasterKey."""
+    """Check that ``body`` is an object that this system wrote under ``key``.
+
+    Raises Damaged, or its subclass UnknownMasterKey.
+    """
     prefix = key.partition("/")[0]
     if prefix in {manifest.PREFIX, pack.PREFIX}:
         check_object(key, body, keyring)
@@ -54,7 +57,7 @@ def verify(key: str, body: bytes, keyring: Keyring) -> None:
 
 
 def header_in(body: bytes, keyring: Keyring) -> Header | None:
-    """The authenticated header of an entry, a seal or a segment; None if there is none."""
+    """Return the authenticated header of an entry, a seal or a segment; None if ``body`` has none."""
     try:
         return Codec(keyring, claimed_log(body)).open_header(body)
     except Damaged:
@@ -62,7 +65,7 @@ def header_in(body: bytes, keyring: Keyring) -> Header | None:
 
 
 def segment_header(key: str, start: bytes, keyring: Keyring) -> Header | None:
-    """The header in the first bytes of a version, if it is that of the segment ``key``."""
+    """Return the authenticated header in a version's first bytes if it is that of the segment ``key``."""
     header = header_in(start, keyring)
     if header is None or header.kind is not ObjectKind.SEGMENT:
         return None
@@ -72,7 +75,7 @@ def segment_header(key: str, start: bytes, keyring: Keyring) -> Header | None:
 
 
 def format_in(body: bytes) -> Format | None:
-    """The format object, if it has the form that Threefold writes."""
+    """Parse a format object. Return None unless it has the form that Threefold writes."""
     try:
         found = Format.decode(body)
     except (Damaged, RecursionError):
@@ -83,6 +86,10 @@ def format_in(body: bytes) -> Format | None:
 
 
 def _verify_wrapped_key(key: str, body: bytes, keyring: Keyring) -> None:
+    """Check that a wrapped key belongs to this system and this object key, and is authentic.
+
+    A wrapped key of version 1 cannot be authenticated. Raises Damaged, or its subclass UnknownMasterKey.
+    """
     info = wrapped_keys.describe(body)
     if info.key_id != object_keys.wrapped_master_key_id(key) or info.keys[0] != keyring.founding:
         raise Damaged(f"{key} contains another wrapped key")

@@ -41,7 +41,10 @@ class StoreOutcome:
 
 
 class KeyRepair:
-    """The steps for one key, on one store. ``may_lack_keys``: a wrapped key names a master key that is not known."""
+    """Verifies, restores and hides the versions of single object keys on one store.
+
+    ``may_lack_keys`` says that a wrapped key names a master key that is not known.
+    """
 
     def __init__(
         self,
@@ -65,7 +68,7 @@ class KeyRepair:
 
     @property
     def is_complete(self) -> bool:
-        """Whether every object so far is visible."""
+        """Return whether every object so far is visible: no step has failed, and no key is unverified."""
         return not self._failures and not self.outcome.unverified
 
     async def each(self, histories: Iterable[History], step: Callable[[History], Awaitable[object]]) -> None:
@@ -73,6 +76,7 @@ class KeyRepair:
         waiting = iter(histories)
 
         async def work() -> None:
+            """Take keys from the shared queue and run the step for each, until none is left."""
             for history in waiting:
                 try:
                     await step(history)
@@ -101,7 +105,7 @@ class KeyRepair:
             await self.hide(history)
 
     async def first_authentic(self, versions: Iterable[Version]) -> Authentic | None:
-        """The first of these versions of one key that passes its verification."""
+        """Return the first of these versions of one key that passes its verification, or None."""
         unverified = unreadable = ""
         for version in versions:
             if version.size > (_MAX_MANIFEST_BYTES if version.key.startswith(manifest.PREFIX) else _MAX_BYTES):
@@ -124,9 +128,9 @@ class KeyRepair:
         return None
 
     async def read(self, version: Version, *, length: int | None = None) -> bytes | None:
-        """The bytes of a version; None if its writer has made it unreadable. Raises RequestFailed.
+        """Return the bytes of a version, or None if its writer has made it unreadable. Raises RequestFailed.
 
-        A denied read counts as that only if the key has a readable version, or the version is from ``since`` on.
+        A denied read counts as unreadable only if the key has a readable version, or the version is from ``since`` on.
         """
         try:
             body = await self._bucket.read(version, length=length)
@@ -139,7 +143,7 @@ class KeyRepair:
         return body
 
     async def show(self, found: Authentic, history: History) -> None:
-        """Copy a version to the top, unless the current one has the same bytes."""
+        """Make the version ``found`` current by copying it to the top, unless the current one has its bytes."""
         current, body = history[-1], found.body
         may_be_equal = not current.is_marker and current.size == len(body)
         if current == found.version or (may_be_equal and await self.read(current) == body):
@@ -163,5 +167,6 @@ class KeyRepair:
             self.outcome.hidden.append(current.key)
 
     def _record(self, key: str, error: RequestFailed) -> None:
+        """Add a failed request for ``key`` to the store's outcome."""
         self.outcome.failed[key] = error.message
         self.outcome.error = self.outcome.error or error

@@ -38,7 +38,10 @@ class Identity:
 
 
 async def read_identity(bucket: BucketVersions, since: datetime | None) -> Identity:
-    """Raises NoVersions, Unavailable."""
+    """Read the versions of a store's format object and wrapped keys, which say whose log the store holds.
+
+    Raises NoVersions or Unavailable.
+    """
     found = Identity()
     histories = [await bucket.history(object_keys.FORMAT), *(await bucket.folder(f"{object_keys.WRAPPED}/")).histories]
     async for version, body in _readable(bucket, _small_versions(histories, since)):
@@ -52,9 +55,9 @@ async def read_identity(bucket: BucketVersions, since: datetime | None) -> Ident
 
 
 async def open_keyring(identities: Sequence[Identity], opener: Opener) -> Keyring:
-    """The master keys of all versions that ``opener`` opens. Raises WrongOpener, NotFound, Refused.
+    """Return the master keys of all versions of wrapped keys that ``opener`` opens.
 
-    The oldest are tried first, because those of an attacker are newer.
+    The oldest are tried first, because those of an attacker are newer. Raises WrongOpener, NotFound or Refused.
     """
     dated = sorted((version.at, body) for each in identities for body, version in each.wrapped.items())
     opened: list[Keyring] = []
@@ -133,10 +136,15 @@ async def _readable(
 
 
 def _small_versions(histories: Sequence[History], since: datetime | None) -> list[Version]:
+    """Return the versions, from the one current at ``since``, that are small enough for a format or a key."""
     return [each for history in histories for each in contents(from_moment(history, since)) if each.size <= _MAX_BYTES]
 
 
 def _joined(opened: list[Keyring], in_formats: set[str]) -> Keyring:
+    """Merge the opened keyrings into one. Raises Refused if they belong to two systems.
+
+    If a format object names the first key of some keyrings (``in_formats``), only these count.
+    """
     own = [each for each in opened if each.founding in in_formats] or opened
     if len({each.founding for each in own}) > 1:
         raise Refused("the stores have versions of two systems with the same passphrase", hint=_SINCE_HINT)

@@ -39,22 +39,23 @@ class Authentic(NamedTuple):
 
 
 def from_moment(history: History, since: datetime | None) -> History:
-    """The version that was current at ``since``, and all later ones."""
+    """Cut a key's history to the version that was current at ``since``, and all later ones."""
     earlier = [place for place, each in enumerate(history) if since is not None and each.at < since]
     return history[max(earlier, default=0) :]
 
 
 def contents(history: History) -> list[Version]:
-    """The versions that are no delete markers, the oldest first."""
+    """Return the versions of a key that are not delete markers, the oldest first."""
     return [each for each in history if not each.is_marker]
 
 
 def is_untouched(history: History) -> bool:
-    """Whether the key was written once, and never deleted."""
+    """Decide whether the key was written once, and never deleted."""
     return len(history) == 1 and not history[0].is_marker
 
 
 def was_deleted(history: History) -> bool:
+    """Decide whether the key was deleted at any time, even if it was written again later."""
     return any(each.is_marker for each in history)
 
 
@@ -66,11 +67,13 @@ class SegmentCover:
     newest_epochs: dict[int, int] = field(default_factory=dict)  # by part of the log
 
     def add(self, segment: Header) -> None:
+        """Record the epoch and slot up to which this segment covers the entries of the log."""
         part = part_of(segment.timeline)
         self.first_slots[segment.epoch] = max(segment.slot, self.first_slots.get(segment.epoch, 0))
         self.newest_epochs[part] = max(segment.epoch, self.newest_epochs.get(part, 0))
 
     def covers_epoch_of(self, entry: Header) -> bool:
+        """Decide whether segments cover the entry's whole epoch: its part has a segment of a later epoch."""
         return entry.epoch < self.newest_epochs.get(part_of(entry.timeline), 0)
 
 
@@ -81,13 +84,20 @@ class Prunes:
     periods: dict[str, list[tuple[datetime, datetime]]] = field(default_factory=dict)
 
     def add(self, intent: History, written: Version, keys: Iterable[str]) -> None:
+        """Record that a prune was deleting ``keys`` from the writing of its intent until the intent's removal.
+
+        The period lasts at most `_MAX_PRUNE`.
+        """
         later = intent[intent.index(written) :]
         end = min([written.at + _MAX_PRUNE, *(each.at for each in later if each.is_marker)])
         for key in keys:
             self.periods.setdefault(key, []).append((written.at, end))
 
     def deleted_versions(self, history: History) -> list[Version]:
-        """The versions that a prune may have deleted. It has not if one is locked: an intent also names spared keys."""
+        """Return the versions of a key that lie below a delete marker from the time of a prune of that key.
+
+        The prune may have deleted them. It has not if one of them is locked: an intent also names spared keys.
+        """
         periods = self.periods.get(history[0].key, ())
         for place, each in enumerate(history):
             if each.is_marker and any(begin <= each.at <= end for begin, end in periods):
@@ -96,7 +106,10 @@ class Prunes:
 
 
 def replaced_wrapped_keys(found: Sequence[Authentic], keyring: Keyring) -> dict[str, datetime]:
-    """The wrapped keys that a newer one replaces, with the time of that. Also their copies under other names."""
+    """Return the wrapped keys that a newer one replaces, each with the time of the replacement.
+
+    The result includes their copies under other names.
+    """
     replaced: dict[str, datetime] = {}
     for newer in sorted(found, key=lambda each: each.version.at, reverse=True):
         replaced |= dict.fromkeys(obsolete_keys_in([(newer.version.key, newer.body)], keyring), newer.version.at)
@@ -112,10 +125,10 @@ def replaced_wrapped_keys(found: Sequence[Authentic], keyring: Keyring) -> dict[
 
 
 def last_unbroken_claim(claims: Collection[int], started: int) -> int:
-    """The end of the consecutive claims after ``started``, the highest epoch with an authentic object.
+    """Return the last epoch of the consecutive claims after ``started``.
 
-    Writers skip no number (quorum/claim.py), but a store that was away lacks some. So a claim is false only if it is
-    more than `MAX_UNUSED_EPOCHS` above this one.
+    ``started`` is the highest epoch with an authentic object. Writers skip no number (quorum/claim.py), but a store
+    that was away lacks some. So a claim is false only if it is more than `MAX_UNUSED_EPOCHS` above the result.
     """
     while started + 1 in claims:
         started += 1

@@ -19,7 +19,10 @@ from threefold.storage.stores.versions import BucketVersions, NoVersions
 
 
 class Unhide:
-    """Call `find`, `keyring` and `run` in this order. A store that fails does not stop the others."""
+    """Makes hidden objects visible again on all stores.
+
+    Call `find`, `keyring` and `run` in this order. A store that fails does not stop the others.
+    """
 
     def __init__(self, configs: Sequence[StoreConfig], *, since: datetime | None = None) -> None:
         self._configs = configs
@@ -31,6 +34,7 @@ class Unhide:
         """Read the versions of the format objects and the wrapped keys. Raises BadInput."""
 
         async def read(config: StoreConfig) -> None:
+            """Read one store's identity, or record why the store is skipped."""
             try:
                 bucket = BucketVersions(config)
                 self._found[bucket] = await master_keys.read_identity(bucket, self._since)
@@ -42,7 +46,10 @@ class Unhide:
         await asyncio.gather(*map(read, self._configs))
 
     async def keyring(self, secret: Callable[[], Keyring | Opener]) -> Keyring | None:
-        """The master keys; None if no store has versions, so that none are needed. Raises ThreefoldError."""
+        """Obtain the master keys from ``secret``, and check that they belong to the stores' one log.
+
+        Returns None if no store has versions, so that no keys are needed. Raises ThreefoldError.
+        """
         if not self._found:
             return None
         identities = list(self._found.values())
@@ -55,7 +62,7 @@ class Unhide:
         return keyring
 
     async def run(self, keyring: Keyring | None, progress: Progress, *, dry_run: bool) -> list[StoreOutcome]:
-        """The outcome for each store, in the order of the settings."""
+        """Restore the hidden objects on all stores in parallel. Return the outcomes in the order of the settings."""
         if keyring is not None:
             progress.step("unhide", "verifying the versions of each object", unit="objects")
             passes = [

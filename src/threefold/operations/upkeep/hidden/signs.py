@@ -29,11 +29,12 @@ _POSITION: Final = slice(16, 32)  # epoch and slot in a header (quorum/objects.p
 
 
 async def hiding_stores(configs: Sequence[StoreConfig]) -> list[str]:
-    """The names of the stores that show a sign of hidden objects. Raises nothing."""
+    """Return the names of the stores that show a sign of hidden objects. A failing store shows none."""
     hiding: set[str] = set()
     looks: list[_Look] = []
 
     async def look_at(config: StoreConfig) -> None:
+        """Check one store's lasting objects for signs of hiding."""
         with suppress(ThreefoldError):
             look = _Look(BucketVersions(config, retries=False))
             if await look.at_lasting_objects():
@@ -41,6 +42,7 @@ async def hiding_stores(configs: Sequence[StoreConfig]) -> list[str]:
             looks.append(look)
 
     async def look_at_log(look: _Look) -> None:
+        """Check one store's entries after the newest segment of all stores for signs of hiding."""
         with suppress(ThreefoldError):  # a store that lacks the newest segment is trimmed like the others
             if await look.at_entries(max(each.position for each in looks)):
                 hiding.add(look.name)
@@ -55,7 +57,10 @@ async def hiding_stores(configs: Sequence[StoreConfig]) -> list[str]:
 
 
 async def systems_in(config: StoreConfig, *, retries: bool = True) -> list[str]:
-    """The systems below a store's url that have or had a format object or a wrapped key. Raises ThreefoldError."""
+    """Return the systems below a store's url that have or had a format object or a wrapped key.
+
+    Raises ThreefoldError.
+    """
     bucket, found = BucketVersions(config, retries=retries), []
     for folder in (await bucket.folder("")).folders:
         wrapped = await bucket.folder(f"{folder}{object_keys.WRAPPED}/")
@@ -65,10 +70,12 @@ async def systems_in(config: StoreConfig, *, retries: bool = True) -> list[str]:
 
 
 def of_system(config: StoreConfig, system: str) -> StoreConfig:
+    """Return the store's configuration with the system's name appended to its url."""
     return replace(config, url=f"{config.url.rstrip('/')}/{system}".rstrip("/"))
 
 
 def hiding_sentence(stores: Sequence[str]) -> str:
+    """Tell the user in one phrase that these stores hide objects."""
     return f"objects on {', '.join(stores)} are hidden behind delete markers or newer versions"
 
 
@@ -88,6 +95,7 @@ async def naming_hidden_systems(configs: Sequence[StoreConfig]) -> AsyncIterator
         systems: set[str] = set()
 
         async def search(config: StoreConfig) -> None:
+            """Collect the names of the systems on one store, and ignore a failure or a timeout."""
             with suppress(ThreefoldError, TimeoutError):
                 async with asyncio.timeout(_TIMEOUT_S):
                     systems.update(await systems_in(config, retries=False))
@@ -103,7 +111,7 @@ async def naming_hidden_systems(configs: Sequence[StoreConfig]) -> AsyncIterator
 
 
 class _Look:
-    """The signs on one store."""
+    """Searches one store for signs that objects are hidden."""
 
     def __init__(self, bucket: BucketVersions) -> None:
         self.name = bucket.name
@@ -113,7 +121,11 @@ class _Look:
         self._segments: list[History] = []
 
     async def at_lasting_objects(self) -> bool:
-        """Whether the format, the wrapped keys, a claim, or the newest snapshot or segment was deleted or replaced."""
+        """Decide whether an object that Threefold leaves in place was deleted or replaced.
+
+        These are the format, the wrapped keys in use, the claims, and the newest snapshot and segment. If no earlier
+        sign is found, this also sets ``position``.
+        """
         passes = await self._bucket.history(LAST_RUN)
         self._settled = passes[-1].at if passes else None
         if self._changed([await self._bucket.history(object_keys.FORMAT)]):
@@ -131,7 +143,7 @@ class _Look:
         return self._changed(self._segments[-1:])
 
     async def at_entries(self, position: tuple[int, int]) -> bool:
-        """Whether an entry from ``position`` on was deleted or replaced, other than by a trim during this look."""
+        """Decide whether an entry from ``position`` on was deleted or replaced, except by a trim just now."""
         epoch, slot = position
         slots: list[History] = []
         for folder in (await self._bucket.folder(f"{object_keys.LOG}/")).folders:
@@ -141,6 +153,7 @@ class _Look:
         return self._changed(slots) and (await self._newest_segments())[-1:] == self._segments[-1:]
 
     async def _wrapped_keys_in_use(self) -> list[History]:
+        """Return the histories of the wrapped keys that no other wrapped key claims to replace."""
         wrapped = await self._bucket.tree(f"{object_keys.WRAPPED}/")
         replaced: set[str] = set()
         for version in (each for history in wrapped for each in contents(history)[:1]):
@@ -149,9 +162,11 @@ class _Look:
         return [each for each in wrapped if each[0].key not in replaced]
 
     async def _newest_segments(self) -> list[History]:
+        """Return the histories of the segments of the newest timeline."""
         timelines = (await self._bucket.folder(f"{object_keys.WAL}/")).folders
         return (await self._bucket.folder(timelines[-1])).histories if timelines else []
 
     def _changed(self, histories: Sequence[History]) -> bool:
+        """Decide whether one of these keys was deleted or replaced since the last complete `store unhide`."""
         touched = [each for each in histories if contents(each) and not is_untouched(each)]
         return any(self._settled is None or each[-1].at > self._settled for each in touched)

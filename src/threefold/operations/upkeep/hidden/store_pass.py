@@ -48,7 +48,7 @@ _OTHER_PREFIXES: Final = (
 
 
 class StorePass:
-    """One run on one store. ``since``: what was deleted or replaced before this time stays so."""
+    """Restores the hidden objects of one store. What was deleted or replaced before ``since`` stays so."""
 
     def __init__(
         self,
@@ -76,7 +76,7 @@ class StorePass:
         self._has_doubtful_slot = False  # one that was written or deleted, and has no authentic version
 
     async def run(self) -> StoreOutcome:
-        """A failure of the store is in the outcome, and is not raised."""
+        """Make the right version of every key current. A failure of the store is in the outcome, not raised."""
         outcome = self._keys.outcome
         try:
             await self._require_versions()
@@ -114,19 +114,23 @@ class StorePass:
             raise NoVersions("its bucket keeps no versions, so it has no locks and hides nothing")
 
     async def _tree(self, prefix: str) -> list[History]:
+        """Return the history of each key under ``prefix``, from the version that was current at ``since``."""
         return [rules.from_moment(each, self._since) for each in await self._bucket.tree(f"{prefix}/")]
 
     async def _history(self, key: str) -> History:
+        """Return the versions of one key, from the one that was current at ``since``."""
         return rules.from_moment(await self._bucket.history(key), self._since)
 
     # --- objects that Threefold replaces or prunes ---
 
     async def _wrapped_keys(self) -> None:
+        """Restore the authentic wrapped keys that are in use, and hide false and replaced ones."""
         histories = await self._tree(object_keys.WRAPPED)
         found = {each: await self._keys.first_authentic(contents(each)) for each in histories}
         replaced = rules.replaced_wrapped_keys([each for each in found.values() if each], self._keyring)
 
         async def settle(history: History) -> None:
+            """Restore or hide one wrapped key, or leave a replaced one that was never touched."""
             right, current = found[history], history[-1]
             if right is not None and current.key not in replaced:
                 await self._keys.show(right, history)
@@ -137,7 +141,10 @@ class StorePass:
         await self._keys.each(histories, settle)
 
     async def _mark(self, history: History) -> None:
-        """Learn what a prune has deleted. A mark that is back after its deletion would disturb new snapshots."""
+        """Learn from a mark or delete intent what a prune has deleted, and hide it if it is false or was deleted.
+
+        A mark that is back after its deletion would disturb new snapshots.
+        """
         found = await self._keys.first_authentic(contents(history))
         if found is not None:
             mark = delete_intents.decode(found.version.key, found.body, self._keyring)
@@ -145,6 +152,7 @@ class StorePass:
         await (self._keys.hide(history) if found is None or was_deleted(history) else self._keys.show(found, history))
 
     async def _is_pruned(self, history: History) -> bool:
+        """Decide whether a prune, and not an attacker, has deleted this object. In doubt, answer False."""
         deleted = [] if history[0].key in self._needed_packs else self._prunes.deleted_versions(history)
         try:
             return bool(deleted) and not any([await self._bucket.is_locked(each) for each in deleted])
@@ -152,6 +160,10 @@ class StorePass:
             return False
 
     async def _choose_manifest(self, history: History) -> None:
+        """Choose the version of a manifest to restore later, and note its packs as needed.
+
+        A pruned manifest stays deleted, and a false one is hidden.
+        """
         if await self._is_pruned(history):
             await self._keys.keep_deleted(history)
         elif (found := await self._keys.first_authentic(contents(history))) is None:
@@ -163,11 +175,15 @@ class StorePass:
                 self._manifests[history] = found.version
 
     async def _show_manifest(self, history: History) -> None:
+        """Make the version of a manifest current that `_choose_manifest` has chosen."""
         if (found := await self._keys.first_authentic([self._manifests[history]])) is not None:
             await self._keys.show(found, history)
 
     async def _other_objects(self) -> None:
+        """Restore packs, timelines, documents, files and the other objects that need no rule of their own."""
+
         async def settle(history: History) -> None:
+            """Restore one object, unless a prune has deleted it or it is an untouched pack."""
             if await self._is_pruned(history):
                 await self._keys.keep_deleted(history)
             elif not (is_untouched(history) and history[0].key.startswith(_PACKS)):  # no manifest names a false pack
@@ -196,6 +212,7 @@ class StorePass:
             self._learn(header.epoch, start)
 
     async def _log(self) -> None:
+        """Restore the slots of each epoch, the newest epoch first, and hide foreign keys under log/."""
         top = await self._bucket.folder(f"{object_keys.LOG}/")
         await self._keys.each(top.histories, self._keys.hide)
         for folder in reversed(top.folders):
@@ -235,6 +252,10 @@ class StorePass:
             self._learn(header.epoch, found.body)
 
     def _learn(self, epoch: int, start: bytes) -> None:
+        """Record the epoch and the log of an authentic object, to judge the claims and the format later.
+
+        ``start`` holds the object's first bytes.
+        """
         self._started = max(self._started, epoch)
         self._logs.add(claimed_log(start))
 
@@ -258,6 +279,7 @@ class StorePass:
             )
 
         async def settle(history: History) -> None:  # a damaged claim counts as a claim, so it is never hidden
+            """Restore the right version of a claim that was deleted or replaced."""
             if not is_untouched(history) and (found := await self._keys.first_authentic(contents(history))):
                 await self._keys.show(found, history)
 
@@ -267,10 +289,14 @@ class StorePass:
     # --- the rest ---
 
     async def _intakes(self) -> None:
-        """The CRM deletes a waiting request when it is done. Only the time distinguishes that from an attack."""
+        """Restore the waiting requests to the CRM. Without ``since``, deleted requests stay deleted.
+
+        The CRM deletes a waiting request when it is done. Only the time distinguishes that from an attack.
+        """
         histories = await self._tree(intake.PREFIX)
 
         async def settle(history: History) -> None:
+            """Restore one request, unless the CRM itself may have deleted it."""
             in_doubt = self._since is None and was_deleted(history)
             await (self._keys.keep_deleted(history) if in_doubt else self._keys.repair(history))
 
@@ -283,9 +309,13 @@ class StorePass:
             )
 
     async def _lasting_beacons(self) -> None:
-        """These are overwritten, so the right version is the newest authentic one that repeats no older one."""
+        """Restore the beacons that hold a state which no process writes again.
+
+        Beacons are overwritten, so the right version is the newest authentic one that repeats no older one.
+        """
 
         async def settle(history: History) -> None:
+            """Make the right version of one beacon current, or hide the beacon if none is authentic."""
             first_written: dict[bytes, Authentic] = {}
             for version in contents(history):
                 if found := await self._keys.first_authentic([version]):
@@ -312,6 +342,9 @@ class StorePass:
 
 
 def _may_lack_keys(identity: Identity, keyring: Keyring, since: datetime | None) -> bool:
-    """Whether a wrapped key of this system, from before the attack if its time is known, has a newer master key."""
+    """Decide whether a wrapped key of this system names a newer master key than ``keyring`` has.
+
+    If the time of the attack is known (``since``), only wrapped keys from before it count.
+    """
     infos = [wrapped_keys.describe(body) for body, each in identity.wrapped.items() if since is None or each.at < since]
     return any(info.keys[0] == keyring.founding and info.key_id not in keyring.ids for info in infos)

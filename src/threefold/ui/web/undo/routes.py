@@ -47,7 +47,10 @@ Routes = tuple[tuple[str, str, Handler], ...]
 
 
 def records_router(prefix: str, host_of: Callable[[Request], PageHost], routes: Routes = ()) -> APIRouter:
-    """``host_of`` runs first for every request, and raises an error to deny it."""
+    """Build the router for the pages that take back wrong changes, below ``prefix``.
+
+    ``host_of`` runs first for every request, and raises an error to deny it.
+    """
     router = APIRouter(prefix=prefix, include_in_schema=False)
     for method, path, handler in routes or ROUTES:
         router.add_api_route(path, _endpoint(handler, host_of), methods=[method])

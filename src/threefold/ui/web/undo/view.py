@@ -84,7 +84,10 @@ def file_groups(files: Json) -> list[Json]:
 
 
 def left_out(report: Json) -> list[Json]:
-    """For each table and change, the rows that are not chosen. An earlier build of the service reports none."""
+    """List the rows that an undo leaves out, with a count and examples for each table and kind of change.
+
+    An earlier build of the service reports none.
+    """
     return [
         {
             "table": table["table"],
@@ -110,7 +113,7 @@ def listed_changes(found: Json) -> list[Json]:
 
 
 def change_counts(table: Json) -> str:
-    """``1,200 updated, 3 deleted``."""
+    """Sum up a table's changes in words, such as ``1,200 updated, 3 deleted``."""
     parts = [f"{table[action]:,} {action}" for action in ("updated", "deleted", "inserted") if table[action]]
     return ", ".join([*parts, *(["emptied, dropped or rewritten"] if table["replaced"] else [])])
 
