@@ -22,7 +22,7 @@ deleted only while every listing store has the objects that replace them.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Final
@@ -37,6 +37,7 @@ from threefold.kernel.progress import Progress
 from threefold.kernel.sealed_document import nonce_from
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.operations.upkeep.file_sets import PrunedSet, by_set, horizon_of
+from threefold.operations.upkeep.listed_sizes import manifest_bytes, total_bytes, uniform_sizes
 from threefold.operations.upkeep.listing import union
 from threefold.operations.upkeep.reachability import FORK_BYTES, Survey, deletable_now
 from threefold.operations.upkeep.repack import Repack, RepackReport
@@ -155,13 +156,13 @@ class Prune:
                 expired = [each.key for each in marks.intents if each.id == mark.id and _is_expired(each, now)]
                 await self._process_mark(mark, expired, seen, report)
         if dry_run:
-            report.freed_bytes = _total_bytes(seen.survey, report.due)
+            report.freed_bytes = total_bytes(seen.survey, report.due)
         if self._thresholds is not None and not seen.verdict.blocked:
             seen = await self._repack(self._thresholds, seen, report.repack, dry_run=dry_run)
         if seen.survey.listed[FILES]:
             seen = await self._expire_files(seen, report)
         report.marked = sorted(seen.verdict.keys - marks.marked_keys())
-        report.marked_bytes = _total_bytes(seen.survey, report.marked)
+        report.marked_bytes = total_bytes(seen.survey, report.marked)
         if report.marked and not dry_run:
             now = self._clock.now()  # a repack may have taken hours
             await self._put(Mark(self._new_id(now), now, frozenset(report.marked), tuple(sorted(seen.verdict.kept))))
@@ -398,7 +399,7 @@ class Prune:
             pack for name in seen.verdict.kept.keys() - heads.keys() for pack in self._surveyor.manifests[name].packs()
         }
         plan = await asyncio.to_thread(
-            plan_repack, heads, _uniform_sizes(survey), pinned, _manifest_bytes(survey, heads), thresholds
+            plan_repack, heads, uniform_sizes(survey), pinned, manifest_bytes(survey, heads), thresholds
         )
         copies = len(self._stores)
         report.packs, report.snapshots = [each.pack for each in plan.packs], list(plan.snapshots)
@@ -488,19 +489,3 @@ def _superseded(marks: Sequence[Mark]) -> list[Mark]:
     `_process_mark` writes such a replacement to remove the spared keys.
     """
     return [mark for mark in marks if any(other.at == mark.at and other.keys < mark.keys for other in marks)]
-
-
-def _manifest_bytes(survey: Survey, names: Iterable[str]) -> dict[str, int]:
-    """Return the size of each named snapshot's manifest: the largest that a store lists."""
-    return {name: max(survey.listed["snapshots"][snapshot_key(name)].values()) for name in names}
-
-
-def _uniform_sizes(survey: Survey) -> dict[str, int]:
-    """Return the sizes of the packs whose listed copies all have the same size."""
-    found = {key: set(sizes.values()) for key, sizes in survey.listed["packs"].items()}
-    return {key: sizes.pop() for key, sizes in found.items() if len(sizes) == 1}
-
-
-def _total_bytes(survey: Survey, keys: Sequence[str]) -> int:
-    """Add up the listed sizes of these objects over all stores."""
-    return sum(sum(survey.listed[key.partition("/")[0]].get(key, {}).values()) for key in keys)

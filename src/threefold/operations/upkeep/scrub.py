@@ -28,6 +28,7 @@ from threefold.kernel.progress import Progress
 from threefold.kernel.rate_limit import RateLimit
 from threefold.operations.upkeep.file_sets import NeededFiles
 from threefold.operations.upkeep.listing import ListedCopies, holdings, union
+from threefold.operations.upkeep.log_facts import log_facts
 from threefold.operations.upkeep.lost_objects import RecoveryPoint, newest_point
 from threefold.operations.upkeep.repair import NO_SOURCE, Defect, Repairer
 from threefold.operations.upkeep.repair_plan import (
@@ -42,13 +43,12 @@ from threefold.operations.upkeep.scrub_record import ScrubRecord, read_record, w
 from threefold.operations.upkeep.wal_needs import WalNeeds, first_needed_lsns
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.driver import Driver
-from threefold.storage.quorum.history import EarlierPart, Piece
+from threefold.storage.quorum.history import Piece
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.quorum.obsolete_keys import obsolete_keys_on
 from threefold.storage.quorum.recovery_reader import Extent, agreed_format, expected_segments, read_extent
 from threefold.storage.quorum.store_status import Format, read_store_statuses
 from threefold.storage.quorum.upgrade_notice import copy_notice
-from threefold.storage.quorum.validation import entry_filter
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
@@ -60,7 +60,6 @@ _LARGE_BATCH: Final = 3  # for segments, packs and manifests: limits the memory 
 _LARGE_PREFIXES: Final = {object_keys.WAL, "packs", "snapshots", object_keys.FILES}
 _SAVE_INTERVAL_S: Final = 5.0
 _MAX_CACHE_AGE_S: Final = 60.0  # for the marks and delete intents of prune, and the objects that snapshots need
-_KEPT_STARTS: Final = 3  # slot 0 of the newest epochs is never trimmed (quorum/trim.py)
 
 
 @dataclass(frozen=True, slots=True)
@@ -453,31 +452,6 @@ class Scrub:
             return []
         timeline = max(self._wal_seen)
         return [Piece(timeline, Lsn(0), Lsn((self._wal_seen[timeline] + 1) * self._segment_bytes))]
-
-
-def log_facts(extent: Extent, earlier: Mapping[int, Extent]) -> LogFacts:
-    """Derive the facts about the log's slots that a repair needs. They stay true while a leader writes.
-
-    ``earlier`` holds the earlier parts of the log that have a snapshot. The slots of other earlier parts are not
-    needed.
-    """
-    found = extent.found
-    epochs = sorted({span.epoch for span in found.spans} | {extent.epoch})
-    spans = (*(span for part in extent.earlier for span in part.spans), *found.spans)
-    return LogFacts(
-        counts=entry_filter(spans, -1, lambda: -1),
-        newest_epoch=extent.epoch,
-        covered=found.segment.position if found.segment else (0, 0),
-        kept=frozenset(epochs[-_KEPT_STARTS:]),
-        earlier=tuple((part.ended_by, _covered(part, earlier.get(part.number))) for part in extent.earlier),
-    )
-
-
-def _covered(part: EarlierPart, extent: Extent | None) -> tuple[int, int]:
-    """Return the position (epoch, slot) below which no entry of this earlier part of the log is needed."""
-    if extent is None:
-        return part.ended_by, 0
-    return extent.found.segment.position if extent.found.segment else (0, 0)
 
 
 def _may_be_trimmed(seen: ListedCopies, findings: Sequence[Defect]) -> bool:
