@@ -38,7 +38,7 @@ class KeptPlanSite:
         self._opening = asyncio.Lock()
 
     async def get(self) -> PlanSite:
-        """Return the plan's site, opened anew if it is outdated or the settings changed. Raises ThreefoldError."""
+        """Return the plan's site, reopened if it is outdated or the settings changed. Raises ThreefoldError."""
         if self.running is not None:
             return self.running()
         async with self._opening:

@@ -69,7 +69,7 @@ def _call_switch(settings: Settings, documents: StoredDocuments | ThreefoldError
 def spool_folders(settings: Settings) -> list[Path]:
     """Return the folders for records of call switches that the stores have not taken.
 
-    The first is beside the settings, the second in the user's state folder.
+    The first is next to the settings, the second in the user's state folder.
     """
     beside = settings.path(Path(f"{settings.system.name}-calls-not-logged"))
     state = Path(os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state"))  # noqa: PTH111 - never raises

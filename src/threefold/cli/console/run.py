@@ -99,7 +99,7 @@ async def _serve(given: ConsoleOptions, setup: _Setup) -> None:
 def _opener(given: ConsoleOptions) -> Opener | None:
     """Return the passphrase or shares with which the console opens the keys, or None if it needs none now.
 
-    Without the key file, this asks for the passphrase at once, because a page cannot. Raises BadInput.
+    Without the key file, this asks for the passphrase now, because a page cannot. Raises BadInput.
     """
     if given.opener is not None or given.all_systems:
         return given.opener

@@ -52,7 +52,7 @@ class SiteDeps:
 
 
 class PlanSite:
-    """This process's view of the plan, the incidents and the call log in the stores.
+    """A process's view of the plan, the incidents and the call log in the stores.
 
     ``confirmed_at`` is when the database last had what the stores have. ``crm_problem`` says why it has not since.
     """

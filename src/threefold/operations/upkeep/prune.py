@@ -297,7 +297,7 @@ class Prune:
         return found
 
     def _already_deleted(self, mark: Mark, survey: Survey) -> set[str]:
-        """Return the keys of the mark that no store lists any more."""
+        """Return the keys of the mark that no store lists."""
         return {key for key in mark.keys if not any(key in keys for keys in survey.listed.values())}
 
     async def _delete(

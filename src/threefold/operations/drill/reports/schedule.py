@@ -70,7 +70,7 @@ class DrillSchedule:
     def due_at(self, passed_at: datetime | None) -> datetime | None:
         """Return when the next drill is due, given the time of the last passed one.
 
-        Returns None if no drill has passed and no day is set, so that a drill is due at once.
+        Returns None if no drill has passed and no day is set, so that a drill is due now.
         """
         if self.next_due is not None:
             day = datetime.combine(self.next_due, time(), UTC)
