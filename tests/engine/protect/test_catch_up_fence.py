@@ -17,7 +17,7 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import QUICK, Cluster, folder
 from tests.support.sites.protect_process import SYNC, Site, site, until
 from threefold.assembly.bootstrap.components import active_site_reader
-from threefold.engine.protect import leader_loop
+from threefold.engine.protect import catch_up_fence, leader_loop
 from threefold.engine.protect.catch_up_fence import FenceDeps, FencedLog, fence_for
 from threefold.engine.protect.replica import STARTED_SQL, Replica
 from threefold.kernel.errors import Fenced, Refused, Unavailable
@@ -28,7 +28,7 @@ from threefold.kernel.tasks import cancel_and_wait
 from threefold.postgres.server.process import Server
 from threefold.postgres.wal.layout import segment_name
 from threefold.storage.quorum import degraded
-from threefold.storage.quorum.recovery_reader import read_wal
+from threefold.storage.quorum.recovery_reader import read_extent, read_wal
 
 SEGMENT = 2**20
 
@@ -165,6 +165,17 @@ async def _check_refusals(here: Site, deps: FenceDeps, seen: Replica) -> None:
         await fence_for(deps, seen)
     await _declare(deps, replace(spool, end=seen.replayed))
     assert (await here.log_end())[2] == epoch
+
+
+@pytest.mark.extra
+async def test_no_heir_is_named_if_a_store_is_emptied_during_the_take_over(monkeypatch) -> None:
+    async with _cluster() as (here, replica, deps):
+        emptied = AsyncMock(side_effect=Unavailable("S1 lost its memory"))
+        monkeypatch.setattr(catch_up_fence, "check_stores_kept_data", emptied)
+        with pytest.raises(Unavailable, match="lost its memory"):
+            await fence_for(deps, await _seen(replica))
+        assert not (await read_extent(deps.stores, deps.keyring, deps.clock, lambda _: None)).found.heirs
+        await here.primary.sql("INSERT INTO notes VALUES ('the old primary goes on')")
 
 
 async def _declare(deps: FenceDeps, declaration: degraded.Declaration) -> None:

@@ -18,6 +18,7 @@ from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import encode_announcement, newest_announcement
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
+from threefold.storage.stores.store import Unknown
 
 
 async def test_an_incomplete_notice_is_completed_before_the_last_filling() -> None:
@@ -63,6 +64,24 @@ async def test_no_replacement_begins_if_the_remaining_stores_disagree_about_a_st
     del joint.stores["S2"].objects[key_of(1, 0)]
     assert await joint.joining.ahead(lambda _epoch, _slot: True)  # one of the two lacks the step, and receives it
     assert key_of(1, 0) not in joint.stores["S4"].objects
+
+
+async def test_the_filling_waits_until_the_new_store_has_the_decided_copy_of_a_step() -> None:
+    joint = _JointMembership()
+    for name, author in (("S1", "loser"), ("S2", "winner"), ("S3", "winner")):
+        key, joint.stores[name].objects[key] = _step(author)
+    target, create, refused = joint.stores["S4"], joint.stores["S4"].create, []
+
+    async def fails_once(name: str, body: bytes):
+        if name == key and not refused:
+            refused.append(name)
+            return Unknown("timed out")
+        return await create(name, body)
+
+    target.create = fails_once
+    assert not await joint.last()
+    assert await joint.last()
+    assert target.objects[key] == _step("winner")[1]
 
 
 async def test_an_undecidable_step_during_a_replacement_has_a_hint_to_abandon_it() -> None:

@@ -135,8 +135,7 @@ class _Fence:
         for key, sentence in declarations.items():
             if epoch_of(key) >= _last_appending_epoch(before.found):
                 raise Unavailable(sentence, hint="the DRaaS server writes them to the stores as soon as two answer")
-        fenced = await self._fence(scope, before, switch)
-        await check_stores_kept_data(self._deps.stores, incarnations)
+        fenced = await self._fence(scope, incarnations, before, switch)
         notes = list(declarations.values())
         if declared.limited:
             notes.append(_LIMITED)
@@ -178,7 +177,7 @@ class _Fence:
         await self._check(extent)
         return scope, incarnations, extent
 
-    async def _fence(self, scope: Scope, before: Extent, switch: int) -> FencedLog:
+    async def _fence(self, scope: Scope, incarnations: Mapping[str, str], before: Extent, switch: int) -> FencedLog:
         """Claim an epoch, take over the log, check the replica again, and create the slot 0 that names it as heir.
 
         ``before`` is the log as `_look` read it. If the replica fails the check, slot 0 is created without the new
@@ -186,6 +185,8 @@ class _Fence:
         """
         replica = self._replica
         epoch, found = await self._driver.run(fence(scope, CATCH_UP), timeout_s=READ_TIMEOUT_S)
+        # Before any slot 0, which would fix the end of the log: an emptied store can have made it look shorter.
+        await check_stores_kept_data(self._deps.stores, incarnations)
         extent = await self._extent(before.format, scope, found, before)
         begin = opening(extent.found, extent.found.timeline, extent.end)
         try:

@@ -151,8 +151,9 @@ class SpoolManager:
             rest = await self._put(spool, wal)
             await self._declare()
             self.kept = spool.end
-            if rest:
+            if rest:  # the stores are back, and the appender has these bytes
                 self._end(spool)
+                return
         self._report(
             "RPO > 0: too few stores answer, commits are kept on this disk alone",
             level="error",
@@ -170,8 +171,8 @@ class SpoolManager:
         self.taken = Lsn(self.taken + len(data))
         async with self._lock:
             spool = self.spool
-            if spool is None:
-                raise RuntimeError("the spool was closed with bytes on their way to it")
+            if spool is None:  # `begin` has ended a full spool while these bytes waited
+                return data
             rest = await self._put(spool, data)
             self.kept = spool.end
             if rest:
@@ -201,7 +202,7 @@ class SpoolManager:
                         break
                 else:
                     why = "it has reached its maximum size"
-                if self._settled() >= spool.end > spool.start:
+                if self._settled() >= max(spool.end, spool.start + 1):  # an empty spool too, once the log has moved
                     return data[at:]
                 if not self._full:
                     self._full = True
@@ -227,6 +228,9 @@ class SpoolManager:
             if appender.received < spool.end:
                 await writer.wait_for_room(_AHEAD_BYTES)
                 writer.offer(await asyncio.to_thread(spool.read, appender.received))
+                continue
+            if self._lock.locked():  # `_put` still uses the file, and its caller ends a spool that is full
+                await self._clock.sleep(_POLL_S / 4)
                 continue
             if self.active and appender.received == self.taken:
                 near = appender.settled > spool.start and self.taken - appender.settled < _AHEAD_BYTES

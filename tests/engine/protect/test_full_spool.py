@@ -1,0 +1,34 @@
+"""A spool that is full from its beginning, while the stores come back."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from tests.support.storage.stored_data import KEYRING
+from tests.support.waiting import until
+from threefold.engine.protect.spool_file import MAX_FRAME_BYTES
+from threefold.engine.protect.spool_manager import SpoolLocation, SpoolManager
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.tasks import cancel_and_wait
+
+
+@pytest.mark.parametrize("frames_that_fit", [0, 1])
+async def test_the_log_takes_over_from_a_spool_that_could_not_take_the_unsettled_wal(tmp_path, frames_that_fit) -> None:
+    wal, events = bytes(2 * MAX_FRAME_BYTES), []
+    appender = SimpleNamespace(settled=Lsn(8), received=Lsn(8 + len(wal)), unsettled_wal=lambda: wal)
+    place = SpoolLocation(tmp_path / "spool", frames_that_fit * MAX_FRAME_BYTES + 1000)
+    manager = SpoolManager(
+        place, {}, KEYRING, SystemClock(), lambda event, **_: events.append(event), host="a", switch=0
+    )
+    manager.adopt(appender, fits=True)
+    feeding = asyncio.create_task(manager.feed(SimpleNamespace(appender=appender), lambda: True))
+    beginning = asyncio.create_task(manager.begin(7, 1, 1, appender))
+    await until(lambda: events, "a full spool")
+    appender.settled = appender.received
+    if not frames_that_fit:
+        assert await manager.keep(b"more WAL") == b"more WAL"
+    await beginning
+    assert (manager.active, manager.spool, manager.kept, feeding.done()) == (False, None, None, False)
+    await cancel_and_wait(feeding)
