@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 
 import pytest
@@ -11,7 +12,8 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.storage.scrubbing import damage, scrub
 from tests.support.storage.stored_data import KEYRING, T0, StoredData, create_stored_data, flip_bit, keys_of
 from threefold.kernel.lsn import Lsn
-from threefold.operations.upkeep.scrub_record import COMPLETE_KEY, read_record
+from threefold.operations.upkeep.repair import Defect
+from threefold.operations.upkeep.scrub_record import COMPLETE_KEY, FINDINGS_MAX, ScrubRecord, read_record
 from threefold.operations.upkeep.scrub_words import last_scrub, verdict
 from threefold.storage.quorum import object_keys
 from threefold.storage.stores.store import Gone, Unknown, Unreadable
@@ -129,3 +131,33 @@ async def test_a_scrub_without_a_store_is_not_complete() -> None:
     assert verdict(report, None) == "Incomplete: S3 could not be read. The objects that were read are intact."
     assert last_scrub(record).endswith("finished without S3.")
     assert verdict(await scrub(system, only="S3"), "S3").startswith("Incomplete: S3 could not be read.")
+
+
+async def test_a_store_that_was_away_before_an_interruption_keeps_the_scrub_incomplete() -> None:
+    system = await create_stored_data()
+
+    class Interrupts(MemoryStore):
+        async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
+            if key.startswith("packs/") and length is None:
+                raise asyncio.CancelledError
+            return await super().read(key, start=start, length=length)
+
+    healthy = dict(system.stores)
+    system.stores.update(S2=Interrupts("S2"), S3=UnavailableStore("S3"))
+    for name in ("S2", "S3"):
+        system.stores[name].objects = healthy[name].objects
+    with pytest.raises(asyncio.CancelledError):
+        await scrub(system)
+    system.stores.update(healthy)
+    report = await scrub(system)
+    assert report.resumed
+    assert verdict(report, None).startswith("Incomplete: S3")
+    assert not (await scrub(system)).away
+
+
+def test_repaired_defects_do_not_crowd_out_a_lost_object() -> None:
+    record = ScrubRecord()
+    for number in range(FINDINGS_MAX):
+        record.add(Defect("S3", f"wal/{number}", "missing", "", mended=True))
+    record.add(lost := Defect("", "packs/a", "lost", ""))
+    assert (len(record.findings), record.findings[-1]) == (FINDINGS_MAX, lost)

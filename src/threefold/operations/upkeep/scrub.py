@@ -113,6 +113,8 @@ class Scrub:
         self._progress = progress
         self._pace = RateLimit(clock, bytes_per_second)
         self._record = ScrubRecord()
+        self._away_before: dict[str, str] = {}
+        self._lost_now: list[str] = []  # the keys that this run has found lost; the record keeps only some
         self._notes: list[str] = []
         self._extent: Extent | None = None
         self._earlier: dict[int, Extent] = {}  # parts of the log that have a snapshot
@@ -158,7 +160,8 @@ class Scrub:
                 run=self._clock.new_id()[:16], started=self._clock.now().isoformat(timespec="seconds"), days=before.days
             )
         )
-        self._record.away = {}
+        # A store that was away before the interruption has objects before the cursor that were not verified.
+        self._away_before = dict.fromkeys(self._record.away, "it was away before the interruption")
         for finding in [] if resumed else self._format_findings:
             self._record.add(finding)
         if resumed:
@@ -285,6 +288,8 @@ class Scrub:
                     found[at] = _of_covered_entry(found[at])
         for finding in (each for findings in found for each in findings):
             self._record.add(finding)
+            if finding.what == "lost":
+                self._lost_now.append(finding.key)
             now = self._found_now.setdefault(finding.store, {})
             now[finding.what] = now.get(finding.what, 0) + 1
             self._note_finding(finding)
@@ -409,7 +414,7 @@ class Scrub:
         now = self._clock.monotonic()
         day = f"{self._clock.now():%Y-%m-%d}"
         health = {each.name: each for each in self._health.snapshot(now)}
-        self._record.away = dict(repairer.away)
+        self._record.away = self._away_before | repairer.away
         for name in self._stores:
             self._record.objects[name] = objects.get(name, 0) + repairer.read_objects[name]
             self._record.bytes[name] = size.get(name, 0) + repairer.read_bytes[name]
@@ -423,7 +428,7 @@ class Scrub:
     async def _report(self, resumed: bool, began: float) -> ScrubReport:
         """Build the result of the run. If objects are lost, it names the newest recovery point that is left."""
         record = self._record
-        lost = [finding.key for finding in record.findings if finding.what == "lost"]
+        lost = list(dict.fromkeys([*(each.key for each in record.findings if each.what == "lost"), *self._lost_now]))
         report = ScrubReport(
             run=record.run,
             resumed=resumed,

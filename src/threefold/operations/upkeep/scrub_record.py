@@ -50,12 +50,17 @@ class ScrubRecord:
         return self.finished and not self.away
 
     def add(self, finding: Defect) -> None:
-        """Count a defect for its store, and keep its details unless `FINDINGS_MAX` are already kept."""
+        """Count a defect for its store, and keep the details of the `FINDINGS_MAX` defects that matter most."""
         counts = self.counts.setdefault(finding.store, {})
         counts[finding.what] = counts.get(finding.what, 0) + 1
         counts["mended"] = counts.get("mended", 0) + finding.mended
         if len(self.findings) < FINDINGS_MAX:
             self.findings.append(finding)
+        elif not finding.mended:  # the verdict rests on the findings, so repaired ones must not crowd this one out
+            least = min(range(len(self.findings)), key=lambda place: _severity(self.findings[place]))
+            if _severity(self.findings[least]) < _severity(finding):
+                del self.findings[least]
+                self.findings.append(finding)
 
     def repaired(self, store: str, findings: Sequence[Defect]) -> ScrubRecord:
         """Mark the defects as repaired that a later repair of ``store`` has repaired, and return this record.
@@ -75,6 +80,13 @@ class ScrubRecord:
         for old in sorted(self.days)[:-DAYS_KEPT]:
             del self.days[old]
         return made
+
+
+def _severity(finding: Defect) -> int:
+    """Rank a defect: 0 if it was repaired, 2 if the object is lost on all stores, and otherwise 1."""
+    if finding.mended:
+        return 0
+    return 2 if finding.what == "lost" else 1
 
 
 def encode(record: ScrubRecord, keyring: Keyring, nonce: bytes) -> bytes:
