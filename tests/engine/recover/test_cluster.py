@@ -135,6 +135,8 @@ async def test_amcheck_finds_damage_in_a_recovered_database() -> None:
             dsn = make_conninfo(primary.dsn(), port=str(done.server.port))
             assert "extension amcheck" in await run_amcheck(dsn, done.server.binaries, install=False)
             assert await run_amcheck(dsn, done.server.binaries, install=True) == "passed"
+            with pytest.raises(Damaged, match="pg_amcheck did not finish"):
+                await run_amcheck(f"{dsn} user=stranger", done.server.binaries, install=False)
             ((index,),) = await sql("SELECT pg_relation_filepath('customer_pkey')")
             await done.server.stop()
             with (done.into / index).open("r+b") as file:

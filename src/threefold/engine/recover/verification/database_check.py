@@ -19,6 +19,7 @@ from threefold.kernel.errors import Damaged, NotFound
 from threefold.postgres.binaries import Binaries
 
 _CHECK_LINES_KEPT: Final = 20
+_FOUND_DAMAGE: Final = 2  # pg_amcheck exits with 1 if it cannot check
 
 
 async def run_amcheck(dsn: str, binaries: Binaries | None, *, install: bool) -> str:
@@ -54,11 +55,12 @@ def _amcheck(program: Path, dsn: str, *, install: bool) -> str:
             [program, *options, *where], env=environment, capture_output=True, text=True, check=False, cwd="/"
         )
     output = (result.stdout + result.stderr).strip().splitlines()
-    if any("skipping database" in line or "no relations to check" in line for line in output):
+    shown = "; ".join(output[:_CHECK_LINES_KEPT])
+    if result.returncode == _FOUND_DAMAGE:
+        raise Damaged(f"pg_amcheck found damage: {shown}", hint="recover from an earlier snapshot, and compare")
+    skips_all = any("no relations to check" in line for line in output)
+    if skips_all or (result.returncode == 0 and any("skipping database" in line for line in output)):
         return "not every database has the extension amcheck"
-    if result.returncode == 0:
-        return "passed"
-    raise Damaged(
-        f"pg_amcheck found damage: {'; '.join(output[:_CHECK_LINES_KEPT])}",
-        hint="recover from an earlier snapshot, and compare",
-    )
+    if result.returncode != 0:  # damage can also end the server, so this does not count as a skipped check
+        raise Damaged(f"pg_amcheck did not finish: {shown}", hint="see the server's log")
+    return "passed"

@@ -202,6 +202,9 @@ async def _verify_log(
         return
     report.wal_start, report.wal_end = log.extent.start, log.extent.end
     summaries = (await vault.catalogue()).summaries
+    if summaries and all(summary.part != log.extent.part for summary in summaries):
+        what = "the newest part of the log has no snapshot, so its changes cannot be recovered yet"
+        report.problems.append(VerifyProblem("", "log", what, "take a new snapshot", costs_recovery=True))
     for part in sorted({log.extent.part, *(summary.part for summary in summaries)}, reverse=True):
         of_part = [summary for summary in summaries if summary.part == part]
         try:

@@ -198,5 +198,6 @@ def _restart_note(stage: Stage, rows: Mapping[int, Columns]) -> str:
     columns = ", ".join(sorted(NO_COLUMNS.union(*rows.values())))
     return (
         f"check {columns} in {len(rows)} of the returned rows of {stage.table.name}: some of their related rows are "
-        "missing or changed, so triggers compute the value again, starting from the column's default"
+        "missing or changed, so triggers compute the value again, starting from the column's default for a number, "
+        "and from the old value for any other type"
     )
