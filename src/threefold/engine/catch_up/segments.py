@@ -59,7 +59,7 @@ class Segments:
         return self._history(known)
 
     def _history(self, timeline: int) -> History:
-        """Return the parsed history of a timeline, from the replica's history file."""
+        """Return the parsed history of a timeline, from the replica's history file; without one it is empty."""
         return parse_history(timeline, self.history_file(timeline))
 
     def _has_record(self, timeline: int, at: Lsn, end: Lsn) -> bool:

@@ -73,7 +73,9 @@ def judge(
     agents: tuple[str, ...] = (),
     awaited: tuple[str, ...] = (),
 ) -> list[PreflightFinding]:
-    """Check the primary's facts against all rules, and return the findings in the best order for solving them.
+    """Check the primary's facts against the rules for one server, and return a finding for each, passed or not.
+
+    The findings are in the best order for solving them. `judge_cluster` has the rules for a cluster.
 
     ``sync`` is false for durability ``async``. ``application_name`` is the DRaaS server's standby name. ``agents`` has
     the standby names of all files agents, and ``awaited`` those that commits are meant to wait for.

@@ -264,10 +264,11 @@ class Guard:
         self._report("commits wait for the stores again")
 
     async def _stand_in(self, primary: Primary, reading: Reading, wanted: StandIn) -> None:
-        """Open the ``wanted`` standby connections, begin a period if none is running, and then confirm the commits.
+        """Let waiting commits return unprotected, by posing as a synchronous standby that confirms WAL unstored.
 
-        Nothing is confirmed if the primary turns out to be deposed meanwhile. Old connections are closed after new ones
-        exist, so that the period has no gap.
+        Ends the connections in ``wanted.evict``, opens the missing ones under the name ``wanted.name``, and records the
+        start of an unprotected period if none is running. Confirms nothing if the primary turns out to be deposed.
+        Spare connections are closed in a later call, so that the period has no gap.
         """
         count = sum(each.name == wanted.name for each in self._links)
         for pid in wanted.evict:

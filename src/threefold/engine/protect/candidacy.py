@@ -13,8 +13,8 @@ claims for the old site at any time:
 
 - C < F: the take-over by F has sealed C, or has adopted the entries that C had written. C settles nothing beyond L.
 - C > F: epoch numbers are never skipped (quorum/claim.py), so the claim of C follows the claim of F, and F was claimed
-  after the order was on two stores. The owner of C reads the journal after its take-over and before slot 0. It reads
-  two stores, and at least one of them holds the order. So it finds the order and gives C up.
+  after the order was on two stores. The owner of C reads the journal of switches after its take-over and before slot 0.
+  It reads two stores, and at least one of them holds the order. So it finds the order and gives C up.
 
 Nothing is therefore acknowledged beyond L for the old site, however slow a process is. Reading the journal *before* the
 claim would prove nothing, because the order and the fence could happen in between. The answer of a store that has lost

@@ -21,10 +21,10 @@ class SourceIdentity:
     started: str  # of the postmaster: it changes with each restart, restore and fail-over
 
     def continues(self, earlier: SourceIdentity) -> bool:
-        """Decide whether this is the same database as ``earlier``, at any point of its history.
+        """Decide whether this is the same database as ``earlier``, even if it was restored or upgraded since.
 
-        The system identifier may differ only with a newer major version, because pg_upgrade keeps only the database's
-        OID.
+        The database's OID must match. So must the system identifier, unless the provider hides it, or the major version
+        is newer, because pg_upgrade changes it.
         """
         same_system = self.system == earlier.system or not (self.system and earlier.system)
         return self.database == earlier.database and (same_system or self.major > earlier.major)

@@ -115,7 +115,10 @@ class BlockTable(VersionTable):
         return list(dict.fromkeys([*(key.replace(b"\0", b"/") for (key,) in rows), *super().paths_with_inode(inode)]))
 
     def _index_inodes(self) -> None:
-        """Build the table by which `paths_with_inode` finds the versions that are in blocks."""
+        """Build an SQLite index from inode numbers to paths, with which `paths_with_inode` finds a file's other names.
+
+        The index covers the versions that are packed into blocks, which SQLite cannot search by inode.
+        """
         inode_of = itemgetter(slice(versions.INODE_AT, versions.INODE_AT + 8))
         self.query("DROP TABLE IF EXISTS block_inodes")
         self.query("CREATE TABLE block_inodes (inode BLOB, key BLOB)")

@@ -253,8 +253,9 @@ def _newest_epoch(  # noqa: C901 - a protocol step, easier to verify in one func
     that has only damaged copies, and for an absent slot that the segment proves to be settled.
     """
     epoch = head.header.epoch
-    settled = segment.next_slot if segment is not None and segment.next_epoch == epoch else 0
-    slot = take_cached(scope, epoch, max(1, settled), None, path)
+    # A segment is written only when the slot after it has settled, so that slot had an entry.
+    after_segment = segment.next_slot if segment is not None and segment.next_epoch == epoch else 0
+    slot = take_cached(scope, epoch, max(1, after_segment), None, path)
     stride = first_stride(scope)
     sealed = 0
     while True:
@@ -265,18 +266,18 @@ def _newest_epoch(  # noqa: C901 - a protocol step, easier to verify in one func
             views: list[SlotView] = yield from read_slots(scope, epoch, slots)
             for view in views:
                 if view.is_after_own_end(scope):
-                    return
+                    return  # this process wrote the epoch, and has settled nothing from here on
                 was_vacant = view.entry is None and view.vacant() >= scope.decisive
                 if len(view.copies) < scope.decisive:
-                    yield from judge(scope, view)
+                    yield from judge(scope, view)  # reads or seals until the slot is decided, and updates `view`
                 if view.may_be_sent_again(scope):
-                    return
+                    return  # the entry is damaged; the candidate then checks that the primary still has this WAL
                 if view.entry is None and view.is_unrecoverable(scope):
                     raise TrimmedError(view.damage)
                 if view.entry is None:
-                    if view.slot <= settled:
+                    if view.slot <= after_segment:
                         raise TrimmedError(missing=view.key)
-                    return
+                    return  # two stores have no entry here, so none was confirmed: the log ends
                 path.take(view, view.entry, placed=len(view.copies) >= scope.decisive)
                 slot += 1
                 if was_vacant and slots.stop - slot > _FEW_SLOTS:

@@ -49,7 +49,8 @@ class Scope:
     - ``own_end`` is an epoch and a slot, if this process wrote that epoch, settled nothing after that slot, and has
       stopped. A later slot in which no store has an entry is then known to be unsettled, even if few stores answer.
     - ``primary_resends`` says whether the primary will send its WAL again from the end of the log. If so, the log may
-      end at a slot that is damaged on all stores that had it.
+      end at a slot that is damaged on all stores that had it. A candidate sets this. If its primary then turns out to
+      lack that WAL, a new part of the log begins, with a new snapshot (protect/continuity.py).
     """
 
     stores: tuple[str, ...]

@@ -1,4 +1,6 @@
-"""Starts an epoch by writing its slot 0. When it is on two stores, no lower epoch acknowledges anything any more. Pure.
+"""Starts an epoch by writing its slot 0. Pure.
+
+When that slot is on two stores, no lower epoch acknowledges anything beyond the end that it records.
 
 Slot 0 contains the history, the WAL adopted from the tail of the previous epoch, and the timeline of this epoch. An
 epoch writes one timeline only: a new timeline needs a new epoch, which starts at the fork.

@@ -2,7 +2,7 @@
 
 Never deleted:
 
-- seals: a stalled writer could otherwise create its entry in that slot and acknowledge it
+- seals that end an epoch: a stalled writer could otherwise create its entry in that slot and acknowledge it
 - claims
 - slot 0 of the newest three epochs: readers find the history there
 

@@ -187,7 +187,10 @@ class PostgresMonitor:
         return self._sql.result(at) is ProbeResult.OK and self._process.result(at) is ProbeResult.OK
 
     def _is_unused(self) -> bool:
-        """Tell whether no server has run at this address since the monitor began, as at a cold recovery site."""
+        """Tell whether this address refuses connections and has never had a server, as at a cold recovery site.
+
+        "Never" means since the monitor began.
+        """
         at = self._at()
         return self._process.ok_age(at) is None and self._process.result(at) is ProbeResult.REFUSED
 

@@ -215,7 +215,11 @@ class ServerFiles:
             (self.start_overrides if stays else self.raised)[name] = value
 
     def keep_limits(self, last_limits: Mapping[str, str]) -> None:
-        """Raise the final settings to the primary's limits at the target, if those were unknown before the replay."""
+        """Increase limits such as max_connections in the recovered server's settings to the primary's last values.
+
+        This is for a replay that began before those values were known. Settings that ``--set`` has chosen stay
+        unchanged.
+        """
         too_low = local_settings.limits(effective(self.into), last_limits)
         raised = {name: value for name, value in too_low.items() if name not in self.chosen}
         if raised and self.manager:

@@ -53,7 +53,11 @@ async def table_report(
 
 
 def _example(stage: Stage, plan: TablePlan, found: tuple[Any, ...], outcome: Outcome, left: Columns) -> ExampleRow:
-    """Turn one result of `_example_query` into an example row, with only the columns whose values differ."""
+    """Build one sample row for the report of an undo: what the undo does with the row, and to which values.
+
+    A column is left out if its old value, its value now and its value after the undo are equal. ``found`` is a result
+    of `_example_query`, and ``left`` has the columns that are left to triggers.
+    """
     row, kind, present, key, text, *lists = found
     written = plan.written.get(row, NO_COLUMNS)
     values = []
