@@ -143,7 +143,7 @@ class Agent(_JournalClient):
         """
         scope = yield from self.connect()
         facts = switch.last.facts
-        if (yield from highest_claim(scope, decisive=1)) == facts["epoch"]:
+        if (yield from highest_claim(scope, copies=1)) == facts["epoch"]:
             return facts["epoch"], facts["end"]
         return (yield from self._fence(switch))
 

@@ -39,6 +39,9 @@ class GuardPlan:
 
     @classmethod
     def decode(cls, line: bytes) -> Self:
-        """Read a plan from the line that `encode` wrote, and ignore fields of later versions. Raises ValueError."""
+        """Read a plan from the line that `encode` wrote, and ignore fields of later versions.
+
+        Raises ValueError if the line is not JSON, and KeyError if a field is missing.
+        """
         record = json.loads(line)
         return cls(**{each.name: record[each.name] for each in fields(cls)})

@@ -88,9 +88,11 @@ def may_lack_files(sets: Iterable[str]) -> bool:
 
 
 def lacking_files(found: Iterable[Application], sets: Collection[str]) -> tuple[Application, ...]:
-    """Return the applications that need files which the settings do not protect, each with only those files.
+    """Return the applications that need files outside the database, if the settings protect no files or only keys.
 
-    ``sets`` are the names in [[files]]. The result is empty as soon as one set holds more than keys.
+    Only ``sets``, the names in [[files]], are examined. If one is not named like a preset's set of keys, the result is
+    empty. Otherwise, if there is any set, each application is returned without its key files, and is left out if it
+    needs no others.
     """
     if not may_lack_files(sets):
         return ()

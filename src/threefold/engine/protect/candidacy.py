@@ -184,6 +184,7 @@ class Candidate:
         Raises SiteChangedError, Fenced, Refused or Unavailable if the epoch cannot begin.
         """
         cached = self._cache.count
+        # The claim, and the take-over of all lower epochs.
         epoch, found = await self._driver.run(fence(self._scope, claimed=claimed), timeout_s=READ_TIMEOUT_S)
         await self._check_site_active(epoch)
         await check_stores_kept_data(self._stores, self._log.incarnations)
@@ -193,6 +194,7 @@ class Candidate:
             found = replace(found, heirs=await self._admission.check(found, self._link, decision))
         if isinstance(decision, NewPart) and not may_begin_part:
             raise Unavailable(f"a new part of the log has to begin: {decision.reason}", hint="it is tried again")
+        # All checks have passed. Up to `start`, which creates slot 0, the rest only chooses that slot's content.
         spool = self._comparison.spool
         settles_only = False
         if found is None:

@@ -219,7 +219,10 @@ class WalWriter:
         sync_folder(self._files.folder)
 
     def abandon(self) -> None:
-        """Close the files after an error. What was written so far is valid."""
+        """Close the open files without completing or syncing the segment, and ignore errors in closing.
+
+        This is the last step for every segment. It is also safe after an error: what was written so far is valid.
+        """
         for file in {self._file, self._base} - {None}:
             if file is not None:
                 with suppress(OSError):

@@ -33,7 +33,7 @@ def claim(scope: Scope, purpose: str = "") -> Procedure[int]:
     body = json.dumps({"writer": scope.writer} | ({"purpose": purpose} if purpose else {})).encode()
     beaten: set[int] = set()  # numbers to give up: another writer's claim is on a store
     while True:
-        highest = yield from highest_claim(scope, decisive=QUORUM)
+        highest = yield from highest_claim(scope, copies=QUORUM)
         number = max([highest, *beaten]) + 1
         answers: Answers = yield FanOut(
             tuple(Create(store, object_keys.epoch_key(number), body) for store in scope.stores), _created_on_quorum
@@ -52,12 +52,12 @@ def claim(scope: Scope, purpose: str = "") -> Procedure[int]:
         yield Pause(_RETRY_PAUSE_S)
 
 
-def highest_claim(scope: Scope, *, decisive: int) -> Procedure[int]:
-    """Return the highest epoch with a claim on at least ``decisive`` stores, or 0 if there is none.
+def highest_claim(scope: Scope, *, copies: int) -> Procedure[int]:
+    """Return the highest epoch with a claim on at least ``copies`` stores, or 0 if there is none.
 
     A listing only gives the number to start from. From there, reads by key find the highest claim.
     """
-    highest = yield from _listed(scope, decisive)
+    highest = yield from _listed(scope, copies)
 
     def definite(answers: Answers) -> bool:
         """Decide whether enough stores have either returned the claim or reported it absent."""
@@ -68,7 +68,7 @@ def highest_claim(scope: Scope, *, decisive: int) -> Procedure[int]:
         answers: Answers = yield FanOut(tuple(Read(store, key) for store in scope.stores), definite, GRACE_S)
         held = sum(isinstance(answer, bytes) for answer in answers.values())
         absent = sum(answer is ABSENT for answer in answers.values())
-        if held >= decisive:
+        if held >= copies:
             highest += 1
         elif absent + held >= min(scope.decisive, len(scope.stores)):
             return highest
@@ -82,7 +82,7 @@ def claims_of_catch_ups(scope: Scope, after: int) -> Procedure[tuple[int, set[in
     A fenced leader learns from this whether a catch-up has ended its epoch. Only the newest `_NEWEST_CLAIMS` claims are
     read.
     """
-    highest = yield from highest_claim(scope, decisive=1)
+    highest = yield from highest_claim(scope, copies=1)
     found = set()
     for number in range(max(after, highest - _NEWEST_CLAIMS) + 1, highest + 1):
         reads = tuple(Read(store, object_keys.epoch_key(number)) for store in scope.stores)

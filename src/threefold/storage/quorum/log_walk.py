@@ -165,7 +165,7 @@ def walk(
         path = WalkedEntries()
         try:
             yield from take_up_to_head(scope, history, head, segment, path)
-            yield from _newest_epoch(scope, start, segment, path, judge, barrier)
+            yield from _walk_newest_epoch(scope, start, segment, path, judge, barrier)
             whole, damage, missing = True, "", ""
         except TrimmedError as trimmed:
             whole, damage, missing = False, trimmed.damage, trimmed.missing
@@ -244,7 +244,7 @@ def _newest(
     return None
 
 
-def _newest_epoch(  # noqa: C901 - a protocol step, easier to verify in one function
+def _walk_newest_epoch(  # noqa: C901 - a protocol step, easier to verify in one function
     scope: Scope, head: LogObject, segment: SegmentAt | None, path: WalkedEntries, judge: Judge, barrier: Barrier | None
 ) -> Procedure[None]:
     """Add the entries of the newest epoch to ``path``, slot by slot, until the judge decides that a slot has none.

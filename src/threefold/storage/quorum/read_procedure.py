@@ -110,7 +110,7 @@ def _newest_start(scope: Scope) -> Procedure[tuple[int, SlotView | None]]:
 
     Raises MembershipChangedError if that slot 0 has another membership, and Damaged if it has only damaged copies.
     """
-    highest = yield from highest_claim(scope, decisive=1)
+    highest = yield from highest_claim(scope, copies=1)
     # The highest claimed epochs may have no slot 0. They are usually few, so slot 0s are read in small groups.
     for top in range(highest, 0, -_SLOT_ZEROS_AT_ONCE):
         views: list[SlotView] = yield from read_positions(

@@ -59,7 +59,7 @@ def take_over(scope: Scope, epoch: int) -> Procedure[LogState | None]:
         raise Fenced(f"a higher epoch than {epoch} is in use") from None
     except Refused:
         # The leader of a higher epoch may have moved these entries into segments of a new timeline.
-        if (yield from highest_claim(scope, decisive=1)) > epoch:
+        if (yield from highest_claim(scope, copies=1)) > epoch:
             raise Fenced(f"a higher epoch than {epoch} was claimed during the take-over") from None
         raise
     return found

@@ -35,7 +35,7 @@ def skips_epoch_numbers() -> Any:
         body = scope.writer.encode()
         lost = 0
         while True:
-            highest = yield from claim.highest_claim(scope, decisive=2)
+            highest = yield from claim.highest_claim(scope, copies=2)
             number = max(highest, lost) + 2
             answers = yield FanOut(tuple(Create(store, object_keys.epoch_key(number), body) for store in scope.stores))
             if sum(answer is CreateResult.CREATED for answer in answers.values()) >= 2:
@@ -83,7 +83,7 @@ def reuses_an_epoch() -> Any:
 
     def make(claimed: Any) -> Any:
         def reusing(scope: Any, _purpose: str) -> Any:
-            highest = yield from claim.highest_claim(scope, decisive=2)
+            highest = yield from claim.highest_claim(scope, copies=2)
             return highest or (yield from claimed(scope))
 
         return reusing

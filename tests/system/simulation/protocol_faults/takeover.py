@@ -56,7 +56,7 @@ def begins_in_the_trimmed_range() -> Any:
     def make(newest_epoch: Any) -> Any:
         return lambda scope, head, _segment, *rest: newest_epoch(scope, head, None, *rest)
 
-    return patched(log_walk, "_newest_epoch", make)
+    return patched(log_walk, "_walk_newest_epoch", make)
 
 
 @contextmanager
@@ -73,7 +73,7 @@ def ends_the_log_at_an_absent_slot() -> Iterator[None]:
             path = walked_entries.WalkedEntries()
             try:
                 yield from walked_entries.take_up_to_head(scope, spans, head, segment, path)
-                yield from log_walk._newest_epoch(scope, start, segment, path, judge, barrier)
+                yield from log_walk._walk_newest_epoch(scope, start, segment, path, judge, barrier)
             except walked_entries.TrimmedError:
                 yield Pause(0.2)
                 continue

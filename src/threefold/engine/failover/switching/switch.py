@@ -266,7 +266,7 @@ async def _promotion_point(deps: SwitchDeps, switch: Switch, log: Extent | None)
     fenced = _require_step(switch, StepKind.FENCED)
     driver = Driver(deps.stores, deps.clock)
     scope = Scope(tuple(deps.stores), Codec(deps.keyring, 0), deps.clock.new_id())
-    if await driver.run(highest_claim(scope, decisive=1), timeout_s=READ_TIMEOUT_S) == int(fenced.facts["epoch"]):
+    if await driver.run(highest_claim(scope, copies=1), timeout_s=READ_TIMEOUT_S) == int(fenced.facts["epoch"]):
         ours = log is not None and log.epoch == int(fenced.facts["epoch"])
         return fenced.lsn("end"), int(fenced.facts["timeline"]), log if ours else None
     surplus = partial(_surplus, deps, switch)
