@@ -54,6 +54,7 @@ class Superseded(Unavailable):
     """Another server was promoted after the one of this connection."""
 
     def __init__(self, successor: HostState) -> None:
+        """Report that the host ``successor`` was promoted, with its name and its new timeline."""
         message = f"{successor.host.name} was promoted to timeline {successor.timeline}"
         super().__init__(message, hint="it is followed automatically")
         self.successor = successor

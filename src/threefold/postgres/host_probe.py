@@ -36,6 +36,7 @@ class HostProbe:
     """Asks one host for its state, over a session that is opened on first use and again after an error."""
 
     def __init__(self, host: Host) -> None:
+        """Remember the PostgreSQL host to ask, without connecting to it yet."""
         self._host = host
         self._connection: psycopg.AsyncConnection[Any] | None = None
 
@@ -57,6 +58,7 @@ class HostProbe:
         return HostState(self._host, Role.UNKNOWN, error=error)
 
     def close(self) -> None:
+        """Close the session to the host, if one is open. The next question opens a new one."""
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.pgconn.finish()

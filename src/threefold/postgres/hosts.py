@@ -194,6 +194,7 @@ class HostWatch:
     """
 
     def __init__(self, dsn: str, *, timeout_s: float = _CONNECT_S) -> None:
+        """Split ``dsn`` into its hosts. They are asked only once the ``async with`` block is entered."""
         self._hosts = split(dsn)
         self._timeout_s = timeout_s
         self._answers: dict[Host, HostState] = {}
@@ -201,12 +202,14 @@ class HostWatch:
         self._tasks: list[asyncio.Task[None]] = []
 
     async def __aenter__(self) -> Self:
+        """Start one background task for each host, which keeps asking that host for its state."""
         self._tasks = [asyncio.create_task(self._ask(host)) for host in dict.fromkeys(self._hosts)]
         for task in self._tasks:
             task.add_done_callback(lambda _: self._changed.set())
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        """Stop the tasks that ask the hosts, and wait until they have ended."""
         await cancel_and_wait(*self._tasks)
 
     @property

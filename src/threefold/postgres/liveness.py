@@ -46,6 +46,7 @@ class LivenessWatch:
     """
 
     def __init__(self, connection: psycopg.AsyncConnection[Any], ask: Callable[[], None]) -> None:
+        """Start the timer that checks regularly whether the server of ``connection`` has become silent."""
         self.waiting: asyncio.Future[None] | None = None
         self.heard = False  # set when data arrives during a wait that goes on
         self.work = Work.COMMAND
@@ -64,6 +65,7 @@ class LivenessWatch:
         return self._silent_s > TICK_S
 
     def close(self) -> None:
+        """Stop the timer and any running probe of the server. The watched connection stays open."""
         self._timer.cancel()
         if self._probe is not None:
             self._probe.cancel()

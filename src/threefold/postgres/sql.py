@@ -30,6 +30,7 @@ class SqlLink:
     """One read-only session."""
 
     def __init__(self, connection: psycopg.AsyncConnection[Row], timeout_s: float) -> None:
+        """Wrap an open connection, on which each query must be answered within ``timeout_s`` seconds."""
         self._connection = connection
         self._timeout_s = timeout_s
         self.pooled = False

@@ -19,6 +19,7 @@ class _AnyText(Loader):
     """A psycopg loader that decodes any bytes as UTF-8, with surrogates for those that are invalid."""
 
     def load(self, data: Buffer) -> str:
+        """Decode a text value from the server as UTF-8, and keep invalid bytes as surrogates instead of failing."""
         return bytes(data).decode(errors="surrogateescape")
 
 

@@ -55,6 +55,10 @@ class LocalReplica:
     """
 
     def __init__(self, data_dir: Path, logins: Sequence[str]) -> None:
+        """Find the server that runs in ``data_dir``, without connecting to it yet.
+
+        ``logins`` are connection strings, which are tried in order.
+        """
         self.data_dir = data_dir
         self._postmaster, self._address = _running_server(data_dir)
         self._logins = logins
@@ -216,6 +220,7 @@ class LocalReplica:
         raise ThreefoldError(f"cannot connect to the replica: {'; '.join(dict.fromkeys(reasons))}", hint=_LOGIN_HINT)
 
     async def close(self) -> None:
+        """Close the connection to the replica, if one is open. The replica keeps running."""
         connection, self._connection = self._connection, None
         if connection is not None:
             await connection.close()

@@ -22,6 +22,7 @@ class RetryingSource:
     """
 
     def __init__(self, source: LogSource, clock: Clock, timeout_s: float) -> None:
+        """Wrap ``source``, so that each request is retried for up to ``timeout_s`` seconds."""
         self._source = source
         self._clock = clock
         self._timeout_s = timeout_s

@@ -25,6 +25,7 @@ class ServerSource:
     """A `LogSource` that asks the DRaaS servers at ``urls`` over HTTP. The urls contain no credentials."""
 
     def __init__(self, urls: Sequence[str], token: str, tls: ssl.SSLContext | None, timeout_s: float) -> None:
+        """Prepare requests to the DRaaS servers with ``token`` as the bearer token, without connecting yet."""
         self._urls = list(urls)  # the one that answered last is first
         self._headers = {"Authorization": f"Bearer {token}"}
         self._tls = tls

@@ -40,6 +40,7 @@ class LogView:
         return parse_history(self.timeline, self.history_files.get(self.timeline))
 
     def to_json(self) -> dict[str, Any]:
+        """Return the view as JSON for a DRaaS server's answer, with the history files in hex."""
         return {
             **{name: int(getattr(self, name)) for name in (*_NUMBERS, *_POSITIONS)},
             "history_files": {str(number): content.hex() for number, content in self.history_files.items()},
@@ -72,6 +73,7 @@ class FenceRequest:
     line: int
 
     def to_json(self) -> dict[str, Any]:
+        """Return the request as JSON for a DRaaS server, with the replica's timeline history in hex."""
         replica = self.replica
         numbers = {name: int(getattr(replica, name)) for name in ("system_identifier", "timeline", "replayed")}
         texts = {"name": replica.name, "started": replica.started, "history": replica.history.hex()}

@@ -102,6 +102,7 @@ class BeaconWatch:
     """
 
     def __init__(self, clock: Clock, silence: float = SILENCE_S) -> None:
+        """Begin the watch now. ``silence`` is how many seconds a live process's beacon may stay unchanged."""
         self._clock = clock
         self._silence = silence
         self._seen: tuple[object, ...] | None = None

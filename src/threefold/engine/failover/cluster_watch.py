@@ -35,6 +35,7 @@ class ClusterWatch:
     """
 
     def __init__(self, dsn: str, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> None:
+        """Prepare to watch the site of ``dsn``. Whether it has a cluster manager is not known yet."""
         self._dsn = dsn
         self._documents = StoredDocuments(stores, keyring, clock, DOCUMENT_KIND)
         self._clock = clock
@@ -70,6 +71,7 @@ class ClusterWatch:
         return ClusterSeen(str(manager), failed_s, tuple(self._alive)) if manager else None
 
     async def aclose(self) -> None:
+        """Cancel the watch's background read, if one was started, and wait until it has ended."""
         if self._reading is not None:
             await cancel_and_wait(self._reading)
 

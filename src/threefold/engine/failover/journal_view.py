@@ -20,6 +20,7 @@ class JournalView:
     """
 
     def __init__(self, deps: AgentDeps) -> None:
+        """Start with the switches and the active site unknown, until the journal is first read."""
         self._deps = deps
         self._log_once = OnceLog(deps.report)
         self.switches: Switches | None = None

@@ -22,6 +22,7 @@ class RedundancyWatch:
     """Keeps ``deficiency`` current for the agent's beacon, and knows which agents of other sites are alive."""
 
     def __init__(self, deps: AgentDeps, journal: JournalView, evaluator: SiteEvaluator) -> None:
+        """Prepare to watch the beacons of the leader and of the other sites' agents. Nothing is read yet."""
         self._deps = deps
         self._journal = journal
         self._evaluator = evaluator

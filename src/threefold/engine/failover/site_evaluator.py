@@ -37,6 +37,7 @@ class SiteEvaluator:
     """The agent's loop that keeps the diagnosis, the policy's advice and the system's state current."""
 
     def __init__(self, deps: AgentDeps, journal: JournalView, hold: UpgradeHold) -> None:
+        """Start with no diagnosis and the advice to do nothing. ``hold`` tells of an announced upgrade."""
         self._deps = deps
         self._journal = journal
         self._hold = hold

@@ -57,6 +57,7 @@ class Absence:
         is_accepted: Callable[[Missing], bool],
         on_accepted: Callable[[int], None],
     ) -> None:
+        """Start from the ``recorded`` volumes with no files held, and begin watching the mounts of ``folder``."""
         self.state: tuple[tuple[Volume, ...], tuple[Missing, ...]] = tuple(recorded), ()
         self.awaited = AwaitedFiles(folder, stored, line)
         self._folder = folder
@@ -72,6 +73,7 @@ class Absence:
         self._reviewing, self._polling = threading.Lock(), threading.Lock()
 
     def close(self) -> None:
+        """Stop watching the mounts, and close the marks of an unfinished restore."""
         with self._polling:
             self._mounts.close()
         self.awaited.close()

@@ -63,6 +63,7 @@ class Agent:
         *,
         report: Report = log_event,
     ) -> None:
+        """Prepare to protect ``sets``, of which there must be at least one, without connecting to the primary."""
         self._standby = standby
         self._sets = list(sets)
         self._stores = sets[0].stores

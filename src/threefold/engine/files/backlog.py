@@ -25,6 +25,7 @@ class Backlog(Scratch):
     """
 
     def __init__(self) -> None:
+        """Create an empty queue of changes in a temporary SQLite database."""
         super().__init__(_SCHEMA)
         self.files = self.size = 0
         self.earliest: Stamp | None = None

@@ -46,6 +46,7 @@ class Bucket:
     """
 
     def __init__(self, config: StoreConfig, exclude: Sequence[str] = ()) -> None:
+        """Create the client for the bucket of ``config``. ``exclude`` has the patterns of paths to leave out."""
         place = location_of(config)
         self._url = config.url
         self._client = provider_client(config, place)

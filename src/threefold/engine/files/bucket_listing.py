@@ -34,6 +34,7 @@ class Listing(Scratch):
     """The objects that one scan of a bucket has found. Thread-safe. It is closed when its last reader is done."""
 
     def __init__(self) -> None:
+        """Create an empty temporary database, which is closed when the last reference to the listing is dropped."""
         super().__init__(_SCHEMA)
         weakref.finalize(self, self._database.close)
 

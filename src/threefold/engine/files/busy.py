@@ -39,6 +39,7 @@ class BusyFiles:
         self._counts: dict[bytes, _Count] = {}
 
     def __contains__(self, path: bytes) -> bool:
+        """Return whether the file at ``path`` counts as busy, whether it is large or small."""
         return path in self.deferred or path in self.small
 
     def stored(self, version: Version, previous: Version | None, now_us: int) -> None:

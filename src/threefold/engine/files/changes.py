@@ -64,6 +64,7 @@ class Noticed:
         self.created: set[bytes] = set()  # of ``paths``: those with no event but their creation
 
     def __bool__(self) -> bool:
+        """Return whether any path has to be read again or any tree has to be compared."""
         return bool(self.paths or self.trees)
 
     @property

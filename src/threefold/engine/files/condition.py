@@ -24,6 +24,7 @@ class Condition:
     """
 
     def __init__(self, location: str) -> None:
+        """Start with nothing observed. ``location`` is the set's path or URL, for messages."""
         self.files = self.size = 0
         self.busy = BusyFiles()
         self.mass_change: MassChange | None = None

@@ -46,13 +46,16 @@ class Group:
     """
 
     def __init__(self, mask: int) -> None:
+        """Open a new fanotify queue in the kernel, which watches no file system yet."""
         self._mask = mask
         self._descriptor = _call("fanotify_init", _INIT, os.O_RDONLY)
 
     def fileno(self) -> int:
+        """Return the queue's descriptor, so that a poller can wait for its events."""
         return self._descriptor
 
     def close(self) -> None:
+        """Close the fanotify queue, which ends the watching of its file systems."""
         os.close(self._descriptor)
 
     def mark(self, folder: bytes) -> None:
@@ -106,4 +109,5 @@ def _call(name: str, *arguments: object) -> int:
 
 @cache
 def _libc() -> ctypes.CDLL:
+    """Return the C library through ctypes, with errno kept, for calling the functions of fanotify."""
     return ctypes.CDLL(None, use_errno=True)

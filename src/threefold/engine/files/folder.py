@@ -66,6 +66,7 @@ class Folder:
         follow: Sequence[str] = (),
         others: Sequence[Path] = (),
     ) -> None:
+        """Locate the set's folder ``root``, without listing it. ``exclude`` has the patterns to leave out."""
         self.root = root
         self.links = OutwardLinks()
         self.has_hard_links = False

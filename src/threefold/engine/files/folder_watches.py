@@ -30,6 +30,7 @@ class FolderWatches:
     """
 
     def __init__(self, inotify: INotify, mask: int, folder: Folder, files: FileWatches) -> None:
+        """Start with no folder watched. ``mask`` has the inotify events that each watch asks for."""
         self.paths: dict[int, bytes] = {}
         self.blind = files.blind
         self._inotify = inotify

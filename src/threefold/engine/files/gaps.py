@@ -99,6 +99,7 @@ class GapBook:
     """
 
     def __init__(self, name: str, location: str, accept: Sequence[str], summary: Summary, run: int, line: int) -> None:
+        """Start the run ``run`` of the set ``name`` with the gaps that the journal's ``summary`` has as open."""
         self.problems: tuple[FilesProblem, ...] = ()
         self.accepted: tuple[str, ...] = ()
         self.notes: tuple[str, ...] = ()

@@ -78,6 +78,7 @@ class Keeper:
     def __init__(
         self, protected: ProtectedSet, primary: Primary, condition: Condition, on_confirmed: Callable[[], None]
     ) -> None:
+        """Build the observer, the backlog and the reporter of one set. Nothing is scanned or stored yet."""
         self.confirmed = 0
         self._set = protected
         self._primary = primary

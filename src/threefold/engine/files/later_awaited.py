@@ -36,6 +36,7 @@ class AwaitedFiles:
         self._lock = threading.Lock()
 
     def close(self) -> None:
+        """Close the marks of the restore's record, if they are open."""
         with self._lock:
             if self._marks is not None:
                 self._marks.close()

@@ -21,6 +21,7 @@ class Queue(Scratch):
     """The files and folders that a restore has yet to bring, in order. Add all versions first, then take them."""
 
     def __init__(self) -> None:
+        """Create an empty queue of files and folders to restore, in a temporary SQLite database."""
         super().__init__(_SCHEMA)
 
     def add(self, version: Version, why: Why) -> None:

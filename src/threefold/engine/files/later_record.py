@@ -96,6 +96,7 @@ class Marks:
     """
 
     def __init__(self, descriptor: int | None) -> None:
+        """Take over the file of marks, and create the temporary table into which they are read later."""
         self._descriptor, self._read_to = descriptor, 0
         self._table = Scratch("CREATE TABLE marks (digest BLOB PRIMARY KEY) WITHOUT ROWID;")
 
@@ -112,6 +113,7 @@ class Marks:
         return bool(self._table.query("SELECT 1 FROM marks WHERE digest = ?", digest))
 
     def close(self) -> None:
+        """Close the file of marks, and discard the temporary table of those that were read."""
         self._table.close()
         if self._descriptor is not None:
             os.close(self._descriptor)
@@ -125,6 +127,7 @@ class RecordWriter:
     """
 
     def __init__(self, root: Path) -> None:
+        """Open or create the folder of the restore's record in ``root``, and wait for the record's lock."""
         self.root = root
         with ExitStack() as stack:
             self.top = os.open(root, OPEN_FOLDER)

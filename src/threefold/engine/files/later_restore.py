@@ -127,6 +127,10 @@ class _Filling:
     def __init__(
         self, record: RecordWriter, catalogue: Catalogue, moment: Moment, staging: int, queue: Queue, rule: OwnerRule
     ) -> None:
+        """Prepare to restore the files in ``queue`` as of ``moment``, and choose how much disk space stays free.
+
+        ``staging`` is the descriptor of the staging folder.
+        """
         self.result, self.files_left, self.bytes_left = Restored(), 0, 0
         self._record, self._catalogue, self._moment, self._queue, self._rule = record, catalogue, moment, queue, rule
         self._state = record.state or State()

@@ -52,6 +52,7 @@ class Marks:
     """
 
     def __init__(self, poller: select.epoll) -> None:
+        """Create the temporary table for the watched folders. No fanotify queue is opened yet."""
         self._poller = poller
         self._closing = ExitStack()
         self._table = Scratch(_SCHEMA)
@@ -66,6 +67,7 @@ class Marks:
         return bool(self._queues)
 
     def close(self) -> None:
+        """Close the fanotify queues, and discard the temporary table of folders."""
         self._closing.close()
 
     def renew(self) -> None:

@@ -83,6 +83,7 @@ class MountWatch:
     """Notices a mount at, above or inside the folders that ``paths`` returns. inotify has no event for that."""
 
     def __init__(self, paths: Callable[[], Iterable[Path]]) -> None:
+        """Open the kernel's table of mounts, and remember the current mounts to compare later ones with."""
         self._paths = paths
         self._table = _TABLE.open("rb")
         self._poll = select.poll()
@@ -97,6 +98,7 @@ class MountWatch:
         return before != self._mounts
 
     def close(self) -> None:
+        """Close the kernel's table of mounts, which ends the watch."""
         self._table.close()
 
     def _read(self) -> list[list[Mount]]:

@@ -63,6 +63,7 @@ class ProtectedSet:
 
     @property
     def name(self) -> str:
+        """Return the name of the set of files, under which the stores keep it."""
         return self.stores.name
 
 
@@ -110,6 +111,7 @@ class Observer:
     """
 
     def __init__(self, protected: ProtectedSet, primary: Primary, condition: Condition) -> None:
+        """Start at the primary's current WAL position with no changes noticed. No folder is watched yet."""
         self.noticed = Noticed()
         self.position = primary.position
         self.scan_seconds = 0.0

@@ -50,6 +50,10 @@ class PrimaryLink:
     """
 
     def __init__(self, link: ReplicationLink, primary: Primary, dsn: str, system_id: int) -> None:
+        """Wrap the open replication ``link`` to the primary, with no position confirmed yet.
+
+        ``system_id`` is PostgreSQL's system identifier of that primary.
+        """
         self.primary = primary
         self.system_id = system_id
         self._dsn = dsn

@@ -81,6 +81,10 @@ class Recorder:
         catalogue: Catalogue,
         writer: JournalWriter,
     ) -> None:
+        """Continue from the loaded ``catalogue``, as seen from the primary's part and timeline.
+
+        The stored versions are not trusted if the set asks to store all files again, or if the catalogue has losses.
+        """
         moment = Moment(primary.part, primary.timeline)
         self.writer = writer
         branches, trusted = catalogue.summary.branches, not (protected.store_all or catalogue.lost)
@@ -219,6 +223,7 @@ class Recorder:
             self._compaction = asyncio.create_task(self._compact())
 
     async def close(self) -> None:
+        """Cancel a running compaction, and close the journal's writer."""
         await cancel_and_wait(*filter(None, [self._compaction]))
         await self.writer.close()
 

@@ -25,4 +25,5 @@ class ReferencedSet:
 
     @property
     def name(self) -> str:
+        """Return the name of the set of files, under which the stores keep it."""
         return self.stores.name

@@ -194,6 +194,7 @@ class _Restore:
     def __init__(
         self, stores: SetStores, work: WorkList, writer: Writer, progress: Progress, to_sync: Path | None
     ) -> None:
+        """Set up the threads and workers that fetch the pieces in ``work``. Nothing is read or written yet."""
         self._to_sync, self._synced_bytes = to_sync, 0
         self._syncing: Future[None] | None = None
         self._stores, self._work, self._writer, self._progress = stores, work, writer, progress

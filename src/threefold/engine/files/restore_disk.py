@@ -37,6 +37,7 @@ class Folders:
     """
 
     def __init__(self, top: int, followed: Container[bytes] = ()) -> None:
+        """Start at the folder with the descriptor ``top``, which the caller keeps open."""
         self._followed = followed
         self._top = self._descriptor = top
         self._path = b""
@@ -45,6 +46,7 @@ class Folders:
         return self
 
     def __exit__(self, *_: object) -> None:
+        """Close the folder that was opened last. ``top`` stays open."""
         self._move(self._top, b"")
 
     def open(self, path: bytes) -> int:

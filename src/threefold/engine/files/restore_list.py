@@ -71,10 +71,12 @@ class WorkList:
     """
 
     def __init__(self) -> None:
+        """Create an empty list of the restore's work in a temporary SQLite database."""
         self._db = sqlite3.connect("", check_same_thread=False)
         self._db.executescript(_SCHEMA)
 
     def close(self) -> None:
+        """Close the temporary database, which discards the list."""
         self._db.close()
 
     def need(self, pieces: Iterable[tuple[Place, Piece]]) -> None:

@@ -58,6 +58,7 @@ class _Process:
     """One worker with its shared memory. Raises OSError."""
 
     def __init__(self, stack: ExitStack, writing: WriteOptions, keyring: Keyring) -> None:
+        """Allocate the shared memory and start the worker process. Closing ``stack`` releases both."""
         memory = os.memfd_create("restore")
         stack.callback(os.close, memory)
         os.posix_fallocate(memory, 0, READ_BYTES)
@@ -92,6 +93,7 @@ class RestoreWorkers:
     """The workers of one restore. Use it in the thread of the event loop, which outlives them."""
 
     def __init__(self, writing: WriteOptions, keyring: Keyring) -> None:
+        """Keep the options and keys that the worker processes will need. No process is started yet."""
         self._writing, self._keyring = writing, keyring
         self._files = 0
         self._processes: list[_Process] = []

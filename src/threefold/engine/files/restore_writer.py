@@ -104,6 +104,10 @@ class Writer:
         work: WorkList,
         followed: Container[bytes] = (),
     ) -> None:
+        """Prepare to restore into ``target``, without changing it yet.
+
+        ``existing`` says how files that are already there are treated. ``work`` collects the pieces to fetch.
+        """
         self._followed = followed
         self.content = ContentWriter(WriteOptions(top, under, followed))
         self.result, self.room, self.set_path = self.content.result, self.content.room, self.content.set_path

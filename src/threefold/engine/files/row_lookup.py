@@ -71,6 +71,7 @@ class RowLookup:
     def __init__(
         self, protected: ProtectedSet, rows: RowSource, ready: Callable[[], Ready | None], pace: Pace | None = None
     ) -> None:
+        """Prepare to check the files that ``rows`` refer to, without a query yet. ``pace`` sets the intervals."""
         self._set = protected
         self._rows = rows
         self._ready = ready

@@ -178,6 +178,7 @@ class _Cursor:
     """A position among the current versions in tree order. At the end, ``key`` is above all and ``record`` is empty."""
 
     def __init__(self, pages: Iterator[Page]) -> None:
+        """Position the cursor at the first version in ``pages``."""
         self._pages = pages
         self._keys: list[bytes] = []
         self._records: list[bytes] = []

@@ -79,6 +79,7 @@ class Watch:
     """
 
     def __init__(self, folder: Folder) -> None:
+        """Open an inotify instance, and hook into ``folder`` so that what it lists or reads is watched first."""
         try:
             self._inotify = INotify(nonblocking=True)
         except OSError as error:
@@ -111,6 +112,7 @@ class Watch:
         return self._poller.fileno()
 
     def close(self) -> None:
+        """Release all of the kernel's watches for the set, and remove the hooks from its folder."""
         with self._lock:
             self._inotify.close()
             self._poller.close()

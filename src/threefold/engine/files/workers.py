@@ -39,6 +39,7 @@ class Worker:
     """Starts one child process, which inherits ``descriptors``. Raises OSError. For one thread at a time."""
 
     def __init__(self, module: str, descriptors: Sequence[int] = ()) -> None:
+        """Run the Python module ``module`` in a child process, with pipes for its requests and answers."""
         flags = ["-P", *["-E"] * sys.flags.ignore_environment, *["-s"] * sys.flags.no_user_site]  # the same modules
         self._process = subprocess.Popen(
             [sys.executable, *flags, "-m", module, str(os.getpid())],

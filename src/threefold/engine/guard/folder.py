@@ -49,6 +49,7 @@ class GuardFolder:
     """
 
     def __init__(self, folder: Path, system: str) -> None:
+        """Derive the paths of the guard's files for ``system`` in ``folder``, without touching the disk."""
         self.path = folder
         self.lock, self.log = folder / f"{system}.lock", folder / f"{system}.log"
         self._standing, self._periods = folder / f"{system}.standing", folder / f"{system}.periods"

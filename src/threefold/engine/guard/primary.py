@@ -51,6 +51,7 @@ class Session:
     """
 
     def __init__(self, connection: _Connection, dsn: str, slot: str, name: str) -> None:
+        """Wrap the open ``connection`` to the primary at ``dsn``. ``slot`` is the replication slot to observe."""
         self._connection = connection
         self._dsn = dsn
         self._reading = _READING.format(slot=literal(slot))
@@ -122,6 +123,7 @@ class Session:
         return StandInLink(link, name, at.flushed)
 
     async def aclose(self) -> None:
+        """Close the guard's SQL connection. The stand-ins that it has opened have connections of their own."""
         await self._connection.close()
 
     async def _identify(self) -> None:
@@ -160,6 +162,7 @@ class StandInLink:
     """
 
     def __init__(self, link: ReplicationLink, name: str, position: Lsn) -> None:
+        """Start receiving WAL on ``link`` as the standby ``name``, without confirming any position yet."""
         self.name = name
         self.pid = link.pid
         self._link = link
@@ -183,6 +186,7 @@ class StandInLink:
             self._report()
 
     async def close(self) -> None:
+        """Stop receiving WAL and close the connection, so that the guard stops standing in for this standby."""
         await cancel_and_wait(self._receiving)
         await self._link.close()
 

@@ -51,7 +51,8 @@ class Link(Protocol):
     def confirm(self) -> None:
         """Confirm all received WAL from now on, which releases the waiting commits."""
 
-    async def close(self) -> None: ...
+    async def close(self) -> None:
+        """Close the connection, so that the guard stops standing in for this standby."""
 
 
 class Primary(Protocol):
@@ -69,7 +70,8 @@ class Primary(Protocol):
     async def stand_in(self, name: str) -> Link:
         """Open a replication connection under the standby name ``name``, which confirms nothing yet."""
 
-    async def aclose(self) -> None: ...
+    async def aclose(self) -> None:
+        """Close the guard's SQL connection to the primary."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,6 +123,7 @@ class Guard:
         clock: Clock,
         report: Report,
     ) -> None:
+        """Load the guard's saved state from ``folder``. The guard starts with no limit and no connection."""
         self.limit_s = inf
         self.address = ""  # the primary's DSN, which applies until a switch names another
         self._connect = connect

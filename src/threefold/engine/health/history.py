@@ -58,6 +58,7 @@ class StepMean:
     """The mean of the durations that a histogram has counted in the current step."""
 
     def __init__(self, histogram: Histogram) -> None:
+        """Begin the first step at the histogram's current totals, so that earlier durations do not count."""
         self._histogram = histogram
         self._step = 0
         self._before = self._last = sum(histogram.counts), histogram.total_s

@@ -101,6 +101,7 @@ class Manager:
     version: PatroniVersion = PatroniVersion.UNKNOWN
 
     def __str__(self) -> str:
+        """Name the cluster for messages, such as "Patroni cluster main", without its name if that is unknown."""
         return f"{self.tool} cluster {self.cluster}" if self.cluster else f"{self.tool} cluster"
 
     def record(self) -> dict[str, str]:

@@ -15,6 +15,7 @@ class StoreWrites:
     """Tracks when each store last accepted a beacon during one epoch. Times are monotonic."""
 
     def __init__(self, began: float) -> None:
+        """Start with no beacon accepted by any store. ``began`` is the monotonic time of the epoch's start."""
         self._began = began
         self._accepted: dict[str, float] = {}
         self._refusals: dict[str, str] = {}

@@ -108,6 +108,7 @@ class _Fence:
     """One attempt to fence the log for a replica."""
 
     def __init__(self, deps: FenceDeps, replica: Replica, saw: int | None) -> None:
+        """Prepare the attempt. ``saw`` is the log's line when the fence was requested, or None if unknown."""
         self._deps = deps
         self._replica = replica
         self._saw = saw

@@ -74,6 +74,7 @@ class Election:
     """
 
     def __init__(self, timeouts: TakeoverTimeouts, switch: int, now: float, *, new_part: bool = False) -> None:
+        """Begin the wait for leadership at the time ``now``, with no beacon of a leader seen yet."""
         self._timeouts = TakeoverTimeouts(timeouts.silence) if new_part else timeouts
         self._new_part = new_part
         self._beats_elsewhere = 0

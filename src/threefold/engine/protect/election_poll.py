@@ -104,6 +104,7 @@ class _PrimaryView:
     """The session from which a waiting DRaaS server observes the primary. It is opened again after an error."""
 
     def __init__(self, primary: PrimaryAddress) -> None:
+        """Remember the primary's address, without opening the session yet."""
         self._primary = primary
         self._stack = AsyncExitStack()
         self._link: SqlLink | None = None
@@ -112,6 +113,7 @@ class _PrimaryView:
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        """Close the session on the primary, if one is open."""
         await self._stack.aclose()
 
     async def poll(self) -> tuple[bool, bool]:

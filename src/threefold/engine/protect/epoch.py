@@ -40,6 +40,7 @@ class MembershipChangeError(NewEpochError):
     """The signal to end this epoch cleanly, and to begin the next one under the membership ``after``."""
 
     def __init__(self, after: Membership) -> None:
+        """Carry ``after``, the next membership in the replacement of a store, to the leader's loop."""
         super().__init__()
         self.after = after
 
@@ -50,6 +51,10 @@ class Epoch:
     def __init__(
         self, deps: Deployment, log: Log, leadership: Leadership, spooling: SpoolManager | None = None
     ) -> None:
+        """Build the appender, the writer and the stream for the epoch that ``leadership`` has begun.
+
+        The primary is not connected yet. ``spooling`` manages the local spool, if there is one.
+        """
         self._deps = deps
         self.log = log
         self.spooling = spooling

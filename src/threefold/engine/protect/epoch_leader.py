@@ -42,6 +42,7 @@ class Leader:
         active: ActiveSite,
         spooling: SpoolManager | None = None,
     ) -> None:
+        """Build the epoch's commit path, its beacon and its watches of the stores and the primary, all unstarted."""
         self._deps = deps
         self.epoch = Epoch(deps, log, leadership, spooling)
         self._voters = Voters(deps, self.epoch, joining_store(deps, log, leadership))

@@ -48,6 +48,7 @@ class BarredBeacon:
     """
 
     def __init__(self, deps: Deployment) -> None:
+        """Start without a reason why commits wait. No beacon is written yet."""
         self._deps = deps
         self._reason = ""
         self._task: asyncio.Task[None] | None = None

@@ -180,6 +180,10 @@ class _Pass:
         sources: Sequence[ObjectStore],
         documents: DocumentRule = _ALL_DOCUMENTS,
     ) -> None:
+        """Prepare to copy objects from ``sources`` to ``target``.
+
+        ``counts`` decides which log entries may be copied. ``progress`` is called with the size of each copied object.
+        """
         self._sources = sources
         self._documents = documents
         self._target = target

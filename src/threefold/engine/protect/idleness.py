@@ -34,6 +34,7 @@ class Idleness:
     """
 
     def __init__(self, now: float, wal_segment_bytes: int) -> None:
+        """Start as not idle: a beacon counts as needed at ``now``, and there is no permission yet."""
         self.permitted = False
         self._wal_segment_bytes = wal_segment_bytes
         self._received: int | None = None

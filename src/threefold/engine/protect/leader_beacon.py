@@ -46,6 +46,7 @@ class LeaderBeacon:
     def __init__(
         self, deps: Deployment, epoch: Epoch, active: ActiveSite, voters: Voters, watch: PrimaryWatch | None
     ) -> None:
+        """Collect the parts of the leader from which its status is built. No beacon is written yet."""
         self._deps = deps
         self._epoch = epoch
         self._active = active

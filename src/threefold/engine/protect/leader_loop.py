@@ -304,6 +304,7 @@ class _NewParts:
     """Reports a new part of the log and takes its first snapshot, beside the stream. This may outlast an epoch."""
 
     def __init__(self, deps: Deployment, primary: PrimaryAddress) -> None:
+        """Prepare the snapshot that a new part of the log would need from ``primary``, without starting it."""
         self._deps = deps
         self._snapshot = PartSnapshot(
             deps.snapshot_command, primary.dsn, deps.stores, deps.keyring, deps.clock, deps.report

@@ -21,13 +21,18 @@ class ReportDeps(Protocol):
     """The fields of `Deployment` (protect/deployment.py) that the report of a new part needs."""
 
     @property
-    def stores(self) -> Mapping[str, ObjectStore]: ...
+    def stores(self) -> Mapping[str, ObjectStore]:
+        """Return the deployment's object stores by name."""
+
     @property
-    def keyring(self) -> Keyring: ...
+    def keyring(self) -> Keyring:
+        """Return the keys that encrypt and decrypt the stored objects."""
+
     @property
     def clock(self) -> Clock: ...
     @property
-    def report(self) -> Report: ...
+    def report(self) -> Report:
+        """Return the function that writes an event to the server's log."""
 
 
 async def report_new_part(why: NewPart, before: EarlierPart, deps: ReportDeps) -> None:

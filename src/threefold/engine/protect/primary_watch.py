@@ -119,6 +119,10 @@ class PrimaryLink:
         system_id: int | None = None,
         timeline: int = 0,
     ) -> None:
+        """Remember how to find the primary for queries about its state, without connecting yet.
+
+        ``application_name`` is the name under which the SQL session appears on the primary.
+        """
         self._find = partial(primary_dsn, primary.dsn, system_id=system_id, timeline=timeline)
         self._server = primary.dsn  # of the connection
         self._primary = primary
@@ -293,15 +297,24 @@ class WatchDeps(Protocol):
     @property
     def clock(self) -> Clock: ...
     @property
-    def report(self) -> Report: ...
+    def report(self) -> Report:
+        """Return the function that writes an event to the server's log."""
+
     @property
-    def commit_log(self) -> CommitLog: ...
+    def commit_log(self) -> CommitLog:
+        """Return the object that logs when commits stop waiting for the stores, and when they wait again."""
+
     @property
-    def feed(self) -> LeaderFeed: ...
+    def feed(self) -> LeaderFeed:
+        """Return the holder of the leader's newest status in this process."""
+
     @property
-    def stores(self) -> Mapping[str, ObjectStore]: ...
+    def stores(self) -> Mapping[str, ObjectStore]:
+        """Return the deployment's object stores by name."""
+
     @property
-    def keyring(self) -> Keyring: ...
+    def keyring(self) -> Keyring:
+        """Return the keys that encrypt and decrypt the stored objects."""
 
 
 class PrimaryWatch:
@@ -310,6 +323,10 @@ class PrimaryWatch:
     def __init__(
         self, primary: PrimaryAddress, deps: WatchDeps, *, sync: bool, system_identifier: int, line: int
     ) -> None:
+        """Prepare to query the primary during an epoch on ``line``, without connecting yet.
+
+        ``sync`` says that commits are meant to wait for this server.
+        """
         self._link = PrimaryLink(
             primary, deps.clock, f"{primary.application_name} watch", system_identifier, timeline_of(line)
         )

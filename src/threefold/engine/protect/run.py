@@ -70,6 +70,11 @@ class _Server:
     def __init__(
         self, deps: Deployment, read_active_site: ReadActiveSite, wrapped_key: bytes | None, *, waits: bool, stays: bool
     ) -> None:
+        """Prepare the DRaaS server's loop, without starting it. ``wrapped_key`` is stored with a new log.
+
+        With ``waits``, the server takes over sooner. With ``stays``, it waits for the next election after another DRaaS
+        server has fenced it.
+        """
         self._deps = deps
         self._read_active_site = read_active_site
         self._wrapped_key = wrapped_key

@@ -39,6 +39,7 @@ class SpoolFile:
     """
 
     def __init__(self, path: Path, log: int, declaration: Declaration, end: Lsn, size: int) -> None:
+        """Open the existing spool file for appending, and cut off everything after its first ``size`` bytes."""
         self.path = path
         self.log = log
         self.declaration = declaration
@@ -172,6 +173,7 @@ class SpoolFile:
         return renamed
 
     def close(self) -> None:
+        """Close the descriptor. The spool file stays on the disk."""
         os.close(self._file)
 
     def _first(self) -> int:

@@ -67,6 +67,7 @@ class SpoolManager:
         host: str,
         switch: int,
     ) -> None:
+        """Open the spool that an earlier run has left at ``place``, if any, and note the drained spools there."""
         self._place = place
         self._stores = stores
         self._keyring = keyring

@@ -67,6 +67,10 @@ class Stream:
         spooling: SpoolManager | None = None,
         waits: Histogram | None = None,
     ) -> None:
+        """Prepare to pass the primary's WAL to ``writer``, without a connection yet.
+
+        ``waits`` is the histogram that records how long the received WAL waits.
+        """
         self._writer = writer
         self._clock = clock
         self._durability = durability

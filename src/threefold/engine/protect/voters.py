@@ -36,6 +36,7 @@ class Voters:
     """Looks after the stores during one epoch: drops emptied ones, fills those that lack objects, and admits others."""
 
     def __init__(self, deps: Deployment, epoch: Epoch, joining: JoiningStore | None) -> None:
+        """Prepare to look after the stores of ``epoch``. ``joining`` is a store that replaces another, if any."""
         self._deps = deps
         self._epoch = epoch
         self._log, self._appender = epoch.log, epoch.appender

@@ -39,6 +39,7 @@ class WalReceiver:
     """Keeps the WAL of one site's primary streaming, for one epoch after another."""
 
     def __init__(self, deps: Deployment, primary: PrimaryAddress, connector: PrimaryConnector) -> None:
+        """Prepare to stream WAL from ``primary`` over connections from ``connector``, without connecting yet."""
         self._deps = deps
         self._primary = primary
         self._connector = connector

@@ -13,6 +13,7 @@ class RecordingProgress:
     """Forwards the progress to the caller, collects the notes and measures the phases."""
 
     def __init__(self, progress: Progress, clock: Clock) -> None:
+        """Wrap the caller's ``progress``, with no notes and no durations of phases collected yet."""
         self._progress = progress
         self._clock = clock
         self.notes: list[str] = []

@@ -193,6 +193,7 @@ class _PieceCutter:
     """Sorts the blocks of one file into its pieces. At most two are incomplete at a time: a chunk and a patch."""
 
     def __init__(self, pieces: Iterable[Sequence[int]], sent: Iterable[int]) -> None:
+        """Prepare to fill ``pieces``, each a list of block numbers. ``sent`` has the blocks that the server sends."""
         self._piece_of = {block: piece for piece in pieces for block in piece}
         self._waiting = sorted(self._piece_of, reverse=True)
         self._sent = set(sent)
@@ -221,6 +222,7 @@ class _ChunkTable:
     """The intake's chunk table, extended by the parent's chunks that are still in use."""
 
     def __init__(self, stored: Manifest, parent: ParentFiles) -> None:
+        """Start with a copy of the chunk table of ``stored``, to which chunks of ``parent`` are added later."""
         self.names = list(stored.names)
         self.places = list(stored.places)
         self._numbers = {name: number for number, name in enumerate(self.names)}

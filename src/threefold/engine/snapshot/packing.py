@@ -51,6 +51,7 @@ class Intake:
     """
 
     def __init__(self, vault: Vault, known: Mapping[bytes, ChunkLocation], uploads: Uploads, pace: Pace) -> None:
+        """Begin the first pack, and create the pool of threads that works on the chunks."""
         self.files: list[FileDraft] = []
         self.directories: list[Directory] = []
         self.names: list[bytes] = []
@@ -72,6 +73,7 @@ class Intake:
         return self
 
     def __exit__(self, *error: object) -> None:
+        """Shut down the threads that work on chunks, and drop the work that they have not begun."""
         self._threads.shutdown(cancel_futures=True)
 
     async def take(self, prefix: str, item: TarMember | memoryview | MemberEnd) -> None:

@@ -52,6 +52,7 @@ class Uplink:
     """
 
     def __init__(self, flows: Mapping[int, Flow], store_rate: float, stores: int, *, yields: bool) -> None:
+        """Start with no limit from the uplink. ``flows`` is the first measurement of the connections."""
         self.yielded_s = 0.0  # how long uploads ran with a limit that a queue had caused
         self.largest_object = PACK_BYTES
         self._store_rate, self._stores = store_rate, stores

@@ -65,6 +65,7 @@ class Follower:
         report: Report,
         progress: Progress,
     ) -> None:
+        """Prepare to follow the source that ``config`` describes, without connecting to it or to the copy."""
         self.measurement = Measurement(config, clock)
         self._config = config
         self._find_pg_dump = find_pg_dump

@@ -38,6 +38,7 @@ class Maintenance:
     """Keeps the schema, the publication and the rows of one copy equal to the source's, one step at a time."""
 
     def __init__(self, schema: SchemaSync, tables: TableCheck, keeper: StreamKeeper) -> None:
+        """Combine the schema's sync, the tables' check and the stream's keeper, on the sessions of ``schema``."""
         self._schema = schema
         self._tables = tables
         self._keeper = keeper

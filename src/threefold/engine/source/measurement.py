@@ -31,6 +31,7 @@ class Measurement:
     """Keeps the latest condition of the copy for the metrics, and works out up to when the copy is complete."""
 
     def __init__(self, config: SourceConfig, clock: Clock) -> None:
+        """Start with the copy's condition unknown, until it is first measured."""
         self._config = config
         self._clock = clock
         self._condition = unknown("not measured yet")

@@ -39,6 +39,7 @@ class Publication:
     """The publication on the source that lists the tables whose changes the copy receives."""
 
     def __init__(self, source: Session, config: SourceConfig) -> None:
+        """Refer to the publication that ``config`` names on the session ``source``, without creating it."""
         self._source = source
         self._config = config
         self._name = identifier(config.publication)

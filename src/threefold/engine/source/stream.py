@@ -44,6 +44,7 @@ class StreamKeeper:
         clock: Clock,
         report: Report,
     ) -> None:
+        """Prepare to watch the subscription of the replication slot ``slot``, without starting its worker."""
         self.lock = asyncio.Lock()
         self.relay = relay
         self.bridged = 0

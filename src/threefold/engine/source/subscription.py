@@ -46,6 +46,7 @@ class Subscription:
     """Controls one copy's subscription and its worker. The subscription has the same name as its ``slot``."""
 
     def __init__(self, copy: Session, config: SourceConfig, slot: str, clock: Clock) -> None:
+        """Refer to the subscription named ``slot`` on the session ``copy``, without creating it."""
         self._copy = copy
         self._config = config
         self._slot = slot

@@ -92,6 +92,7 @@ class FilesCopy:
         progress: Progress,
         report: Report,
     ) -> None:
+        """Prepare to keep the set's copy at ``place``. Nothing is read from the stores or copied yet."""
         self._stores, self._place, self._newest, self._progress = stores, place, newest, progress
         self._report = partial(report, files=stores.name)
         self._clock = stores.clock

@@ -67,6 +67,7 @@ class StandbyQueries:
     """A connection to the standby, opened on first use."""
 
     def __init__(self, conninfo: str, clock: Clock) -> None:
+        """Remember the standby's connection string ``conninfo``, without connecting yet."""
         self.conninfo = conninfo
         self._clock = clock
         self._connection: psycopg.AsyncConnection[tuple[Any, ...]] | None = None
@@ -143,6 +144,7 @@ class StandbyQueries:
             raise Unavailable(f"the standby did not answer within {_TIMEOUT_S:g} s") from None
 
     async def close(self) -> None:
+        """Close the connection to the standby, if one is open. The next query opens a new one."""
         connection, self._connection = self._connection, None
         if connection is not None:
             await connection.close()

@@ -69,6 +69,10 @@ class StandbyRunner:
     def __init__(
         self, place: StandbyPlace, find_binaries: Callable[[int], Binaries], clock: Clock, progress: Progress
     ) -> None:
+        """Work out the connection string and the settings of the standby at ``place``, without starting it.
+
+        ``find_binaries`` returns PostgreSQL's programs for a major version.
+        """
         self.place = place
         self.data_dir = place.data_dir.absolute()
         self._clock = clock

@@ -43,6 +43,7 @@ class Standby:
     """
 
     def __init__(self, place: StandbyPlace, deps: CopyDeps) -> None:
+        """Build the parts that run, feed and promote the standby at ``place``, without starting its server."""
         self._deps = deps
         self.runner = StandbyRunner(place, deps.find_binaries, deps.clock, deps.progress)
         self.data_dir = self.runner.data_dir

@@ -112,6 +112,7 @@ class TableImages:
             yield block
 
     def close(self) -> None:
+        """Close the file that holds the table's changed rows."""
         self._file.close()
 
 

@@ -29,6 +29,7 @@ class RoleLogin:
     password: str | None = field(default=None, repr=False)
 
     def __post_init__(self) -> None:
+        """Raise BadInput for an empty role, and for a role or password that is not UTF-8 or has a NUL."""
         if not self.role:
             raise BadInput("the role is required", hint="name the role with which the application logs in")
         for name, text in (("role", self.role), ("password", self.password or "")):
@@ -53,6 +54,7 @@ class NeedsLogin(ThreefoldError, kind="ThreefoldError"):
     """
 
     def __init__(self, message: str, *, role: str = "", remedy: str = "", hint: str = "") -> None:
+        """Ask for another login. Without ``hint``, the hint is built from ``role`` and ``remedy``."""
         super().__init__(message, hint=hint or _hint(role, remedy))
         self.role = role
         self.remedy = remedy

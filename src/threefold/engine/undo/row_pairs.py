@@ -85,6 +85,7 @@ class RowPairs:
         yield from ((old, new) for new, old in self._origins.items())
 
     def __len__(self) -> int:
+        """Return the number of rows that the transaction has deleted, inserted or updated so far."""
         return len(self._deleted) + len(self._origins) + bool(self._moving)
 
     def wrote(self, new: int) -> bool:

@@ -72,6 +72,10 @@ class RecordsService:
         timeouts: Timeouts,
         find_sets: Callable[[], Awaitable[Sequence[ReferencedSet]]],
     ) -> None:
+        """Prepare to answer questions from ``past`` and the live database, without connecting to either.
+
+        ``audit`` records the undos and restores that are applied.
+        """
         self._past = past
         self._find_live = find_live
         self._find_rules = find_rules

@@ -128,6 +128,7 @@ class Session:
                 await copy.write(block)
 
     async def close(self) -> None:
+        """Close the connection to PostgreSQL."""
         await self.connection.close()
 
 

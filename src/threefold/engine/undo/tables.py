@@ -116,6 +116,7 @@ class NotFetched(Exception):
     """The past copy lacks these files. `Past.answer` asks the question again with a copy that has them."""
 
     def __init__(self, what: str, files: frozenset[int]) -> None:
+        """Name ``what`` the past copy lacks. ``files`` has the numbers of the relation files that are needed."""
         super().__init__(f"the past copy lacks {what}")
         self.files = files
 
@@ -243,11 +244,13 @@ class Catalog:
     """The application's tables in one database."""
 
     def __init__(self, tables: Sequence[Table]) -> None:
+        """Index ``tables`` by OID, by name and by the number of each relation file."""
         self.by_oid = {table.oid: table for table in tables}
         self.by_name = {table.name: table for table in tables}
         self.by_file = {heap.file: (table, heap) for table in tables for heap in table.heaps}
 
     def __iter__(self) -> Iterator[Table]:
+        """Iterate over the application's tables."""
         return iter(self.by_oid.values())
 
     def structure(self) -> object:

@@ -93,6 +93,7 @@ class ReplicationLink:
     """
 
     def __init__(self, connection: psycopg.AsyncConnection[tuple[object, ...]], clock: Clock, dsn: str) -> None:
+        """Wrap a replication connection that is already open to ``dsn``. No stream is started yet."""
         self.dsn = dsn  # of this server alone, for further connections to it
         self._wire = Wire(connection, self._ask_for_keepalive)
         self._pg = connection.pgconn
@@ -135,6 +136,7 @@ class ReplicationLink:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        """Close the replication connection."""
         await self.close()
 
     async def close(self) -> None:

@@ -19,6 +19,7 @@ class SocketWatch:
     """
 
     def __init__(self, fd: int, silence: LivenessWatch, callback: Callable[[], None]) -> None:
+        """Prepare to watch the socket ``fd``, without reading yet. ``silence`` notices a server that is silent."""
         self._fd, self._silence, self._callback = fd, silence, callback
         self._loop = asyncio.get_running_loop()
         self._ended: asyncio.Future[None] = self._loop.create_future()

@@ -27,6 +27,7 @@ class Truncations:
     """The truncations of main forks on ``timeline``, from ``since`` on."""
 
     def __init__(self, dsn: str, timeline: int, since: Lsn) -> None:
+        """Prepare to read truncations from the WAL summaries of the server at ``dsn``, without connecting yet."""
         self._dsn = dsn
         self._timeline = timeline
         self._since = since

@@ -25,6 +25,7 @@ class Wire:
     """
 
     def __init__(self, connection: psycopg.AsyncConnection[tuple[object, ...]], ask: Callable[[], None]) -> None:
+        """Take over an open replication connection, and start watching it for a silent server."""
         self.pg = connection.pgconn
         self.silence = LivenessWatch(connection, ask)
         self._connection = connection
@@ -33,6 +34,7 @@ class Wire:
         self._flushing = False
 
     async def close(self) -> None:
+        """Stop watching the socket and the server's silence, and close the connection."""
         self.silence.close()
         if self._flushing:
             self._loop.remove_writer(self._fd)

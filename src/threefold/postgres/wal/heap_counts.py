@@ -41,6 +41,10 @@ class RelationFile:
     """
 
     def __init__(self, database: i64, number: i64) -> None:
+        """Begin counting for the file ``number`` of the database with the OID ``database``.
+
+        A file of a shared relation, or with a number below those of users' objects, starts as IGNORED.
+        """
         self.database = database
         self.number = number
         self.role: i64 = IGNORED if number < FIRST_USER_OID or database == 0 else UNKNOWN
@@ -55,6 +59,7 @@ class FileCounts:
     """
 
     def __init__(self, file: RelationFile) -> None:
+        """Start one transaction's counts of changed rows in ``file`` at zero."""
         self.file = file
         self.inserted: i64 = 0
         self.updated: i64 = 0
@@ -80,6 +85,7 @@ class CountedTransaction:
     """
 
     def __init__(self, xid: i64) -> None:
+        """Begin counting the changes of transaction ``xid``, whose commit is not known yet."""
         self.xid = xid
         self.database: i64 = 0
         self.microseconds: i64 = 0
@@ -148,6 +154,7 @@ class ChangeCounter(HeapDecoder):
     """A WAL reader that counts the changed rows of the transactions that commit at or after ``first_commit``."""
 
     def __init__(self, first_commit: int, min_rows: int = 1) -> None:
+        """Count commits from the LSN ``first_commit`` on. A transaction is large from ``min_rows`` rows on."""
         super().__init__()
         self.min_rows: i64 = min_rows
         self.keep_latest: i64 = 0

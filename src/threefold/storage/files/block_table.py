@@ -42,6 +42,7 @@ class BlockTable(VersionTable):
     """
 
     def __init__(self) -> None:
+        """Create an empty temporary table of versions, with a second table for the blocks."""
         super().__init__()
         self.query("CREATE TABLE blocks (first BLOB, last BLOB UNIQUE, content BLOB)")
         self._indexing, self._has_inodes = threading.Lock(), False

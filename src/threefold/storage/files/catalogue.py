@@ -47,6 +47,7 @@ class Catalogue:
     def __init__(
         self, stores: SetStores, *, chunks: bool = True, settled: bool = False, in_blocks: bool = False
     ) -> None:
+        """Create an empty catalogue for the set in ``stores``. Nothing is read from the stores yet."""
         self.stores = stores
         self._in_blocks = in_blocks
         self._chunks = chunks
@@ -66,6 +67,7 @@ class Catalogue:
         self._unseen: dict[int, Notice] | None = None  # the periods without an agent, by run; None until needed
 
     def close(self) -> None:
+        """Close the temporary database that holds the loaded versions."""
         self.table.close()
 
     # --- queries ---

@@ -155,6 +155,7 @@ class Chooser:
     """Chooses the version of each path that a restore of one moment uses."""
 
     def __init__(self, branches: Mapping[int, Branch], moment: Moment) -> None:
+        """Work out which of the journal's ``branches`` lead to ``moment``, to choose versions from them."""
         self._moment = moment
         self._lines = lineage(branches, moment)
         self._own_line = next(iter(self._lines), 0)
@@ -253,6 +254,7 @@ class Retention:
     """
 
     def __init__(self, branches: Mapping[int, Branch], horizon: Horizon | None) -> None:
+        """Work out the lineage of each branch that a restore from ``horizon`` on can still ask for."""
         self._lsn = horizon.lsn if horizon else 0
         self._time = microseconds(horizon.time) - SHORTLY_US if horizon else 0
         first = max((line for line in branches if horizon and line <= horizon.line), default=0)

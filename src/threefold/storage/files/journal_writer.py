@@ -42,6 +42,7 @@ class JournalWriter:
     """
 
     def __init__(self, stores: SetStores, run: int) -> None:
+        """Prepare to append the journal entries of the agent's run number ``run``. Nothing is sent yet."""
         self.run = run
         self.sent = 0
         self.settled = 0  # this many slots are on two stores

@@ -22,6 +22,7 @@ class Packer:
     """
 
     def __init__(self, stores: SetStores, uploads: Uploads, new_id: Callable[[], str]) -> None:
+        """Start without a pack. The packs that are filled later go to the stores through ``uploads``."""
         self.containers: list[Container] = []
         self.rows: list[ChunkRow] = []
         self._stores = stores

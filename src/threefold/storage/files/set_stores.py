@@ -76,6 +76,7 @@ class SetStores:
         note: Callable[[str], None] = lambda _: None,
         still_members: Callable[[], Awaitable[None]] = _always_members,
     ) -> None:
+        """Prepare access to the set ``name`` without sending a request. ``note`` gets messages for the user."""
         self.stores = stores
         self.keyring = keyring
         self.clock = clock

@@ -35,6 +35,7 @@ class Scratch:
     """
 
     def __init__(self, schema: str) -> None:
+        """Open a new temporary SQLite database, and create its tables with the SQL script ``schema``."""
         self._lock = threading.Lock()
         self._database = sqlite3.connect("", check_same_thread=False, isolation_level=None)
         self._database.executescript(f"{_SETTINGS} {schema} BEGIN;")
@@ -56,6 +57,7 @@ class Scratch:
             raise _disk_error(error) from None
 
     def close(self) -> None:
+        """Close the temporary database, which discards its content."""
         with self._lock:
             self._database.close()
 
@@ -77,6 +79,7 @@ class VersionTable(Scratch):
     """The versions of each path of a set, as records in the order of adding, and the location of each chunk."""
 
     def __init__(self) -> None:
+        """Create a temporary database with empty tables for versions and chunk locations."""
         super().__init__(_SCHEMA)
         self._numbers = count()
 

@@ -49,6 +49,7 @@ class Bundler:
     """Collects the settled entries of an epoch, and returns each bundle when it is complete."""
 
     def __init__(self, bundle_slots: int) -> None:
+        """Start with no entries. ``bundle_slots`` is the number of log slots that one bundle covers."""
         self._bundle_slots = bundle_slots
         self._bodies: list[bytes] = []
         self._bytes = 0

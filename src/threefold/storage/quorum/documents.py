@@ -42,6 +42,7 @@ class StoredDocuments:
     """
 
     def __init__(self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, kind: str) -> None:
+        """Prepare access to the documents under the key prefix of ``kind``, without sending a request."""
         self._stores = stores
         self._names = tuple(stores)
         self._keyring = keyring

@@ -28,6 +28,10 @@ class LogWriter:
     def __init__(
         self, driver: Driver, appender: Appender, codec: Codec, clock: Clock, on_settled: Callable[[Lsn], None]
     ) -> None:
+        """Prepare to send the requests of ``appender``, with a stream of creates to each store that offers one.
+
+        It must be called in the running event loop.
+        """
         self.appender = appender
         self.fenced = asyncio.Event()  # set when the appender is fenced or blocked: this epoch settles nothing more
         self._driver = driver

@@ -71,6 +71,7 @@ class MembershipChangedError(Exception):
     """The newest epoch has another membership than assumed. The caller starts again, with ``membership``."""
 
     def __init__(self, membership: Membership) -> None:
+        """Tell the caller which ``membership`` of stores is in force, so that it can start again with that one."""
         super().__init__(f"membership {membership.generation} is in force")
         self.membership = membership
 

@@ -56,6 +56,7 @@ def bundle_prefix(epoch: int) -> str:
 
 
 def bundle_key(epoch: int, number: int) -> str:
+    """Return the key under which the stores keep bundle ``number`` of the log entries of ``epoch``."""
     return f"{BUNDLES}/{epoch:08x}/{number:010x}"
 
 
@@ -65,6 +66,7 @@ def wal_prefix(timeline: int) -> str:
 
 
 def segment_key(timeline: int, segment: int) -> str:
+    """Return the key under which the stores keep the WAL segment with the number ``segment`` of ``timeline``."""
     return f"{WAL}/{timeline:08x}/{segment:010x}"
 
 

@@ -345,6 +345,7 @@ class _LogBytes:
         extent: Extent,
         note: Callable[[str], None],
     ) -> None:
+        """Prepare to read the WAL that ``extent`` describes, from only the stores that the extent names."""
         self._reader = Reader({name: stores[name] for name in extent.stores}, clock, note)
         self._extent = extent
         self._codec = Codec(keyring, extent.format.log)

@@ -39,6 +39,7 @@ class ThirdCopy:
     """
 
     def __init__(self, limits: BatchLimits) -> None:
+        """Start with no store chosen for batches, so that every store gets each entry at once."""
         self.store = ""
         self.capable: set[str] = set()
         self._limits = limits

@@ -44,6 +44,7 @@ class TrimmedError(Exception):
     """
 
     def __init__(self, damage: str = "", *, missing: str = "") -> None:
+        """Record what the walk reports if no trim explains the slot: its damaged copies, or its missing key."""
         super().__init__()
         self.damage, self.missing = damage, missing
 

@@ -64,6 +64,7 @@ class App:
     def __init__(
         self, engine: Engine, credentials: Mapping[str, Credentials], clock: Clock, options: AppOptions
     ) -> None:
+        """Prepare to serve S3 requests from ``engine``, for clients that sign with one of ``credentials``."""
         self._engine = engine
         self._clock = clock
         self._options = options

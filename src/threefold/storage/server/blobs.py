@@ -100,6 +100,7 @@ class BlobWriter:
     """
 
     def __init__(self, file_id: bytes, path: Path) -> None:
+        """Create the large object's file at ``path``, which must not exist yet."""
         self._file = BulkFile(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL)
         self.file_id = file_id
         self.size = 0
@@ -139,6 +140,7 @@ class BlobWriter:
         return b"".join(self._checksums)
 
     def __del__(self) -> None:
+        """Close the file when the writer is dropped, unless the constructor failed to open it."""
         if hasattr(self, "_file"):  # missing if opening the file failed
             self._file.close()
 

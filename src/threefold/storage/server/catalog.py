@@ -36,6 +36,7 @@ class Bucket:
     """The objects of one bucket."""
 
     def __init__(self, place: JournalPosition) -> None:
+        """Create an empty bucket. ``place`` is the position of the bucket's own record in the journal."""
         self.place = place
         self.objects: dict[str, CatalogEntry] = {}
         self._ordered: list[str] = []

@@ -23,9 +23,11 @@ KINDS: Final = ("crc32", "crc32c", "crc64nvme", "sha1", "sha256")
 class Checksum(Protocol):
     """The interface of hashlib's objects."""
 
-    def update(self, piece: bytes, /) -> None: ...
+    def update(self, piece: bytes, /) -> None:
+        """Add the next piece of the data to the checksum."""
 
-    def digest(self) -> bytes: ...
+    def digest(self) -> bytes:
+        """Return the checksum of all pieces so far."""
 
 
 class _Crc:
@@ -38,9 +40,11 @@ class _Crc:
         self._step, self._size, self._value = step, size, 0
 
     def update(self, piece: bytes, /) -> None:
+        """Add the next piece of the data to the CRC."""
         self._value = self._step(piece, self._value)
 
     def digest(self) -> bytes:
+        """Return the CRC of all pieces so far, as big-endian bytes."""
         return self._value.to_bytes(self._size, "big")
 
 

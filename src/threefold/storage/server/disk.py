@@ -64,6 +64,7 @@ class FolderLock:
     """Ensures that only one process uses a data folder. The lock ends with the process (flock(2))."""
 
     def __init__(self, folder: Path) -> None:
+        """Lock the file LOCK in ``folder``. Raises Refused if another process still holds it after some retries."""
         self._fd = os.open(folder / "LOCK", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         for attempt in range(_LOCK_ATTEMPTS):
             if try_lock(self._fd):
@@ -78,4 +79,5 @@ class FolderLock:
         )
 
     def release(self) -> None:
+        """Give up the lock, so that another process can serve the data folder."""
         os.close(self._fd)

@@ -37,6 +37,7 @@ class FrameStreams:
     def __init__(
         self, engine: Engine, credentials: Mapping[str, Credentials], clock: Clock, object_bytes_max: int
     ) -> None:
+        """Prepare to accept frame streams, whose objects must fit ``object_bytes_max`` and be stored inline."""
         self._engine = engine
         self._verifier = Verifier(credentials)
         self._clock = clock
@@ -72,6 +73,7 @@ class FrameStream:
     def __init__(
         self, engine: Engine, transport: asyncio.Transport, bucket: str, session: bytes, body_bytes_max: int
     ) -> None:
+        """Prepare to receive frames on ``transport``. ``session`` is the session key of this stream."""
         self._engine = engine
         self._transport = transport
         self._bucket = bucket

@@ -122,6 +122,7 @@ class Connection(asyncio.Protocol):
     """The connection of one HTTP client. It parses the requests, runs their handlers in order, and responds."""
 
     def __init__(self, server: HttpServer, *, secure: bool) -> None:
+        """Set up the parser for a newly accepted client. ``secure`` says that the connection uses TLS."""
         self.secure = secure
         self.address = ""
         self._server = server
@@ -451,5 +452,6 @@ class Connection(asyncio.Protocol):
             self._transport.close()
 
     def abort(self) -> None:
+        """Drop the client's connection at once, without sending what is still buffered."""
         if self._transport is not None:
             self._transport.abort()

@@ -26,12 +26,14 @@ class JournalFile:
     """A journal file. Its descriptor is closed when the last reference is dropped."""
 
     def __init__(self, path: Path, header: FileHeader) -> None:
+        """Open the existing journal file at ``path`` for reading and writing. ``header`` is its parsed header."""
         self.path = path
         self.header = header
         self.fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
         self.size = os.fstat(self.fd).st_size
 
     def __del__(self) -> None:
+        """Close the descriptor, unless the constructor failed to open the file."""
         if hasattr(self, "fd"):  # missing if opening the file failed
             os.close(self.fd)
 

@@ -25,6 +25,7 @@ class Multipart:
     """The four operations of S3's multipart upload: begin, add a part, complete and abort."""
 
     def __init__(self, engine: Engine, clock: Clock, object_bytes_max: int) -> None:
+        """Open the uploads in the engine's data folder. ``object_bytes_max`` limits the size of an object."""
         self._engine = engine
         self._clock = clock
         self._object_bytes_max = object_bytes_max

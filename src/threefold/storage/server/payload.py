@@ -38,6 +38,10 @@ class Payload:
     def __init__(
         self, signed: str, headers: Mapping[str, str], *, secure: bool, signer: ChunkSigner | None = None
     ) -> None:
+        """Choose from the headers how the body is decoded and which checksums are computed.
+
+        Raises S3Error for an unsupported kind of signature, and for an unsigned body without TLS (``secure``).
+        """
         chunked = signed.startswith("STREAMING-")
         if chunked and signed != UNSIGNED_TRAILER and (signed not in SIGNED_CHUNKS or signer is None):
             raise S3Error(501, "NotImplemented", f"{signed} is not supported: sign with AWS4-HMAC-SHA256")

@@ -26,6 +26,7 @@ class S3Error(Exception):
     """An error that is sent to the client as an S3 error response. ``details`` are further elements of its XML."""
 
     def __init__(self, status: int, code: str, message: str, details: tuple[tuple[str, str], ...] = ()) -> None:
+        """Describe the response: ``status`` is its HTTP status, and ``code`` S3's name for the error."""
         super().__init__(message)
         self.status = status
         self.code = code

@@ -48,6 +48,7 @@ class Credentials:
     secret_access_key: str
 
     def __repr__(self) -> str:
+        """Show only the access key's id, so that the secret stays out of logs and tracebacks."""
         return f"Credentials({self.access_key_id})"
 
 
@@ -92,6 +93,7 @@ class Verifier:
     """Verifies the signatures of requests with the configured access keys."""
 
     def __init__(self, credentials: Mapping[str, Credentials]) -> None:
+        """Accept signatures of the access keys in ``credentials``, which has each key under its id."""
         self._credentials = dict(credentials)
         self._keys: dict[str, bytes] = {}
         self._terms: dict[str, _Authorization] = {}  # by the Authorization header up to the signature

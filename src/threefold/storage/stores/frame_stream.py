@@ -43,6 +43,7 @@ class FrameStream:
         timeout_s: float,
         clock: Clock,
     ) -> None:
+        """Prepare a stream to the store ``name``, without connecting yet. ``listener`` gets the answers."""
         self._name, self._http, self._listener = name, http, listener
         self._root, self._timeout_s, self._clock = root, timeout_s, clock
         self._loop = asyncio.get_running_loop()
@@ -201,6 +202,7 @@ class _Protocol(asyncio.Protocol):
         received: Callable[[bytes], None],
         lost: Callable[[asyncio.Transport], None],
     ) -> None:
+        """Build the upgrade request for a new connection. ``lost`` is the callback for the connection's end."""
         self.opened = opened
         self._request, self._session_key = http.upgrade_request()
         self._received, self._lost = received, lost

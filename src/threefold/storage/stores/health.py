@@ -76,6 +76,7 @@ class HealthBook:
     """The health of all stores of a deployment."""
 
     def __init__(self, names: Iterable[str]) -> None:
+        """Start empty statistics for each of the stores ``names``."""
         self._stats = {name: _StoreStats() for name in names}
 
     def record(

@@ -55,6 +55,7 @@ class ConnectionPool:
     """A pool of reusable HTTP/1.1 connections to one server. ``tls`` is the TLS context, or None for plain HTTP."""
 
     def __init__(self, host: str, port: int, tls: ssl.SSLContext | None) -> None:
+        """Create an empty pool for the server at ``host`` and ``port``. No connection is opened yet."""
         self.offers_frames = False  # the last response announced the frame stream (frame_stream.py)
         self.opening_stream = asyncio.Lock()  # no commit waits for a frame stream, so they open one at a time
         self._host, self._port, self._tls = host, port, tls
@@ -107,6 +108,7 @@ class ConnectionPool:
         return transport
 
     def close_idle(self) -> None:
+        """Close the connections that wait for reuse, and leave those that carry a request open."""
         while self._idle:
             self._idle.pop().close()
 
@@ -220,6 +222,7 @@ class _Connection(asyncio.Protocol):
             self._transport.writelines((head, body))
 
     def close(self) -> None:
+        """Remove the connection from its pool, and abort its socket."""
         self._pool.discard(self)
         if self._transport is not None:
             self._transport.abort()
@@ -248,6 +251,7 @@ class _Connection(asyncio.Protocol):
     # asyncio.Protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Keep the transport that asyncio has connected, and tell the pool that this connection is open."""
         self._transport = cast("asyncio.Transport", transport)
         self._pool.opened(self)
 
@@ -286,6 +290,7 @@ class _Connection(asyncio.Protocol):
         self._has_length = bool(self._has_length)
 
     def on_body(self, piece: bytes) -> None:
+        """Collect the next piece of the response's body. The HTTP parser calls this method."""
         self._body += piece
 
     def on_message_complete(self) -> None:

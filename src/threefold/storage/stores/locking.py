@@ -38,6 +38,7 @@ class LockingStore:
     """An ObjectStore that creates the objects under ``prefixes`` in ``store`` with a lock that lasts ``period``."""
 
     def __init__(self, store: ObjectStore, clock: Clock, period: timedelta, prefixes: Sequence[str]) -> None:
+        """Wrap ``store``, so that objects created under ``prefixes`` get a retention lock for ``period``."""
         self._store = store
         self._clock = clock
         self._period = period
@@ -67,6 +68,7 @@ class LockingStore:
         return None if f"{listener.purpose}/" in self._prefixes else create_stream(self._store, listener)
 
     async def create_locked(self, key: str, body: bytes, until: datetime) -> CreateResult | Unknown:
+        """Create an object in the wrapped store, locked until the caller's ``until`` instead of for the period."""
         return await self._store.create_locked(key, body, until)
 
     async def lock(self, key: str, until: datetime) -> None | Unknown:
@@ -74,9 +76,11 @@ class LockingStore:
         return await self._store.lock(key, until)
 
     async def locked_until(self, key: str) -> datetime | None | Unknown:
+        """Ask the wrapped store when the retention lock of the object ``key`` ends."""
         return await self._store.locked_until(key)
 
     async def write(self, key: str, body: bytes) -> None | Unknown:
+        """Write or overwrite an object in the wrapped store, without adding a retention lock."""
         return await self._store.write(key, body)
 
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
@@ -93,4 +97,5 @@ class LockingStore:
         return await self._store.erase(key)
 
     async def close(self) -> None:
+        """Close the wrapped store."""
         await self._store.close()

@@ -65,6 +65,7 @@ class ObservedStore:
     """
 
     def __init__(self, store: ObjectStore, clock: Clock, health: HealthBook) -> None:
+        """Wrap ``store``, so that the outcome of each request is recorded in ``health``."""
         self._store = store
         self._clock = clock
         self._health = health
@@ -109,6 +110,7 @@ class ObservedStore:
         return sum(count.requests for (operation, _), count in self._counts.items() if operation in operations)
 
     async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
+        """Create an object in the wrapped store, and record the request's duration, size and failure."""
         return await self._watch(StoreOperation.CREATE, key, self._store.create(key, body), sent=len(body))
 
     def create_nowait(self, key: str, body: bytes, callback: Callable[[CreateResult | Unknown], None]) -> bool:
@@ -149,6 +151,7 @@ class ObservedStore:
         return create_stream(self._store, replace(listener, measured=measured, requested=requested))
 
     async def create_locked(self, key: str, body: bytes, until: datetime) -> CreateResult | Unknown:
+        """Create an object with a retention lock until ``until``, and record the request as a create."""
         return await self._watch(
             StoreOperation.CREATE, key, self._store.create_locked(key, body, until), sent=len(body)
         )
@@ -158,18 +161,23 @@ class ObservedStore:
         return await self._watch(StoreOperation.WRITE, key, self._store.lock(key, until))
 
     async def locked_until(self, key: str) -> datetime | None | Unknown:
+        """Ask when the retention lock of the object ``key`` ends, and record the request as a read."""
         return await self._watch(StoreOperation.READ, key, self._store.locked_until(key))
 
     async def write(self, key: str, body: bytes) -> None | Unknown:
+        """Write or overwrite an object in the wrapped store, and record the request in the statistics."""
         return await self._watch(StoreOperation.WRITE, key, self._store.write(key, body), sent=len(body))
 
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
+        """Read an object, or ``length`` bytes from ``start`` on, and record the request in the statistics."""
         return await self._watch(StoreOperation.READ, key, self._store.read(key, start=start, length=length))
 
     async def list(self, prefix: str, *, after: str = "", limit: int = 1000) -> Page | Unknown:
+        """List one page of the keys under ``prefix``, and record the request in the statistics."""
         return await self._watch(StoreOperation.LIST, prefix, self._store.list(prefix, after=after, limit=limit))
 
     async def delete(self, keys: Sequence[str]) -> None | Locked | Unknown:
+        """Delete objects from the wrapped store, and record that as one request for the first key."""
         return await self._watch(StoreOperation.DELETE, keys[0] if keys else "", self._store.delete(keys))
 
     async def erase(self, key: str) -> None | Locked | Unknown:
@@ -177,6 +185,7 @@ class ObservedStore:
         return await self._watch(StoreOperation.DELETE, key, self._store.erase(key))
 
     async def close(self) -> None:
+        """Close the wrapped store."""
         await self._store.close()
 
     def _asked_at(self, now: float) -> None:

@@ -144,6 +144,7 @@ class _Probe:
     """
 
     def __init__(self, store: ObjectStore, clock: Clock) -> None:
+        """Prepare the tests of ``store`` under a new prefix in ``probe/``. Nothing is sent yet."""
         self._unpaced = store
         self._store = RetryingStore(store, clock)
         self._clock = clock

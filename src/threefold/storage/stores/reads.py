@@ -40,6 +40,7 @@ class _Hedges:
     """The budget for hedged requests: a share of all reads, of which some are saved for when a store stalls."""
 
     def __init__(self) -> None:
+        """Start with a full budget, so that the first reads can already be repeated on a second store."""
         self._saved = _MAX_SAVED_HEDGES
 
     def earn(self) -> None:
@@ -68,6 +69,7 @@ class Reader:
         *,
         timeout_s: float = _TIMEOUT_S,
     ) -> None:
+        """Prepare to read from ``stores``, whose speeds are not measured yet. Nothing is sent."""
         self._stores = stores
         self._clock = clock
         self._note = note

@@ -100,6 +100,11 @@ class RemoteStore:
         clock: Clock,
         redirected: Callable[[Failure], Awaitable[Clients | Failure]] | None = None,
     ) -> None:
+        """Set up the store ``name`` without sending a request.
+
+        ``log_timeout`` is the time limit in seconds for small requests, and ``bulk_timeout`` that for large transfers,
+        listings and deletions.
+        """
         self._client, self._direct, self._locks = clients.client, clients.direct, clients.locks
         self._redirected = redirected
         self._bulk = clients.bulk
@@ -257,6 +262,7 @@ class RemoteStore:
         return True
 
     async def list(self, prefix: str, *, after: str = "", limit: int = 1000) -> Page | Unknown:
+        """Return one page of the objects under ``prefix`` whose keys follow ``after``, or the failure."""
         page = await self._send(self._bulk_timeout, lambda: self._list(prefix, after, limit))
         return self._unknown(page) if isinstance(page, Failure) else page
 

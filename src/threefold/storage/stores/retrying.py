@@ -26,6 +26,7 @@ class RetryingStore:
     """
 
     def __init__(self, store: ObjectStore, clock: Clock) -> None:
+        """Wrap ``store``, with one budget of pauses that all throttled requests share."""
         self._store = store
         self._clock = clock
         self._left = MAX_PAUSES_S
@@ -47,6 +48,7 @@ class RetryingStore:
         return CreateResult.CREATED if answer is CreateResult.EXISTS and await self.read(key) == body else answer
 
     async def create_locked(self, key: str, body: bytes, until: datetime) -> CreateResult | Unknown:
+        """Create an object with a retention lock until ``until``, and retry while the store throttles."""
         return await self._send(lambda: self._store.create_locked(key, body, until))
 
     async def lock(self, key: str, until: datetime) -> None | Unknown:
@@ -54,18 +56,23 @@ class RetryingStore:
         return await self._send(lambda: self._store.lock(key, until))
 
     async def locked_until(self, key: str) -> datetime | None | Unknown:
+        """Ask when the retention lock of the object ``key`` ends, and retry while the store throttles."""
         return await self._send(lambda: self._store.locked_until(key))
 
     async def write(self, key: str, body: bytes) -> None | Unknown:
+        """Write or overwrite an object, and retry while the store throttles."""
         return await self._send(lambda: self._store.write(key, body))
 
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
+        """Read an object, or ``length`` bytes from ``start`` on, and retry while the store throttles."""
         return await self._send(lambda: self._store.read(key, start=start, length=length))
 
     async def list(self, prefix: str, *, after: str = "", limit: int = 1000) -> Page | Unknown:
+        """List one page of the keys under ``prefix``, and retry while the store throttles."""
         return await self._send(lambda: self._store.list(prefix, after=after, limit=limit))
 
     async def delete(self, keys: Sequence[str]) -> None | Locked | Unknown:
+        """Delete the objects ``keys``, and retry while the store throttles."""
         return await self._send(lambda: self._store.delete(keys))
 
     async def erase(self, key: str) -> None | Locked | Unknown:
@@ -73,6 +80,7 @@ class RetryingStore:
         return await self._send(lambda: self._store.erase(key))
 
     async def close(self) -> None:
+        """Close the wrapped store."""
         await self._store.close()
 
     async def _send(self, request: Callable[[], Awaitable[T]]) -> T:

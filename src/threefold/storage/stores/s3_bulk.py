@@ -35,6 +35,7 @@ class _Digest:
     """The SHA-256 of a body. It keeps the body alive, so that no other object has the same ``id``."""
 
     def __init__(self, body: bytes) -> None:
+        """Start hashing ``body`` in a thread of its own. ``hex`` delivers the result."""
         self.body = body
         self.hex = in_own_thread(lambda: sha256(body).hexdigest())
 
@@ -51,6 +52,7 @@ class S3BulkCreates:
     def __init__(
         self, endpoint: str, tls: ssl.SSLContext | None, signed_head: Callable[[str, int, str], bytes]
     ) -> None:
+        """Take the server's address from the URL ``endpoint``, without connecting. ``tls`` is None for HTTP."""
         url = urlsplit(endpoint)
         self._address = (url.hostname or "", url.port or (443 if tls else 80))
         self._tls = tls
@@ -107,6 +109,7 @@ class _Connection:
     """
 
     def __init__(self, address: tuple[str, int], tls: ssl.SSLContext | None) -> None:
+        """Remember the store's host and port. `open` makes the connection."""
         self.reusable = False
         self._address, self._tls = address, tls
         self._tcp: socket.socket | None = None
@@ -168,6 +171,7 @@ class _Connection:
                 self._tcp.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
+        """Close the connection's sockets, as far as they were opened."""
         for each in filter(None, (self._stream, self._tcp)):
             each.close()
 

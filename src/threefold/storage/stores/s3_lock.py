@@ -47,6 +47,7 @@ class S3Locks:
         clock: Clock,
         mode: str,
     ) -> None:
+        """Prepare to sign requests for ``bucket`` at the URL ``endpoint``, without connecting."""
         url = urlsplit(endpoint)
         self._origin, self._path = f"{url.scheme}://{url.netloc}", f"/{bucket}/"
         self._tls, self._clock, self._mode = tls, clock, mode

@@ -151,7 +151,8 @@ class ObjectStore(Protocol):
         """Delete the object permanently: in a versioned bucket, its current version. Used only by checks."""
         ...
 
-    async def close(self) -> None: ...
+    async def close(self) -> None:
+        """Release the connections to the store. The stored objects stay."""
 
 
 def hangs(store: ObjectStore) -> bool:
@@ -211,7 +212,8 @@ class CreateStream(Protocol):
         """Send the queued creates."""
         ...
 
-    def close(self) -> None: ...
+    def close(self) -> None:
+        """End the stream, and release its connection to the store."""
 
 
 def create_stream(store: ObjectStore, listener: StreamListener) -> CreateStream | None:

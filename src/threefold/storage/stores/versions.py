@@ -47,6 +47,7 @@ class RequestFailed(Unavailable, kind="Unavailable"):
     """A request about versions has failed, and is not retried any further. ``failure`` is its last answer."""
 
     def __init__(self, store: str, permission: str, failure: Failure) -> None:
+        """Build the message for ``failure``. If access was denied, it names ``permission`` as the missing one."""
         if failure.code == "AccessDenied":
             hint = f"allow {permission}, or use an administrator's access key (docs/howto/stores/aws-s3.md)"
             super().__init__(f"the access key of {store} lacks the permission {permission}", hint=hint)
@@ -259,6 +260,7 @@ class _Page:
     """One response to ListObjectVersions."""
 
     def __init__(self, root: ET.Element) -> None:
+        """Wrap the parsed XML of the response, and note whether its keys are URL-encoded."""
         self._root = root
         self._encoded = root.findtext("{*}EncodingType") == "url"
 

@@ -66,6 +66,7 @@ class Vault:
         note: Callable[[str], None] = lambda _: None,
         read_timeout_s: float = 60.0,
     ) -> None:
+        """Prepare access to the snapshots without sending a request. ``note`` gets messages for the user."""
         self.stores = stores
         self.keyring = keyring
         self.clock = clock

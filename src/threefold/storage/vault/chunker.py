@@ -23,6 +23,7 @@ class ChunkNamer:
     """Names chunks with the master key in force, and recognises names that were made with older master keys."""
 
     def __init__(self, keyring: Keyring) -> None:
+        """Derive a key for naming chunks from each master key, with that of the key in force first."""
         in_force = [key_id for key_id in keyring.ids if key_id == keyring.key_id]
         others = [key_id for key_id in keyring.ids if key_id != keyring.key_id]
         self._keys = [Hmac(keyring.subkey("vault chunk names", key_id)) for key_id in in_force + others]

@@ -107,6 +107,7 @@ class PackBuilder:
     """Collects encrypted chunks in memory, and returns the bytes of one pack with its index."""
 
     def __init__(self, pack: str, keyring: Keyring) -> None:
+        """Begin an empty pack with the id ``pack``, and derive the key that encrypts its chunks."""
         self.pack = pack
         self._sealer = _sealer(keyring, pack)
         self._parts: list[bytes] = [_HEADER]

@@ -42,4 +42,5 @@ def describe(files: Sequence[DamagedFile]) -> str:
 
 
 def from_json(records: Iterable[Mapping[str, Any]]) -> tuple[DamagedFile, ...]:
+    """Rebuild the list of files with damaged pages from its stored JSON form."""
     return tuple(DamagedFile(each["path"], each["pages"], tuple(each["blocks"]), each["relation"]) for each in records)

@@ -230,6 +230,7 @@ class DocumentName:
     loaded: datetime
 
     def __str__(self) -> str:
+        """Return the name under which the record is stored: line and LSN in hex, then the reload's time in UTC."""
         return f"{self.line:08X}-{int(self.lsn):016X}-{self.loaded.astimezone(UTC):{_TIME_FORMAT}}"
 
     @classmethod
@@ -268,6 +269,7 @@ def from_document(name: str, body: bytes | None) -> ServerRecord:
 
 
 def to_json(record: ServerRecord) -> dict[str, Any]:
+    """Return the fields of a server record that are stored, as a dictionary for JSON."""
     return {name: value for name, value in asdict(record).items() if name not in _NOT_STORED}
 
 

@@ -35,6 +35,7 @@ class _Upload:
     """One object that is being uploaded."""
 
     def __init__(self, key: str, started_at: float) -> None:
+        """Begin tracking which stores have taken or failed to take the object ``key``."""
         self.key = key
         self.started_at = started_at
         self.tasks: dict[str, asyncio.Task[None]] = {}
@@ -59,6 +60,7 @@ class Uploads:
         in_memory: int = IN_MEMORY,
         timeout_s: float = UPLOAD_TIMEOUT_S,
     ) -> None:
+        """Prepare to upload to all ``stores``, with at most ``in_memory`` objects in progress at a time."""
         self._stores = stores
         self._clock = clock
         self._in_memory = in_memory
@@ -75,6 +77,7 @@ class Uploads:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        """Cancel the uploads that are still running, and wait until their tasks have ended."""
         tasks = [task for upload in self._open for task in upload.tasks.values()]
         await cancel_and_wait(*tasks)
 

@@ -77,6 +77,7 @@ class SiteDetector:
     """Diagnoses the PostgreSQL of the site ``watched`` from monitors' reports. ``own`` names the local monitor."""
 
     def __init__(self, timeouts: FailoverTimeouts, *, watched: str, own: str, stores: Iterable[str]) -> None:
+        """Start without any report, and with one detector of silence for each of the names in ``stores``."""
         self._timeouts = timeouts
         self._watched = watched
         self._own = own

@@ -88,6 +88,10 @@ class Monitor:
         period_s: float = REPORT_INTERVAL_S,
         gate: FeatureGate | None = None,
     ) -> None:
+        """Set up the probes of the sites ``targets`` and of the stores. They start when the context is entered.
+
+        ``vantage`` identifies this monitor in its reports.
+        """
         self._gate = gate
         self._may_be_calm = False
         self.vantage = vantage
@@ -119,12 +123,14 @@ class Monitor:
         self._work: asyncio.Task[None] | None = None
 
     async def __aenter__(self) -> Self:
+        """Start probing the sites and the stores in a background task."""
         self._work = asyncio.create_task(self.run())
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        """Stop probing, and wait until the background task has ended."""
         if self._work is not None:
             await cancel_and_wait(self._work)
 
@@ -265,6 +271,7 @@ class SiteDiagnoser:
     """
 
     def __init__(self, watch: Monitor, *, watched: str, timeouts: FailoverTimeouts) -> None:
+        """Subscribe to the reports of the monitor ``watch``. The verdict starts as UNKNOWN."""
         self._watch = watch
         self._detector = SiteDetector(timeouts, watched=watched, own=watch.vantage.name, stores=watch.stores)
         self._verdict = Diagnosis(
@@ -274,12 +281,14 @@ class SiteDiagnoser:
         watch.listen(self._observe)
 
     async def __aenter__(self) -> Self:
+        """Start the background task that keeps the verdict about the watched site current."""
         self._work = asyncio.create_task(self._judge())
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        """Unsubscribe from the monitor's reports, and stop the task that updates the verdict."""
         self._watch.unlisten(self._observe)
         if self._work is not None:
             await cancel_and_wait(self._work)

@@ -73,6 +73,7 @@ class MonitoringSession:
     """One persistent connection over which a monitor queries a PostgreSQL server or makes test commits."""
 
     def __init__(self, connection: psycopg.AsyncConnection[Any], system_identifier: int | None) -> None:
+        """Wrap an open connection. ``system_identifier`` is that of its server, or None if it is unknown."""
         self._connection = connection
         self.system_identifier = system_identifier
 
@@ -149,6 +150,7 @@ class MonitoringSession:
             shut_down(self._connection.pgconn.socket)
 
     async def close(self) -> None:
+        """Cut and close the connection without notifying the server, and ignore any error in doing so."""
         self.cut()
         with suppress(psycopg.Error, OSError):
             await self._connection.close()

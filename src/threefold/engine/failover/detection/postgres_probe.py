@@ -45,6 +45,7 @@ class PostgresProbe:
     """Probes one server without a login. ``dsn`` is in libpq's format, and only its first host is used."""
 
     def __init__(self, dsn: str) -> None:
+        """Take the host, port, user and database to probe from ``dsn``, without connecting."""
         params = {name: str(value) for name, value in conninfo_to_dict(dsn).items() if value is not None}
         self._host = (params.get("hostaddr") or params.get("host") or "127.0.0.1").split(",")[0]
         self._port = int((params.get("port") or "5432").split(",")[0] or 5432)

@@ -18,6 +18,7 @@ class SiteMonitor:
     """
 
     def __init__(self, dsn: str, monitor_of: Callable[[str], PostgresMonitor]) -> None:
+        """Build one monitor for each host in ``dsn``. The first host counts as the primary at the start."""
         hosts = split(dsn)
         self._monitors = [monitor_of(each.dsn) for each in hosts] if len(hosts) > 1 else [monitor_of(dsn)]
         self._primary = 0  # the host that last took writes

@@ -72,6 +72,10 @@ class StoreMonitor:
         reads_reports: bool,
         on_news: Callable[[MonitorReport], None],
     ) -> None:
+        """Prepare to read the beacons, without starting yet. ``at`` returns the time for each observation.
+
+        With ``reads_reports``, the reports of other monitors are read too.
+        """
         self._stores = stores
         self._keyring = keyring
         self._clock = clock

@@ -31,6 +31,7 @@ class FilesAgents:
     """
 
     def __init__(self, programs: Mapping[str, AgentProgram], clock: Clock, report: Report) -> None:
+        """Remember the command of each files agent, without starting a process."""
         self.programs = programs
         self._clock = clock
         self._report = report

@@ -65,6 +65,7 @@ class SiteFiles:
         waited: Sequence[str],
         host: str,
     ) -> None:
+        """Collect the copies of the site's ``sets``. Neither the copying nor any files agent is started yet."""
         self.agents = agents
         self.waited = waited
         self.own_waited = [name for name in waited if name in agents.programs]

@@ -125,6 +125,7 @@ class Switch:
 
     @property
     def abandoned(self) -> bool:
+        """Return whether the last decided step says that the switch was given up."""
         return self.last.kind is StepKind.ABANDONED
 
     @property

@@ -117,6 +117,7 @@ class AbandonedError(Exception):
     """The switch ended before ``promoting``."""
 
     def __init__(self, switch: Switch) -> None:
+        """Carry the abandoned ``switch``, with the reason from its last step as the message."""
         super().__init__(str(switch.last.facts.get("why", "")))
         self.switch = switch
 
@@ -443,5 +444,6 @@ def _require_step(switch: Switch, kind: StepKind) -> Any:
 
 
 def _raise_if_abandoned(switch: Switch) -> None:
+    """Stop the work on ``switch`` with AbandonedError if its last step says that it was given up."""
     if switch.abandoned:
         raise AbandonedError(switch)

@@ -129,6 +129,7 @@ class _FilesRecovery:
     def __init__(
         self, request: FilesRequest, progress: Progress, now: datetime, read: Callable[[str], Awaitable[Catalogue]]
     ) -> None:
+        """Load the state of the files' recovery from the data folder's marker. ``read`` loads a set's catalogue."""
         self._request, self._progress, self._now, self._read_catalogue = request, progress, now, read
         self._aside = aside_folder(request.data_dir, now) / "files"
         self._compared: set[str] = set()

@@ -34,6 +34,10 @@ class TemporaryCopy:
     def __init__(
         self, work_dir: Path, name: str, *, shutdown_s: float, mark: str = "", data: Path | None = None
     ) -> None:
+        """Refer to the folder ``name`` in ``work_dir``, without creating or locking it.
+
+        ``data`` is the server's data folder, by default the subfolder "data".
+        """
         self.path = work_dir.resolve() / name
         self.data = data.resolve() if data else self.path / "data"
         self._shutdown_s = shutdown_s

@@ -25,6 +25,10 @@ class MachineLacks(BadInput, kind="BadInput"):
     """The database needs something that this machine lacks."""
 
     def __init__(self, found: Collection[Lack], way_out: str = "") -> None:
+        """Name everything in ``found`` that this machine lacks, with the commands that install it as the hint.
+
+        ``way_out`` is added to the hint, to say how to go on without installing.
+        """
         commands = "\n".join(dict.fromkeys(each.command for each in found))
         super().__init__(
             f"this machine lacks {'; '.join(each.what for each in found)}",

@@ -36,6 +36,7 @@ class Cluster:
     start: str
 
     def __str__(self) -> str:
+        """Name the cluster for messages, such as "Debian's empty cluster 17/main"."""
         return f"Debian's {'empty ' * self.is_empty}cluster {self.version}/{self.config.name}"
 
     @property

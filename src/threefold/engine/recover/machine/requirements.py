@@ -62,6 +62,7 @@ class Lack:
     effect: Effect
 
     def __str__(self) -> str:
+        """Return the message that tells the user what this machine lacks, and which command installs it."""
         return f"{LACKS} {self.what}; to install it: {self.command}"
 
 

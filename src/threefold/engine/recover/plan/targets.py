@@ -26,6 +26,7 @@ class Latest:
     """The target that recovers everything up to the end of the log."""
 
     def __str__(self) -> str:
+        """Return the target as it is written after ``--to``: "latest"."""
         return "latest"
 
 
@@ -34,6 +35,7 @@ class Immediate:
     """The target that stops as soon as a snapshot is consistent, which needs the least replay."""
 
     def __str__(self) -> str:
+        """Return the target as it is written after ``--to``: "immediate"."""
         return "immediate"
 
 
@@ -44,6 +46,7 @@ class Position:
     lsn: Lsn
 
     def __str__(self) -> str:
+        """Return the target as it is written after ``--to``: the LSN, such as "0/3000060"."""
         return str(self.lsn)
 
 
@@ -54,6 +57,7 @@ class Time:
     at: datetime
 
     def __str__(self) -> str:
+        """Return the target as it is written after ``--to``: the time in ISO 8601."""
         return self.at.isoformat()
 
 
@@ -64,6 +68,7 @@ class RestorePoint:
     name: str
 
     def __str__(self) -> str:
+        """Return the target as it is written after ``--to``: "name:" and the restore point's name."""
         return f"name:{self.name}"
 
 

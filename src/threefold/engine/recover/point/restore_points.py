@@ -33,6 +33,7 @@ class FoundPoint:
     snapshot: Summary
 
     def __str__(self) -> str:
+        """Return a line for the user with the restore point's time, and the command that recovers to it."""
         return f"{iso(self.at.replace(microsecond=0))}: {last_state_command(self.snapshot, self.end)}"
 
 

@@ -60,6 +60,7 @@ class Fault:
     examples: str
 
     def __str__(self) -> str:
+        """Describe the fault in one line for the user: the object, its database, the reason and some examples."""
         examples = f": {self.examples[:_MAX_EXAMPLES_LENGTH]}" if self.examples else ""
         where = "" if self.kind == "database" else f" in database {self.database}"
         return f"{self.kind} {self.name}{where}: {self.reason}{examples}"

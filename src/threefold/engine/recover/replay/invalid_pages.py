@@ -30,6 +30,7 @@ class InvalidPages:
     """
 
     def __init__(self, log_file: Path) -> None:
+        """Remember the current end of ``log_file``, so that only later warnings are read."""
         self._log_file = log_file
         self._position = log_file.stat().st_size if log_file.exists() else 0
 

@@ -58,6 +58,7 @@ class Replacement:
     last_check: Callable[[], Awaitable[None]] | None
 
     def __post_init__(self) -> None:
+        """Work out where fetched WAL is staged, where old files are set aside, and which paths the snapshot has."""
         into = self.destination.into
         self._staged = (self.destination.wal or into / "pg_wal") / "threefold-fetched"
         self._aside = other_files.aside_folder(into, self.vault.clock.now()) / "data"

@@ -44,6 +44,7 @@ class SettingChange:
     why: str
 
     def __str__(self) -> str:
+        """Return the note that tells the user the setting's value on this machine, and the reason for it."""
         return f"{self.name} is {self.value or 'empty'} here: {self.why}"
 
 

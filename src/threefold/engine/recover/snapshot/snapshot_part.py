@@ -68,6 +68,7 @@ class SnapshotCatalogs:
     """
 
     def __init__(self, vault: Vault, manifest: Manifest) -> None:
+        """Group the files of the snapshot's ``manifest`` by relation, such as 1259 and 1259.1. Nothing is fetched."""
         self._vault = vault
         self._manifest = manifest
         self._segments: dict[str, list[File]] = defaultdict(list)

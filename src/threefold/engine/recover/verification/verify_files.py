@@ -101,6 +101,7 @@ class _Check:
     """
 
     def __init__(self, catalogue: Catalogue, found: VerifiedSet) -> None:
+        """Prepare to check the objects that ``catalogue`` refers to. ``found`` receives the set's results."""
         self._catalogue, self._stores, self._found = catalogue, catalogue.stores, found
         self._unknown: set[str] = set()  # objects of which a store may have a good copy
         self._reported: set[tuple[str, str]] = set()

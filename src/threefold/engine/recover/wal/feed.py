@@ -52,6 +52,7 @@ class WalFeed:
     """
 
     def __init__(self, pg_wal: Path, plan: Plan, owner: Account, on_obstacle: Callable[[str, Lsn], None]) -> None:
+        """Start at the beginning of the plan's WAL, with no segment placed, requested or deleted yet."""
         self.owner = owner
         self.deletes = False
         self.is_full = asyncio.Event()  # the fetch has waited for the replay, which may therefore begin

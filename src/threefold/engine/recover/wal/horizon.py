@@ -40,6 +40,7 @@ class HorizonSearch:
     """
 
     def __init__(self, pg_wal: Path, plan: Plan) -> None:
+        """Put the horizon at the start of the plan's snapshot, with no WAL examined yet."""
         self.horizon = Horizon(plan.start, plan.snapshot.start)
         self.obstacle: WholeRecord | None = None
         self.searched = plan.start

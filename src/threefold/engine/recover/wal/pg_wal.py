@@ -124,6 +124,7 @@ class WalFiles:
     def __init__(
         self, pg_wal: Path, segment_size: int, start: Lsn, *, sync: bool = True, owner: Account | None = None
     ) -> None:
+        """Prepare to write WAL from ``start`` on. Raises Damaged unless that is the start of a segment."""
         if start % segment_size:
             raise Damaged(f"the WAL to replay begins at {start}, which is not the start of a segment")
         self._pg_wal = pg_wal

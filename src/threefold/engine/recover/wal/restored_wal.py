@@ -44,6 +44,7 @@ class RestoredWal:
     """
 
     def __init__(self, pg_wal: Path, plan: Plan, end: Lsn, horizon: Horizon | None = None) -> None:
+        """List the segment files that ``pg_wal`` has now. Files that arrive later are not searched."""
         # If a segment has files of several timelines, PostgreSQL reads that of the newest one.
         self._segments = {path.name[8:]: path for path in sorted(pg_wal.glob("?" * 24))}
         self._size = plan.snapshot.segment_size

@@ -132,6 +132,7 @@ class BackgroundWal:
     """
 
     def __init__(self, log: OpenLog, plan: Plan, into: Path, feed: WalFeed | None = None) -> None:
+        """Create the task that fetches the plan's WAL from ``log`` into pg_wal of the data folder ``into``."""
         self.plan = plan
         self._feed = feed
         self._pg_wal = into / "pg_wal"
@@ -144,6 +145,7 @@ class BackgroundWal:
         return self
 
     async def __aexit__(self, *error: object) -> None:
+        """Cancel the fetch of the WAL if it is still running, and wait until its task has ended."""
         await cancel_and_wait(self._task)
 
     def start(self) -> None:

@@ -42,6 +42,7 @@ class Relay:
     """
 
     def __init__(self, config: SourceConfig, clock: Clock) -> None:
+        """Generate the random password that the subscription must give. No socket is opened yet."""
         self.dsn = ""
         self.password = secrets.token_hex()
         self.was_used = False  # the subscription has logged in, so it depends on this process

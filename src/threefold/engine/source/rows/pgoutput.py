@@ -84,6 +84,7 @@ class _Reader:
     """Reads the fields of one message from its start to its end. The methods raise Damaged."""
 
     def __init__(self, data: bytes) -> None:
+        """Start reading at the first byte of the pgoutput message ``data``."""
         self._data = data
         self._at = 0
 

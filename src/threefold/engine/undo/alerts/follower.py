@@ -56,6 +56,7 @@ class LogFollower:
     def __init__(
         self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, primary: PrimaryEnd | None = None
     ) -> None:
+        """Start with the log's end unknown. ``primary``, if given, compares it with the end of the primary's WAL."""
         self._primary, self._read_at = primary, 0.0
         self._stores, self._keyring, self._clock = stores, keyring, clock
         self._extent: Extent | None = None

@@ -99,6 +99,7 @@ class _Watcher:
     """The three tasks of one run of the watcher, with the state that they share."""
 
     def __init__(self, setup: WatchSetup, state: WatchState, health: WatchHealth) -> None:
+        """Build the follower of the log and the detector of mass changes, without starting the tasks."""
         self._health = health
         self._setup, self._state, self._clock, self._report = setup, state, setup.clock, setup.report
         self._follower = LogFollower(setup.stores, setup.keyring, setup.clock, PrimaryEnd(setup.live))

@@ -50,6 +50,7 @@ class _Ranking:
     """
 
     def __init__(self, names: ServerNames, period: _Period, table: str | None, limit: int, *, final: bool) -> None:
+        """Prepare to rank up to ``limit`` transactions of ``period``. With ``table``, only that table counts."""
         self.counter = wal_readers.ChangeCounter(period.first_commit)
         self.counter.keep_latest = min(limit, 2**31)  # the compiled counter has 64 bits
         names.prepare(self.counter)

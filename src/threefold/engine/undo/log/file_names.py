@@ -29,6 +29,7 @@ class FileNames:
     """
 
     def __init__(self, database: str) -> None:
+        """Start with no tables known for the database with the name ``database``."""
         self.database = database
         self.sizes: Counter[str] = Counter()
         self._schemas: dict[int, str] = {}

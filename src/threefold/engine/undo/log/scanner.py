@@ -63,9 +63,11 @@ class _CompactRows:
         self._numbers.extend((row.xid << 1 | row.moved, row.database << 32 | row.file, row.old, row.new))
 
     def __len__(self) -> int:
+        """Return the number of row events, each of which is stored as four numbers."""
         return len(self._numbers) // 4
 
     def __iter__(self) -> Iterator[RowEvent]:
+        """Unpack the row events in the order in which they were added. They have no row data."""
         numbers = iter(self._numbers)
         for xid, file, old, new in zip(numbers, numbers, numbers, numbers, strict=True):
             yield RowEvent(xid >> 1, file >> 32, file & 0xFFFFFFFF, old, new, bool(xid & 1), None)
@@ -79,6 +81,7 @@ class LogScanner:
     """
 
     def __init__(self, log: OpenLog, progress: Progress) -> None:
+        """Set the range to search, from the first page boundary in ``log`` to its end. No WAL is read yet."""
         self._log = log
         self._progress = progress
         self.end = log.extent.end

@@ -36,6 +36,7 @@ class LossTally(ChangeCounter):
     """
 
     def __init__(self, names: ServerNames, start: int, fork: Fork) -> None:
+        """Prepare to count the commits after ``fork``. ``names`` tells which table each relation file belongs to."""
         super().__init__(fork.at)
         names.prepare(self)
         self._names, self._start, self._fork = names, start, fork

@@ -118,6 +118,7 @@ class PastCopy:
     """
 
     def __init__(self, folder: TemporaryCopy, binaries: Binaries, plan: Plan, log: OpenLog, clock: Clock) -> None:
+        """Prepare a server in ``folder`` that replays ``log`` by ``plan``. Nothing is restored or started yet."""
         self.folder = folder
         self.log = log
         self.wanted: frozenset[int] = frozenset()

@@ -46,6 +46,7 @@ class HistoryReader:
     def __init__(
         self, copy: PastCopy, login: Login, rules: ApplicationRules, table: Table, key: str, next_xid: int
     ) -> None:
+        """Prepare to follow the row of ``table`` with the key ``key`` while ``copy`` replays the log."""
         self.versions: list[RowVersion] = []
         self.erased = False
         self._copy = copy

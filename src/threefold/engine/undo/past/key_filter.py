@@ -26,6 +26,7 @@ class KeyFilter:
     """
 
     def __init__(self, key: Mapping[Column, str], *, same_order: bool) -> None:
+        """Convert the text of each column in ``key`` to the bytes to look for in WAL records."""
         self._parts = [_stored(column, value) for column, value in key.items()]
         self._prefix = _leading_bytes(key) if same_order else b""
         self._decoder = HeapDecoder()

@@ -104,6 +104,7 @@ class Past:
         find_binaries: Callable[[int], Binaries],
         work_dir: Path,
     ) -> None:
+        """Start without a past copy. ``work_dir`` is the folder in which one is restored when it is needed."""
         self.clock = clock
         self._stores = stores
         self._keyring = keyring

@@ -18,6 +18,10 @@ class RecordImages:
     """Collects for a restore the past values of chosen records and of their descendants, as images of deleted rows."""
 
     def __init__(self, past: Session, live: Catalog, rules: ApplicationRules, folder: Path) -> None:
+        """Prepare to read rows from the session ``past``, and to keep their images in files in ``folder``.
+
+        ``live`` has the tables as they are now.
+        """
         self.tables: dict[Table, TableImages] = {}
         self.searched: set[ForeignKey] = set()
         self._past = past
@@ -61,5 +65,6 @@ class RecordImages:
                 self._waiting.append((table, heap, tids))
 
     def close(self) -> None:
+        """Close the files that hold the collected rows of each table."""
         for images in self.tables.values():
             images.close()

@@ -17,6 +17,7 @@ class ReplayLog:
     """
 
     def __init__(self, path: Path) -> None:
+        """Remember the current end of the server log at ``path``, so that only later lines count."""
         self._path = path
         self._start = path.stat().st_size
 

@@ -36,6 +36,7 @@ class RowReader:
     """
 
     def __init__(self, copy: PastCopy, login: Login, rules: ApplicationRules, table: Table, key: str) -> None:
+        """Parse the text ``key`` into the values of the table's key columns, without opening a session yet."""
         self._copy = copy
         self._login = login
         self._rules = rules

@@ -27,6 +27,7 @@ class TransactionImages:
     """The BEFORE and AFTER values of all rows of one transaction. `read` fills ``tables`` and ``notes``."""
 
     def __init__(self, logged: LoggedTransaction, login: Login, live: Catalog, rules: ApplicationRules) -> None:
+        """Note which relation files the transaction ``logged`` created and dropped. No row is read yet."""
         self.tables: dict[str, TableImages] = {}
         self.notes: list[str] = []
         self._logged = logged
@@ -159,5 +160,6 @@ class TransactionImages:
         return self.tables[table.name]
 
     def close(self) -> None:
+        """Close the files that hold the changed rows of each table."""
         for images in self.tables.values():
             images.close()

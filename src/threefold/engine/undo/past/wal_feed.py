@@ -22,6 +22,7 @@ class PastWal:
     """Feeds a past copy with WAL, so that its replay stops at a chosen record. ``end`` is how far it has written."""
 
     def __init__(self, pg_wal: Path, segment_size: int, history: History, owner: Account, start: Lsn) -> None:
+        """Prepare to write WAL from ``start`` on into ``pg_wal``, in files that belong to ``owner``."""
         self.end = int(start)
         self._folder = pg_wal
         self._size = segment_size

@@ -47,6 +47,7 @@ class JobRunner:
     """
 
     def __init__(self, service: OnDemandService, clock: Clock, report: Report, database: str | None = None) -> None:
+        """Start with no jobs and no held logins. ``service`` opens the records service when a job needs it."""
         self._database = database
         self._service = service
         self._clock = clock

@@ -17,6 +17,7 @@ class OnDemandService:
     """Holds the records service while it is open, and opens it with ``open_service`` when it is needed."""
 
     def __init__(self, open_service: Callable[[], AbstractAsyncContextManager[RecordsService]]) -> None:
+        """Keep ``open_service`` for the first use. The records service is not opened yet."""
         self._open_service = open_service
         self._service: RecordsService | None = None
         self._resources = AsyncExitStack()

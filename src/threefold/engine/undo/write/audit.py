@@ -22,6 +22,7 @@ class AuditFile:
     """The local file that records every applied undo and restore, as lines of JSON."""
 
     def __init__(self, path: Path, clock: Clock) -> None:
+        """Refer to the audit file at ``path``, without opening or creating it."""
         self.clock = clock
         self._path = path
 

@@ -34,6 +34,7 @@ class SuppressedError(psycopg.IntegrityError):
     """A trigger has prevented a write, or has done something else than was intended."""
 
     def __init__(self, reason: str, outcome: Outcome = Outcome.REJECTED) -> None:
+        """Carry ``reason`` and ``outcome`` as the obstacle that is reported for the row."""
         super().__init__(reason)
         self.obstacle = Obstacle(outcome, reason)
 

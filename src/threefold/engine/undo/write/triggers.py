@@ -87,6 +87,7 @@ class TriggerTrial:
     def __init__(
         self, live: LiveRows, states: Mapping[Stage, Mapping[int, str]], removable: Mapping[Stage, set[int]]
     ) -> None:
+        """Prepare the trial, and pick the tables that may be logs that triggers fill. Nothing is written yet."""
         self._live = live
         self._states = states
         self._removable = removable

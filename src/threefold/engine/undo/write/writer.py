@@ -39,6 +39,7 @@ class Writer:
     """
 
     def __init__(self, live: LiveRows, plans: Mapping[Stage, TablePlan], *, lenient: bool = False) -> None:
+        """Sort the tables of ``plans`` into the groups in whose order they are written. Nothing is written yet."""
         self._live = live
         self._plans = plans
         self._lenient = lenient
