@@ -170,9 +170,9 @@ async def _check_refusals(here: Site, deps: FenceDeps, seen: Replica) -> None:
 @pytest.mark.extra
 async def test_no_heir_is_named_if_a_store_is_emptied_during_the_take_over(monkeypatch) -> None:
     async with _cluster() as (here, replica, deps):
-        emptied = AsyncMock(side_effect=Unavailable("S1 lost its memory"))
+        emptied = AsyncMock(side_effect=Unavailable("S1 lost its data"))
         monkeypatch.setattr(catch_up_fence, "check_stores_kept_data", emptied)
-        with pytest.raises(Unavailable, match="lost its memory"):
+        with pytest.raises(Unavailable, match="lost its data"):
             await fence_for(deps, await _seen(replica))
         assert not (await read_extent(deps.stores, deps.keyring, deps.clock, lambda _: None)).found.heirs
         await here.primary.sql("INSERT INTO notes VALUES ('the old primary goes on')")

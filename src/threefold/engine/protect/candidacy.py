@@ -45,7 +45,7 @@ from threefold.engine.protect.admission import Admission
 from threefold.engine.protect.comparison import Comparison, compare, history_file, same_lineage, wal_of_primary
 from threefold.engine.protect.continuity import Continuation, NewPart
 from threefold.engine.protect.deployment import Deployment
-from threefold.engine.protect.log_init import Log, check_stores_kept_data
+from threefold.engine.protect.log_init import Log
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.connection import ReplicationLink
@@ -56,6 +56,7 @@ from threefold.storage.quorum.constants import QUORUM, WIDE_WINDOW
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.history import EarlierPart, systems_of
 from threefold.storage.quorum.history import History as Spans
+from threefold.storage.quorum.kept_data import check_stores_kept_data
 from threefold.storage.quorum.leader_change import Resumed, fence, resume, segment_on_two
 from threefold.storage.quorum.log_walk import LogState
 from threefold.storage.quorum.objects import Codec, LogObject
@@ -183,11 +184,13 @@ class Candidate:
 
         Raises SiteChangedError, Fenced, Refused or Unavailable if the epoch cannot begin.
         """
-        cached = self._cache.count
+        cached, heard = self._cache.count, set[str]()
         # The claim, and the take-over of all lower epochs.
-        epoch, found = await self._driver.run(fence(self._scope, claimed=claimed), timeout_s=READ_TIMEOUT_S)
+        epoch, found = await self._driver.run(
+            fence(self._scope, claimed=claimed), timeout_s=READ_TIMEOUT_S, heard=heard
+        )
         await self._check_site_active(epoch)
-        await check_stores_kept_data(self._stores, self._log.incarnations)
+        await check_stores_kept_data(self._stores, self._log.incarnations, heard)
         decision = None
         if found is not None:
             decision = await self._comparison.decide(found)

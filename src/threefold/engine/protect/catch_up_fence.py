@@ -20,7 +20,6 @@ from typing import Final
 
 from threefold.engine.health.active_site import ReadActiveSite
 from threefold.engine.protect.comparison import HeldBack
-from threefold.engine.protect.log_init import check_stores_kept_data
 from threefold.engine.protect.replica import Replica, check_history, check_system
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Fenced, NotFound, Refused, Unavailable
@@ -37,6 +36,7 @@ from threefold.storage.quorum.degraded import epoch_of
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.entry_cache import EntryCache
 from threefold.storage.quorum.heirs import Heir, ready_heirs, with_heir
+from threefold.storage.quorum.kept_data import check_stores_kept_data
 from threefold.storage.quorum.leader_change import fence
 from threefold.storage.quorum.log_walk import LogState
 from threefold.storage.quorum.membership import ConfiguredStores, MembershipChangedError
@@ -184,10 +184,10 @@ class _Fence:
         ``before`` is the log as `_look` read it. If the replica fails the check, slot 0 is created without the new
         heir, because the fenced leader waits for that slot.
         """
-        replica = self._replica
-        epoch, found = await self._driver.run(fence(scope, CATCH_UP), timeout_s=READ_TIMEOUT_S)
+        replica, heard = self._replica, set[str]()
+        epoch, found = await self._driver.run(fence(scope, CATCH_UP), timeout_s=READ_TIMEOUT_S, heard=heard)
         # Before any slot 0, which would fix the end of the log: an emptied store can have made it look shorter.
-        await check_stores_kept_data(self._deps.stores, incarnations)
+        await check_stores_kept_data(self._deps.stores, incarnations, heard)
         extent = await self._extent(before.format, scope, found, before)
         begin = opening(extent.found, extent.found.timeline, extent.end)
         try:

@@ -22,9 +22,8 @@ from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
 from threefold.storage.quorum.recovery_reader import agreed_format
-from threefold.storage.quorum.store_status import Format, StoreStatuses, classify_stores, read_store_statuses
+from threefold.storage.quorum.store_status import Format, StoreStatuses, read_store_statuses
 from threefold.storage.stores.confirm import create_confirmed
-from threefold.storage.stores.fan_out import TIMEOUT_S, answers_before_deadline
 from threefold.storage.stores.probe import probe
 from threefold.storage.stores.store import ObjectStore, Page, Unknown
 
@@ -182,31 +181,6 @@ async def _create_log(
             )
         await admit(stores[name], ours, clock)
     report("log founded", system_identifier=ours.log, stores=", ".join(stores))
-
-
-async def check_stores_kept_data(stores: Mapping[str, ObjectStore], incarnations: Mapping[str, str]) -> None:
-    """Check after a take-over that no voting store was emptied meanwhile, and raise Unavailable if one was.
-
-    An emptied store reports every object as absent, so its answers must not count. ``incarnations`` were read before
-    the take-over. One store may be lost, so the check needs two answers; it also raises Unavailable without them.
-    """
-    voters = {name: stores[name] for name in incarnations}
-
-    async def read_formats(within: float | None) -> StoreStatuses:
-        """Read each voter's ``format`` object, waiting ``within`` seconds or for as long as its store allows."""
-        return classify_stores(
-            await answers_before_deadline(voters, lambda store: store.read(object_keys.FORMAT), within)
-        )
-
-    now = await read_formats(TIMEOUT_S)
-    if len(now.members) < QUORUM and not now.uninitialised:
-        now = await read_formats(None)
-    for name, known in incarnations.items():
-        member = now.members.get(name)
-        if name in now.uninitialised or (member is not None and member.incarnation != known):
-            raise Unavailable(f"{name} lost its memory while the log was taken over", hint="it is tried again")
-    if len(now.members) < QUORUM:
-        raise Unavailable("too few stores answer whether they have kept their data", hint="it is tried again")
 
 
 async def admit(store: ObjectStore, log: Format, clock: Clock) -> None:

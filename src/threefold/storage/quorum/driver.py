@@ -37,6 +37,11 @@ def _lacks_format(fan_out: FanOut, answers: Mapping[int, Answer]) -> dict[str, b
     return {each.store: answer is ABSENT for each, answer in asked if isinstance(each, Read) and each.key == FORMAT}
 
 
+def _answering(fan_out: FanOut, answers: Mapping[int, Answer]) -> set[str]:
+    """Return the stores that have given a definite answer in this step."""
+    return {fan_out.requests[place].store for place, answer in answers.items() if not isinstance(answer, Unknown)}
+
+
 def _too_few(timeout_s: float | None, errors: Mapping[str, str], empty: Sequence[str]) -> Unavailable:
     """Return the error for a procedure that timed out, with the last error of each store.
 
@@ -89,11 +94,12 @@ class Driver:
         """Open a stream for many small creates to one store, or return None if the store has no such streams."""
         return create_stream(self._stores[store], listener)
 
-    async def run(self, procedure: Procedure[T], *, timeout_s: float | None = None) -> T:
+    async def run(self, procedure: Procedure[T], *, timeout_s: float | None = None, heard: set[str] | None = None) -> T:
         """Run a procedure to its end and return its result.
 
         The timeout of ``timeout_s`` seconds restarts whenever the procedure reads a key for the first time, so a long
-        log can be read for longer than that. A procedure that only repeats its requests times out.
+        log can be read for longer than that. A procedure that only repeats its requests times out. Each store
+        whose answer the procedure receives, other than *unknown*, is added to ``heard``.
 
         Raises Unavailable after the timeout, with the last error of each store.
         """
@@ -113,6 +119,8 @@ class Driver:
                             limit.reschedule(asyncio.get_running_loop().time() + timeout_s)
                             read |= new_keys
                         answers = await self._fan_out(step, errors)
+                        if heard is not None:
+                            heard |= _answering(step, answers)
                         if FORMAT in read:
                             empty |= _lacks_format(step, answers)
                         step = procedure.send(answers)

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import NotFound, Unavailable
+from threefold.kernel.errors import NotFound
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.announcements import newest_announcement
@@ -17,6 +17,7 @@ from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.entry_cache import EntryCache
 from threefold.storage.quorum.history import systems_of
+from threefold.storage.quorum.kept_data import check_stores_kept_data
 from threefold.storage.quorum.leader_change import fence
 from threefold.storage.quorum.membership import ConfiguredStores, MembershipChangedError, StoreReplacedError
 from threefold.storage.quorum.objects import Codec
@@ -52,6 +53,7 @@ async def set_fence(
     voters = ConfiguredStores(tuple(stores)).known(membership) if membership.generation else tuple(stores)
     before = await driver.run(read_store_statuses(voters), timeout_s=READ_TIMEOUT_S)
     log = agreed_format(before, keyring, QUORUM)
+    incarnations, heard = {name: each.incarnation for name, each in before.members.items()}, set[str]()
     scope = Scope(
         tuple(before.members),
         Codec(keyring, log.log),
@@ -59,10 +61,10 @@ async def set_fence(
         QUORUM,
         log.segment_bytes,
         membership=membership,
-        settled=cache.entries({name: each.incarnation for name, each in before.members.items()}, clock.monotonic()),
+        settled=cache.entries(incarnations, clock.monotonic()),
     )
     try:
-        epoch, found = await driver.run(fence(scope), timeout_s=READ_TIMEOUT_S)
+        epoch, found = await driver.run(fence(scope), timeout_s=READ_TIMEOUT_S, heard=heard)
     except MembershipChangedError as moved:
         raise StoreReplacedError(moved.membership) from None
     if found is None:
@@ -70,11 +72,6 @@ async def set_fence(
     begin = opening(found, found.timeline, found.end)
     system = systems_of(log.log, found.earlier)[-1]
     begin = replace(begin, wal=begin.wal + await surplus(found.end, timeline_of(found.timeline), system))
+    await check_stores_kept_data(stores, incarnations, heard)
     first = await driver.run(start(scope, epoch, begin), timeout_s=READ_TIMEOUT_S)
-    after = await driver.run(read_store_statuses(scope.stores), timeout_s=READ_TIMEOUT_S)
-    for name, known in before.members.items():
-        now = after.members.get(name)
-        if name in after.uninitialised or (now is not None and now.incarnation != known.incarnation):
-            # Its answers during the take-over are valid only if it held its data then and still does.
-            raise Unavailable(f"{name} lost its data while the log was being fenced", hint="the agent tries again")
     return Extent(log, scope.stores, log_after_start(found, first), {}, ())
