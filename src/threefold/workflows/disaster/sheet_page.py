@@ -41,6 +41,9 @@ _AFTER_ATTACK: Final = (
     " After an attack on the stores, first type <code>threefold store unhide</code> with the same <code>--store</code> "
     "options."
 )
+_SERVE_DISKS: Final = (
+    " For disks, run <code>threefold up dr --stores-only</code> in another terminal during the second command."
+)
 _DISK_IN_USE: Final = " For a disk that is in use, give the URL and the key of its storage server instead."
 _OWN_DATABASE: Final = "Bring back the database, protect it again, and start the CRM."
 
@@ -77,6 +80,7 @@ def title_of(system: str) -> str:
 
 def to_html(sheet: Sheet) -> str:
     title, has_disks = title_of(sheet.system), not all(store.has_key for store in sheet.stores)
+    remarks = _disks_step(sheet) + (_AFTER_ATTACK if sheet.has_locks else "")
     return f"""<!doctype html>
 <html lang="en">
 <head>
@@ -101,7 +105,7 @@ Written on {sheet.date}.</p></header>
 <h2>3. Type these commands, as root (<code>sudo -i</code>)</h2>
 <ol>
 {"".join(map(_step, sheet.commands))}</ol>
-<p>A command that fails says what to do, and can be repeated.{_AFTER_ATTACK if sheet.has_locks else ""}</p>
+<p>A command that fails says what to do, and can be repeated.{remarks}</p>
 <h2>To rehearse</h2>
 <p>Type the first command with <code>drill run</code> instead of <code>init</code> and its folder. It recovers an
 isolated copy from this sheet alone, and leaves production as it is.{_DISK_IN_USE if has_disks else ""}</p>
@@ -125,6 +129,12 @@ def _disks_warning(sheet: Sheet) -> str:
     if not disks:
         return ""
     return f"<p><b>Can be lost with the machine: {', '.join(disks)}.</b> If a disk is left, give its new path.</p>\n"
+
+
+def _disks_step(sheet: Sheet) -> str:
+    """Say how stores that are disks are served during `recover`, unless `up --recover` does both."""
+    has_disks = not all(store.has_key for store in sheet.stores)
+    return _SERVE_DISKS if has_disks and not sheet.commands[-1].endswith("--recover") else ""
 
 
 def _need(need: Need) -> str:
