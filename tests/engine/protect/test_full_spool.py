@@ -1,17 +1,20 @@
 """A spool that is full from its beginning, while the stores come back."""
 
 import asyncio
+import errno
+import os
 from types import SimpleNamespace
 
 import pytest
 
 from tests.support.storage.stored_data import KEYRING
 from tests.support.waiting import until
-from threefold.engine.protect.spool_file import MAX_FRAME_BYTES
+from threefold.engine.protect.spool_file import MAX_FRAME_BYTES, SpoolFile
 from threefold.engine.protect.spool_manager import SpoolLocation, SpoolManager
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.tasks import cancel_and_wait
+from threefold.storage.quorum.degraded import Declaration
 
 
 @pytest.mark.parametrize("frames_that_fit", [0, 1])
@@ -32,3 +35,13 @@ async def test_the_log_takes_over_from_a_spool_that_could_not_take_the_unsettled
     await beginning
     assert (manager.active, manager.spool, manager.kept, feeding.done()) == (False, None, None, False)
     await cancel_and_wait(feeding)
+
+
+def test_a_spool_that_cannot_be_created_leaves_no_file_that_would_stop_the_next_start(tmp_path, monkeypatch) -> None:
+    def full(_descriptor) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(os, "fsync", full)
+    with pytest.raises(OSError, match="No space"):
+        SpoolFile.begin(tmp_path / "spool", 7, Declaration(1, 1, Lsn(8), "noon", "a", 0))
+    assert not list(tmp_path.iterdir())

@@ -61,6 +61,20 @@ async def test_an_emptied_store_does_not_make_a_damaged_entry_absent(stores):
         await stores.copies(LAST, is_seal)
 
 
+async def test_one_failed_read_does_not_make_a_damaged_unconfirmed_entry_a_loss(stores, monkeypatch):
+    s1, s2, s3 = stores.stores.values()
+    del s2.objects[LAST], s3.objects[LAST]
+    s1.objects[LAST] = bytes(len(s1.objects[LAST]))
+    read, failures = s2.read, [Unknown("503")]
+
+    async def fails_once(key, **options):
+        return failures.pop() if key == "format" and failures else await read(key, **options)
+
+    monkeypatch.setattr(s2, "read", fails_once)
+    assert await stores.copies(LAST, is_seal) == []
+    assert not failures
+
+
 def test_a_repeated_entry_keeps_the_record_of_a_healed_loss():
     assert joined([Entry(healed=((LAST, 7),)), Entry()]).healed == ((LAST, 7),)
 

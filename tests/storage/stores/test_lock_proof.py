@@ -13,4 +13,7 @@ class _WithoutReads(MemoryStore):
 
 async def test_a_read_without_an_answer_is_not_reported_as_an_overwritten_object() -> None:
     proof = await probe_lock(_WithoutReads(clock=SystemClock()), SystemClock())
-    assert (proof.locked, proof.detail) == (False, "its locks could not be tested, because a read failed (timed out)")
+    assert (proof.locked, proof.detail) == (
+        False,
+        "its locks could not be tested, because a request failed (timed out)",
+    )

@@ -175,15 +175,15 @@ def _exists(path: Path) -> bool:
 
 
 def _lacked(recovered: Path, present: Path) -> Iterator[Path]:
-    """Yield the entries below the folder ``recovered`` that ``present`` lacks, those at the top first.
+    """Yield the entries of the folder ``recovered`` that ``present`` lacks. If it lacks none, look into the subfolders.
 
     An application that was installed again often has the same folders at the top, and lacks only what is in them.
     """
     entries = list(recovered.iterdir()) if recovered.is_dir() else []
-    missing = {each for each in entries if not os.path.lexists(present / each.name)}
-    yield from (each for each in entries if each in missing)
-    for each in entries:
-        if each not in missing and not each.is_symlink():
+    missing = [each for each in entries if not os.path.lexists(present / each.name)]
+    yield from missing
+    for each in () if missing else entries:
+        if not each.is_symlink():
             yield from _lacked(each, present / each.name)
 
 

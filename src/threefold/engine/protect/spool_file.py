@@ -16,6 +16,7 @@ the file from the front while new frames are appended. The file is deleted when 
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import struct
@@ -68,8 +69,12 @@ class SpoolFile:
         head = json.dumps({"log": log, "declaration": declaration.record()}).encode() + b"\n"
         file = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o600)
         try:
-            os.write(file, head)
+            if os.write(file, head) < len(head):
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(path))
             os.fsync(file)
+        except OSError:
+            path.unlink()  # a later start would take an incomplete first line for damage
+            raise
         finally:
             os.close(file)
         sync_folder(path.parent)

@@ -53,7 +53,7 @@ from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.start import opening, start
 from threefold.storage.quorum.store_status import Format, read_store_statuses
 from threefold.storage.quorum.validation import EntryFilter
-from threefold.storage.stores.confirm import Stored, create_confirmed
+from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
 from threefold.storage.stores.probe import probe
 from threefold.storage.stores.store import ABSENT, ObjectStore, Unknown, list_keys
 
@@ -300,7 +300,10 @@ class JoiningStore:
             if count < QUORUM or not isinstance(body, bytes):
                 return f"{key} differs between the two stores that stay, and the leaving one does not settle it"
             # Otherwise the filling could copy the step from the store that has the losing copy.
-            if not isinstance(await create_confirmed(self.target, key, body), Stored):
+            answer = await create_confirmed(self.target, key, body)
+            if isinstance(answer, KeyTaken):  # the new store does not vote yet, so its wrong copy can go
+                await self.target.delete([key])
+            if not isinstance(answer, Stored):
                 return f"{key} differs between the two stores that stay, and the new one has not taken the decided copy"
         return ""
 

@@ -62,7 +62,7 @@ class Workspace(TemporaryCopy):
 
     def record(self, result: DrillResult) -> None:
         """Save the result that applies if this process is killed now."""
-        write_durably(self._record, TypeAdapter(DrillResult).dump_json(result).decode())
+        write_durably(self._record, TypeAdapter(DrillResult).dump_json(result))
 
     def recorded(self) -> DrillResult | None:
         try:

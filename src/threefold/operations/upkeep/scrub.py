@@ -113,7 +113,6 @@ class Scrub:
         self._progress = progress
         self._pace = RateLimit(clock, bytes_per_second)
         self._record = ScrubRecord()
-        self._away_before: dict[str, str] = {}
         self._lost_now: list[str] = []  # the keys that this run has found lost; the record keeps only some
         self._notes: list[str] = []
         self._extent: Extent | None = None
@@ -161,7 +160,7 @@ class Scrub:
             )
         )
         # A store that was away before the interruption has objects before the cursor that were not verified.
-        self._away_before = dict.fromkeys(self._record.away, "it was away before the interruption")
+        self._record.away = dict.fromkeys(self._record.away, "it was away before the interruption")
         for finding in [] if resumed else self._format_findings:
             self._record.add(finding)
         if resumed:
@@ -262,10 +261,12 @@ class Scrub:
                 continue  # a prune is deleting it store by store: do not restore it
             batch.append(seen)
             if len(batch) == at_once:
+                self._record.away |= silent  # before the cursor moves, which a resumed scrub trusts
                 await self._scrub_batch(repairer, batch, only)
                 batch = []
         # Needed objects that no store lists are checked by key.
         batch += [ListedCopies(key, {}) for key in sorted(expected.keys() - self._being_deleted) if key > after]
+        self._record.away |= silent
         for at in range(0, len(batch), at_once):
             await self._scrub_batch(repairer, batch[at : at + at_once], only)
         for name, why in silent.items():
@@ -295,6 +296,7 @@ class Scrub:
             self._note_finding(finding)
         if batch[0].key.startswith(f"{object_keys.WAL}/"):
             self._note_segments(batch, found)
+        self._record.away |= repairer.away
         self._record.after = batch[-1].key
         self._progress.advance(sum(repairer.read_bytes.values()) - before)
         if only is None and self._clock.monotonic() - self._saved_at >= _SAVE_INTERVAL_S:
@@ -414,7 +416,7 @@ class Scrub:
         now = self._clock.monotonic()
         day = f"{self._clock.now():%Y-%m-%d}"
         health = {each.name: each for each in self._health.snapshot(now)}
-        self._record.away = self._away_before | repairer.away
+        self._record.away |= repairer.away
         for name in self._stores:
             self._record.objects[name] = objects.get(name, 0) + repairer.read_objects[name]
             self._record.bytes[name] = size.get(name, 0) + repairer.read_bytes[name]

@@ -130,25 +130,29 @@ class SetStores:
 
         while True:
             await self._ask(key, decode, found, grace)
-            if counting() or (grace() is not None and await self._is_decisive(found)):
+            is_decisive = not counting() and grace() is not None and await self._is_decisive(found)
+            if counting() or is_decisive:
                 return counting()
-            if len(found.answered) == len(self.stores):
+            if is_decisive is not None and len(found.answered) == len(self.stores):
                 raise max(found.damaged.values(), key=lambda damage: isinstance(damage, UnknownMasterKey))
             if self.clock.monotonic() + pause > until:
                 raise Unavailable(f"too few stores answer whether {key} exists", hint=_HINT)
             await self.clock.sleep(pause)
             pause = min(2 * pause, _PAUSES_S[1])
 
-    async def _is_decisive(self, found: Copies[T]) -> bool:
+    async def _is_decisive(self, found: Copies[T]) -> bool | None:
         """Decide whether the answers prove that no copy that counts exists: all stores have answered, or enough voters.
 
         A store that lacks the log's ``format`` object is no voter, because it may have lost its data. Next to a damaged
         copy, only voters count: the second copy of a confirmed object may have been on the emptied store.
+        Returns None if it is unknown whether enough stores vote.
         """
         if len(found.answered) == len(self.stores) and not found.damaged:
             return True
-        votes = await asyncio.gather(*(self.votes(self.stores[name]) for name in found.absent))
-        return len(found.valid) + sum(votes) >= self.decisive
+        formats = await asyncio.gather(*(self.stores[name].read(FORMAT, length=1) for name in found.absent))
+        if len(found.valid) + sum(isinstance(each, bytes) for each in formats) >= self.decisive:
+            return True
+        return None if any(isinstance(each, Unknown) for each in formats) else False
 
     async def votes(self, store: ObjectStore) -> bool:
         """Find out whether a store votes: it returns the log's ``format`` object, which an emptied store lacks."""

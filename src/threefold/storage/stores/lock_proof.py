@@ -20,7 +20,7 @@ from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.storage.stores.retrying import RetryingStore
-from threefold.storage.stores.store import CreateResult, Locked, ObjectStore, Page, Unknown
+from threefold.storage.stores.store import CreateResult, Locked, NotLocked, ObjectStore, Page, Unknown
 
 PERIOD: Final = timedelta(seconds=60)
 _PREFIX: Final = "probe/locks"
@@ -51,7 +51,7 @@ class LockProof:
     hides: bool = False
 
 
-async def probe_lock(store: ObjectStore, clock: Clock) -> LockProof:  # noqa: C901, PLR0911 - the steps of the proof, in their order
+async def probe_lock(store: ObjectStore, clock: Clock) -> LockProof:  # noqa: C901, PLR0911, PLR0912 - the steps of the proof, in their order
     """Test whether the store keeps a locked object when it is asked to delete, overwrite or unlock it.
 
     The test takes about ten requests. Store failures are reported in the result and not raised.
@@ -80,8 +80,11 @@ async def probe_lock(store: ObjectStore, clock: Clock) -> LockProof:  # noqa: C9
         return failed(f"its lock ends at {held:%H:%M:%S}, not at {until:%H:%M:%S} UTC")
     erased = await store.erase(key)
     if not isinstance(erased, Locked):
-        return failed("a locked object was deleted" if erased is None else f"a delete failed: {erased.reason}")
-    if await store.lock(key, clock.now() + _TOLERANCE) is None:
+        return failed("a locked object was deleted") if erased is None else _unproven(store, erased)
+    shortened = await store.lock(key, clock.now() + _TOLERANCE)
+    if isinstance(shortened, Unknown) and not isinstance(shortened, NotLocked):
+        return _unproven(store, shortened)
+    if shortened is None:
         if isinstance(left := await store.locked_until(key), Unknown):
             return _unproven(store, left)
         if not _is_locked_until(left, until):
@@ -107,9 +110,11 @@ async def probe_lock(store: ObjectStore, clock: Clock) -> LockProof:  # noqa: C9
 
 
 def _unproven(store: ObjectStore, answer: Unknown) -> LockProof:
-    """Return the result for a test in which a read got no answer, which says nothing about the lock (invariant 7)."""
-    detail = f"its locks could not be tested, because a read failed ({answer.reason})"
-    return LockProof(store.name, locked=False, detail=detail, hint="run the command again when the store answers")
+    """Return the result after a request without an answer, which says nothing about the lock (invariant 7)."""
+    detail = f"its locks could not be tested, because a request failed ({answer.reason})"
+    return LockProof(
+        store.name, locked=False, detail=detail, hint="check the store and its permissions, then try again"
+    )
 
 
 def _is_locked_until(held: datetime | None, until: datetime) -> bool:

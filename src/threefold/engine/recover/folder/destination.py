@@ -414,11 +414,12 @@ def refuse_running(data_dir: Path) -> None:
         )
 
 
-def write_durably(path: Path, text: str) -> None:
+def write_durably(path: Path, content: str | bytes) -> None:
     """Create or replace a file atomically and sync it to disk. An existing file keeps its owner."""
     owner = owner_of(path) if os.geteuid() == 0 else None  # PostgreSQL's user has to be able to read the new file
     # As `Path.read_text` has decoded it, so that the bytes of PostgreSQL's settings survive in any locale.
-    body = text.encode(locale.getpreferredencoding(do_setlocale=False), errors="surrogateescape")
+    encoding = locale.getpreferredencoding(do_setlocale=False)
+    body = content.encode(encoding, errors="surrogateescape") if isinstance(content, str) else content
     draft_name = f"{path.name}.new"  # the checks for an empty folder know this name
     replace_file(path, body, owner=owner, draft_name=draft_name)
 

@@ -94,7 +94,7 @@ def mark_chosen_end(server: Server, promoted: Promoted) -> None:
     path = server.data_dir / "pg_wal" / history_name(promoted.timeline)
     content = path.read_bytes()
     if parse_history(promoted.timeline, content).switches[-1].timeline not in chosen_ends(content):
-        write_durably(path, f"{content.decode(errors='surrogateescape')}{CHOSEN_END}\n")
+        write_durably(path, content + f"{CHOSEN_END}\n".encode())
 
 
 async def wait_until_open(server: Server, clock: Clock, timeout_s: float, poll_s: float) -> None:
