@@ -17,7 +17,7 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import QUICK, Cluster, folder
 from tests.support.sites.protect_process import SYNC, Site, site, until
 from threefold.assembly.bootstrap.components import active_site_reader
-from threefold.engine.protect import catch_up_fence, leader_loop
+from threefold.engine.protect import leader_loop
 from threefold.engine.protect.catch_up_fence import FenceDeps, FencedLog, fence_for
 from threefold.engine.protect.replica import STARTED_SQL, Replica
 from threefold.kernel.errors import Fenced, Refused, Unavailable
@@ -27,7 +27,7 @@ from threefold.kernel.sealed_document import nonce_from
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.postgres.server.process import Server
 from threefold.postgres.wal.layout import segment_name
-from threefold.storage.quorum import degraded
+from threefold.storage.quorum import degraded, kept_data
 from threefold.storage.quorum.recovery_reader import read_extent, read_wal
 
 SEGMENT = 2**20
@@ -171,7 +171,7 @@ async def _check_refusals(here: Site, deps: FenceDeps, seen: Replica) -> None:
 async def test_no_heir_is_named_if_a_store_is_emptied_during_the_take_over(monkeypatch) -> None:
     async with _cluster() as (here, replica, deps):
         emptied = AsyncMock(side_effect=Unavailable("S1 lost its data"))
-        monkeypatch.setattr(catch_up_fence, "check_stores_kept_data", emptied)
+        monkeypatch.setattr(kept_data, "stores_with_their_data", emptied)
         with pytest.raises(Unavailable, match="lost its data"):
             await fence_for(deps, await _seen(replica))
         assert not (await read_extent(deps.stores, deps.keyring, deps.clock, lambda _: None)).found.heirs

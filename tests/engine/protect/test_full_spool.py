@@ -9,12 +9,11 @@ import pytest
 
 from tests.support.storage.stored_data import KEYRING
 from tests.support.waiting import until
-from threefold.engine.protect.spool_file import MAX_FRAME_BYTES, SpoolFile
+from threefold.engine.protect.spool_file import MAX_FRAME_BYTES
 from threefold.engine.protect.spool_manager import SpoolLocation, SpoolManager
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.tasks import cancel_and_wait
-from threefold.storage.quorum.degraded import Declaration
 
 
 @pytest.mark.parametrize("frames_that_fit", [0, 1])
@@ -37,11 +36,18 @@ async def test_the_log_takes_over_from_a_spool_that_could_not_take_the_unsettled
     await cancel_and_wait(feeding)
 
 
-def test_a_spool_that_cannot_be_created_leaves_no_file_that_would_stop_the_next_start(tmp_path, monkeypatch) -> None:
+async def test_commits_wait_and_no_file_is_left_if_the_spool_cannot_be_created(tmp_path, monkeypatch) -> None:
     def full(_descriptor) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
+    events = []
+    appender = SimpleNamespace(settled=Lsn(8), received=Lsn(11), unsettled_wal=lambda: b"WAL")
+    place = SpoolLocation(tmp_path / "spool", MAX_FRAME_BYTES)
+    manager = SpoolManager(
+        place, {}, KEYRING, SystemClock(), lambda event, **_: events.append(event), host="a", switch=0
+    )
     monkeypatch.setattr(os, "fsync", full)
-    with pytest.raises(OSError, match="No space"):
-        SpoolFile.begin(tmp_path / "spool", 7, Declaration(1, 1, Lsn(8), "noon", "a", 0))
-    assert not list(tmp_path.iterdir())
+    for _ in range(2):
+        await manager.begin(7, 1, 1, appender)
+    assert (manager.active, manager.kept, list(tmp_path.iterdir())) == (False, None, [])
+    assert events == ["the spool takes no more: commits wait"]

@@ -1,21 +1,75 @@
-"""A store that is emptied during a take-over does not shorten the log."""
-
-from contextlib import nullcontext
+"""A store that is emptied during a take-over does not shorten the log, and one faulty store does not block it."""
 
 import pytest
 
-from tests.support.storage.joint_membership import FORMAT, _JointMembership
+from tests.support.storage.stored_data import CLOCK, KEYRING, EpochWriter, create_stored_data, keys_of
+from threefold.engine.failover.switching.fence import set_fence
 from threefold.kernel.errors import Unavailable
-from threefold.storage.quorum.kept_data import check_stores_kept_data
+from threefold.storage.quorum import kept_data
+from threefold.storage.quorum.entry_cache import EntryCache
+from threefold.storage.quorum.object_keys import FORMAT
+from threefold.storage.quorum.recovery_reader import read_extent
+from threefold.storage.stores.store import Unknown
 
 
-@pytest.mark.parametrize(
-    ("heard", "silent", "refusal"),
-    [("S2 S3", "S1", ""), ("S1 S2", "S3", "S1 lost its data"), ("S1 S3", "S1", "S1 does not answer")],
-)
-async def test_each_store_that_answered_has_to_show_that_it_has_kept_its_data(heard, silent, refusal) -> None:
-    stores = _JointMembership().stores
-    stores["S1"].objects.clear()
-    stores[silent].silent = True
-    with pytest.raises(Unavailable, match=refusal) if refusal else nullcontext():
-        await check_stores_kept_data(stores, dict.fromkeys(("S1", "S2", "S3"), FORMAT.incarnation), heard.split())
+async def _times_out(*_, **__):
+    return Unknown("timed out")
+
+
+async def _fence(system):
+    async def no_surplus(*_):
+        return b""
+
+    return await set_fence(system.stores, KEYRING, CLOCK, no_surplus, EntryCache())
+
+
+@pytest.fixture
+async def log():
+    """A log whose last confirmed entry is only on S1 and S2, and its end."""
+    system = await create_stored_data(epochs=1, snapshots=0)
+    leader = await EpochWriter(system.stores).begin()
+    await system.write(leader, 300)
+    await leader.end()
+    confirmed = (await read_extent(system.stores, KEYRING, CLOCK)).end
+    system.stores["S3"].objects.pop(keys_of(system.stores, "log/")[-1], None)
+    return system, confirmed
+
+
+@pytest.mark.parametrize("answers_the_check", [True, False])
+async def test_an_emptied_store_and_a_silent_one_do_not_shorten_the_log(log, monkeypatch, answers_the_check) -> None:
+    (system, confirmed), fence = log, kept_data.fence
+    s1, s2, _ = system.stores.values()
+
+    def with_two_faults(*arguments):
+        s1.objects.clear()
+        monkeypatch.setattr(s2, "read", _times_out)
+        monkeypatch.setattr(s2, "create", _times_out)
+        result = yield from fence(*arguments)
+        monkeypatch.undo()
+        if not answers_the_check:
+            monkeypatch.setattr(s1, "read", _times_out)
+        return result
+
+    monkeypatch.setattr(kept_data, "fence", with_two_faults)
+    if answers_the_check:
+        with pytest.raises(Unavailable, match="S1 lost its data"):
+            await _fence(system)
+    assert (await _fence(system)).end == confirmed
+
+
+async def test_a_store_that_answers_everything_but_the_check_does_not_block_the_take_over(log, monkeypatch) -> None:
+    (system, confirmed), fence = log, kept_data.fence
+    s1 = system.stores["S1"]
+    read, asked = s1.read, []
+
+    async def without_format(key, **options):
+        return Unknown("503") if key == FORMAT else await read(key, **options)
+
+    def recorded(scope, *arguments):
+        asked.append(scope.stores)
+        monkeypatch.setattr(s1, "read", without_format)
+        return fence(scope, *arguments)
+
+    monkeypatch.setattr(kept_data, "fence", recorded)
+    assert (await _fence(system)).end == confirmed
+    assert asked == [("S1", "S2", "S3"), ("S2", "S3")]

@@ -112,7 +112,9 @@ async def eject(
     programs: Callable[[int], Path | None] = lambda _: None,
     configured: Sequence[str] = (),
 ) -> EjectResult:
-    """Export the store to the folder ``to``, or continue an earlier export there.
+    """Export a store as plain backups and WAL, which PostgreSQL can recover without Threefold.
+
+    The export goes into the folder ``to``, and continues an earlier one there.
 
     ``programs`` returns the folder of PostgreSQL's programs for a major version, where this machine has them.
     ``configured`` names the sets of files in the settings.

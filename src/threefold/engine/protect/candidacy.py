@@ -56,8 +56,8 @@ from threefold.storage.quorum.constants import QUORUM, WIDE_WINDOW
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.history import EarlierPart, systems_of
 from threefold.storage.quorum.history import History as Spans
-from threefold.storage.quorum.kept_data import check_stores_kept_data
-from threefold.storage.quorum.leader_change import Resumed, fence, resume, segment_on_two
+from threefold.storage.quorum.kept_data import checked_fence
+from threefold.storage.quorum.leader_change import Resumed, resume, segment_on_two
 from threefold.storage.quorum.log_walk import LogState
 from threefold.storage.quorum.objects import Codec, LogObject
 from threefold.storage.quorum.parts import line_of, part_of, timeline_of
@@ -184,13 +184,12 @@ class Candidate:
 
         Raises SiteChangedError, Fenced, Refused or Unavailable if the epoch cannot begin.
         """
-        cached, heard = self._cache.count, set[str]()
+        cached = self._cache.count
         # The claim, and the take-over of all lower epochs.
-        epoch, found = await self._driver.run(
-            fence(self._scope, claimed=claimed), timeout_s=READ_TIMEOUT_S, heard=heard
+        epoch, found = await checked_fence(
+            self._driver, self._scope, self._stores, self._log.incarnations, claimed=claimed
         )
         await self._check_site_active(epoch)
-        await check_stores_kept_data(self._stores, self._log.incarnations, heard)
         decision = None
         if found is not None:
             decision = await self._comparison.decide(found)

@@ -36,8 +36,7 @@ from threefold.storage.quorum.degraded import epoch_of
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.entry_cache import EntryCache
 from threefold.storage.quorum.heirs import Heir, ready_heirs, with_heir
-from threefold.storage.quorum.kept_data import check_stores_kept_data
-from threefold.storage.quorum.leader_change import fence
+from threefold.storage.quorum.kept_data import checked_fence
 from threefold.storage.quorum.log_walk import LogState
 from threefold.storage.quorum.membership import ConfiguredStores, MembershipChangedError
 from threefold.storage.quorum.objects import Codec
@@ -184,10 +183,8 @@ class _Fence:
         ``before`` is the log as `_look` read it. If the replica fails the check, slot 0 is created without the new
         heir, because the fenced leader waits for that slot.
         """
-        replica, heard = self._replica, set[str]()
-        epoch, found = await self._driver.run(fence(scope, CATCH_UP), timeout_s=READ_TIMEOUT_S, heard=heard)
-        # Before any slot 0, which would fix the end of the log: an emptied store can have made it look shorter.
-        await check_stores_kept_data(self._deps.stores, incarnations, heard)
+        replica = self._replica
+        epoch, found = await checked_fence(self._driver, scope, self._deps.stores, incarnations, CATCH_UP)
         extent = await self._extent(before.format, scope, found, before)
         begin = opening(extent.found, extent.found.timeline, extent.end)
         try:

@@ -147,7 +147,12 @@ class SpoolManager:
             if spool is None:
                 at = self._clock.now().isoformat(timespec="seconds")
                 declaration = Declaration(epoch, timeline, settled, at, self._host, self._switch)
-                spool = self.spool = await asyncio.to_thread(SpoolFile.begin, self._place.path, log, declaration)
+                try:
+                    spool = self.spool = await asyncio.to_thread(SpoolFile.begin, self._place.path, log, declaration)
+                except OSError as error:  # commits wait, as without a spool, and the caller tries again
+                    self.active = False
+                    self._report_full((error.strerror or "unknown reason").lower())
+                    return
                 self._declared = set()
             rest = await self._put(spool, wal)
             await self._declare()
@@ -172,7 +177,7 @@ class SpoolManager:
         self.taken = Lsn(self.taken + len(data))
         async with self._lock:
             spool = self.spool
-            if spool is None:  # `begin` has ended a full spool while these bytes waited
+            if spool is None:  # `begin` has ended a full spool, or could not create one, while these bytes waited
                 return data
             rest = await self._put(spool, data)
             self.kept = spool.end
@@ -205,12 +210,16 @@ class SpoolManager:
                     why = "it has reached its maximum size"
                 if self._settled() >= max(spool.end, spool.start + 1):  # an empty spool too, once the log has moved
                     return data[at:]
-                if not self._full:
-                    self._full = True
-                    self._report("the spool takes no more: commits wait", level="error", reason=why)
+                self._report_full(why)
                 await self._clock.sleep(_POLL_S)
         self._full = False
         return b""
+
+    def _report_full(self, reason: str) -> None:
+        """Log that commits wait because the spool takes no WAL, once until it has taken some again."""
+        if not self._full:
+            self._full = True
+            self._report("the spool takes no more: commits wait", level="error", reason=reason)
 
     # --- background tasks ---
 

@@ -301,7 +301,8 @@ class JoiningStore:
                 return f"{key} differs between the two stores that stay, and the leaving one does not settle it"
             # Otherwise the filling could copy the step from the store that has the losing copy.
             answer = await create_confirmed(self.target, key, body)
-            if isinstance(answer, KeyTaken):  # the new store does not vote yet, so its wrong copy can go
+            # Its wrong copy can go only while it does not vote: another leader may have finished the replacement.
+            if isinstance(answer, KeyTaken) and await self.target.read(object_keys.FORMAT) is ABSENT:
                 await self.target.delete([key])
             if not isinstance(answer, Stored):
                 return f"{key} differs between the two stores that stay, and the new one has not taken the decided copy"

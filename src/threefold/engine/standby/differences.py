@@ -124,7 +124,7 @@ def fit_to_machine(server: Server) -> None:
 def _sockets(server: Server, settings: Mapping[str, str]) -> str:
     """Choose the standby's unix_socket_directories from the folders that are usable on this machine.
 
-    Returns "" if a socket there would let other local users in without a password.
+    Returns "" if pg_hba.conf trusts local users, and a socket there may admit some whom the primary's did not.
     """
     found = local_settings.sockets(settings, lambda folder: usable_for_sockets(folder, server.port, server.account))
     exposed = local_settings.is_exposed(settings, found, recorded=_marked(server.data_dir, "recorded", False))

@@ -180,6 +180,10 @@ class WalWriter:
     """
 
     def __init__(self, files: PgWal, *, replayed: Lsn, end: Lsn) -> None:
+        """Prepare to write the log's bytes up to ``end`` into a standby's WAL files, where these lack them.
+
+        ``replayed`` is the standby's position: segments that it has replayed and removed are skipped.
+        """
         self._files = files
         self._replayed = replayed
         self._end = end

@@ -76,7 +76,8 @@ Notices = dict[tuple[str, str, int, int], Notice]
 def add_notices(known: Notices, new: Iterable[Notice]) -> None:
     """Add the notices of an entry to ``known``, and drop ended ones if there are more than `_MAX_NOTICES`.
 
-    The oldest notices of the frequent kinds are dropped first.
+    A notice marks a period in which the stored files may differ from the real ones. The oldest notices of the frequent
+    kinds are dropped first.
     """
     known |= {each.identity: each for each in new}
     if len(known) > _MAX_NOTICES:

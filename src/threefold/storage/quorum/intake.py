@@ -50,7 +50,10 @@ class StoreIntake:
     def __init__(
         self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, *, generation: int = 0
     ) -> None:
-        """Prepare to use ``stores``, which belong to the membership with the number ``generation``."""
+        """Prepare to keep requests on ``stores`` while the database is unavailable.
+
+        ``generation`` is the number of the stores' membership, by which a replaced store is noticed.
+        """
         self._stores = stores
         self._notice = announcement_key(generation + 1)
         self._keyring = keyring

@@ -1,47 +1,70 @@
-"""Checks after a take-over that the stores whose answers it used had their data at that time.
+"""Takes over the log, and checks that the stores whose answers decided its end had their data at that time.
 
 An emptied store reports every object as absent, and accepts every seal. Together with a store that never got the last
-entry, it would end the log too early. So this check comes between the take-over and the slot 0 that fixes the end.
+entry, it would end the log too early. So the check comes before the caller creates the slot 0 that fixes the end.
+
+One faulty store must not hold up a take-over either. If a store has answered the take-over but does not answer the
+check, the take-over is repeated with the other two. That is safe, as any repetition is (takeover.py).
 """
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import Final
 
 from threefold.kernel.errors import Unavailable
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.leader_change import fence
+from threefold.storage.quorum.log_walk import LogState
 from threefold.storage.quorum.object_keys import FORMAT
+from threefold.storage.quorum.recovery_reader import READ_TIMEOUT_S
+from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.store_status import classify_stores
-from threefold.storage.stores.store import Gone, ObjectStore, Unknown
+from threefold.storage.stores.fan_out import TIMEOUT_S, answers_before_deadline
+from threefold.storage.stores.store import ObjectStore
 
-_ATTEMPTS: Final = 3
 _HINT: Final = "it is tried again"
 
 
-async def check_stores_kept_data(
-    stores: Mapping[str, ObjectStore], incarnations: Mapping[str, str], heard: Collection[str]
-) -> None:
-    """Raise Unavailable unless each store in ``heard`` shows the incarnation that it had before the take-over.
+async def checked_fence(
+    driver: Driver,
+    scope: Scope,
+    stores: Mapping[str, ObjectStore],
+    incarnations: Mapping[str, str],
+    purpose: str = "",
+    claimed: Callable[[int], None] = lambda _: None,
+) -> tuple[int, LogState | None]:
+    """Claim an epoch and take over, as `fence` does, with the answers of stores that have kept their data.
 
-    ``heard`` names the stores that answered the take-over (`Driver.run`). The others had no part in its result, so a
-    store that is lost delays nothing here.
+    ``incarnations`` has each voting store's id of its content, as it was read before. Raises Unavailable if a store was
+    emptied since, or if fewer than two answer the check.
     """
-    names = sorted(heard)
-    answers = await asyncio.gather(*(_read_format(stores[name]) for name in names))
-    now = classify_stores(dict(zip(names, answers, strict=True)))
-    for name in names:
+    while True:
+        heard: set[str] = set()
+        result = await driver.run(fence(scope, purpose, claimed), timeout_s=READ_TIMEOUT_S, heard=heard)
+        voters = {name: stores[name] for name in scope.stores}
+        intact = await stores_with_their_data(voters, incarnations)
+        if len(intact) < QUORUM:  # they may only be slow
+            intact = await stores_with_their_data(voters, incarnations, within=None)
+        if len(intact) < QUORUM:
+            raise Unavailable("too few stores answer whether they have kept their data", hint=_HINT)
+        if heard <= intact:
+            return result
+        scope = replace(scope, stores=tuple(name for name in scope.stores if name in intact))
+
+
+async def stores_with_their_data(
+    stores: Mapping[str, ObjectStore], incarnations: Mapping[str, str], *, within: float | None = TIMEOUT_S
+) -> set[str]:
+    """Return the stores that show, ``within`` seconds, that they still have the content named in ``incarnations``.
+
+    Raises Unavailable if one shows that it was emptied, even if it was filled again.
+    """
+    now = classify_stores(await answers_before_deadline(stores, lambda store: store.read(FORMAT), within))
+    for name in stores:
         member = now.members.get(name)
         if name in now.uninitialised or (member is not None and member.incarnation != incarnations[name]):
             raise Unavailable(f"{name} lost its data while the log was taken over", hint=_HINT)
-        if member is None:
-            raise Unavailable(f"{name} does not answer whether it has kept its data", hint=_HINT)
-
-
-async def _read_format(store: ObjectStore) -> bytes | Gone | Unknown:
-    """Read a store's ``format`` object, and try again after an error, because giving up costs a whole take-over."""
-    answer = await store.read(FORMAT)
-    for _ in range(_ATTEMPTS - 1):
-        if isinstance(answer, Unknown):
-            answer = await store.read(FORMAT)
-    return answer
+    return set(now.members)

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Final
+from typing import Final, TypeGuard
 
 from threefold.kernel.clock import Clock
 from threefold.storage.stores.retrying import RetryingStore
@@ -66,9 +66,13 @@ async def probe_lock(store: ObjectStore, clock: Clock) -> LockProof:  # noqa: C9
         return LockProof(store.name, locked=False, detail=detail, hint=hint)
 
     made = await store.create_locked(key, body, until)
+    if _is_unanswered(made):
+        return _unproven(store, made)
     if made is not CreateResult.CREATED:
         return failed(f"it refuses locks ({made.reason if isinstance(made, Unknown) else made.value})", _SETUP_HINT)
     held = await store.locked_until(key)
+    if _is_unanswered(held):
+        return _unproven(store, held)
     if not isinstance(held, datetime):
         return failed(
             f"it does not report the lock ({held.reason})"
@@ -82,7 +86,7 @@ async def probe_lock(store: ObjectStore, clock: Clock) -> LockProof:  # noqa: C9
     if not isinstance(erased, Locked):
         return failed("a locked object was deleted") if erased is None else _unproven(store, erased)
     shortened = await store.lock(key, clock.now() + _TOLERANCE)
-    if isinstance(shortened, Unknown) and not isinstance(shortened, NotLocked):
+    if _is_unanswered(shortened):
         return _unproven(store, shortened)
     if shortened is None:
         if isinstance(left := await store.locked_until(key), Unknown):
@@ -107,6 +111,11 @@ async def probe_lock(store: ObjectStore, clock: Clock) -> LockProof:  # noqa: C9
             hint="`threefold store unhide` restores hidden objects (docs/howto/lock-the-copies.md)",
         )
     return LockProof(store.name, locked=True, detail="locked: deletion refused")
+
+
+def _is_unanswered(answer: object) -> TypeGuard[Unknown]:
+    """Decide whether a request about a lock has failed without the store's refusal of it."""
+    return isinstance(answer, Unknown) and not isinstance(answer, NotLocked)
 
 
 def _unproven(store: ObjectStore, answer: Unknown) -> LockProof:

@@ -17,8 +17,7 @@ from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.entry_cache import EntryCache
 from threefold.storage.quorum.history import systems_of
-from threefold.storage.quorum.kept_data import check_stores_kept_data
-from threefold.storage.quorum.leader_change import fence
+from threefold.storage.quorum.kept_data import checked_fence, stores_with_their_data
 from threefold.storage.quorum.membership import ConfiguredStores, MembershipChangedError, StoreReplacedError
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.quorum.parts import timeline_of
@@ -53,7 +52,7 @@ async def set_fence(
     voters = ConfiguredStores(tuple(stores)).known(membership) if membership.generation else tuple(stores)
     before = await driver.run(read_store_statuses(voters), timeout_s=READ_TIMEOUT_S)
     log = agreed_format(before, keyring, QUORUM)
-    incarnations, heard = {name: each.incarnation for name, each in before.members.items()}, set[str]()
+    incarnations = {name: each.incarnation for name, each in before.members.items()}
     scope = Scope(
         tuple(before.members),
         Codec(keyring, log.log),
@@ -64,7 +63,7 @@ async def set_fence(
         settled=cache.entries(incarnations, clock.monotonic()),
     )
     try:
-        epoch, found = await driver.run(fence(scope), timeout_s=READ_TIMEOUT_S, heard=heard)
+        epoch, found = await checked_fence(driver, scope, stores, incarnations)
     except MembershipChangedError as moved:
         raise StoreReplacedError(moved.membership) from None
     if found is None:
@@ -72,6 +71,7 @@ async def set_fence(
     begin = opening(found, found.timeline, found.end)
     system = systems_of(log.log, found.earlier)[-1]
     begin = replace(begin, wal=begin.wal + await surplus(found.end, timeline_of(found.timeline), system))
-    await check_stores_kept_data(stores, incarnations, heard)
     first = await driver.run(start(scope, epoch, begin), timeout_s=READ_TIMEOUT_S)
+    # A store that was emptied since would have accepted slot 0 in the place of a rival's seal.
+    await stores_with_their_data({name: stores[name] for name in scope.stores}, incarnations)
     return Extent(log, scope.stores, log_after_start(found, first), {}, ())

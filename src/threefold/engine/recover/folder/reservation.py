@@ -39,9 +39,9 @@ def end_reservation(data_dir: Path) -> None:
 
 
 def is_reserved(data_dir: Path) -> bool:
-    """Decide whether the folder still has the lines of `reserve`, which keep other programs from starting it.
+    """Decide whether the folder still has the lines of `reserve`, which stop other programs from starting it.
 
-    No client has then reached a server on it since its restore.
+    Its recovery or promotion is then unfinished, and no application has written to it.
     """
     try:
         return _NO_CONNECTIONS in (data_dir / _AUTO_CONF).read_text(errors="surrogateescape")

@@ -103,7 +103,7 @@ class RestoredWal:
         return False
 
     def has_image_after(self, found: WholeRecord, page: bytes) -> bool:
-        """Decide whether a record after ``found`` has a full image of a certain page of a relation.
+        """Decide whether a record after ``found`` has a full image of a certain page as its first block.
 
         ``page`` is the bytes by which a record's block header refers to that page.
         """
