@@ -13,7 +13,7 @@ from tests.support.storage.memory import MemoryStore
 from threefold.engine.failover.switching.steps import Step, StepKind, encode, key_of
 from threefold.engine.health import beacon
 from threefold.engine.health.active_site import ActiveSite, PrimaryAddress, ReadActiveSite, SiteChangedError
-from threefold.engine.protect import candidacy, leader_loop, primary_connector, wal_receiver
+from threefold.engine.protect import leader_loop, primary_connector, wal_receiver
 from threefold.engine.protect.candidacy import Candidate, Leadership
 from threefold.engine.protect.comparison import Comparison
 from threefold.engine.protect.continuity import NewPart
@@ -30,7 +30,7 @@ from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.server_errors import SlotInUse
-from threefold.storage.quorum import object_keys
+from threefold.storage.quorum import kept_data, object_keys
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.history import EarlierPart, Span, encode_start
 from threefold.storage.quorum.leader_change import Resumed, fence
@@ -265,7 +265,7 @@ async def test_a_take_over_without_a_quorum_ends_to_read_the_membership_again(
     """S3 was silent when the membership was read, and has returned. Now S2 is silent, but S1 and S3 are a quorum."""
     setup = _Setup()
     setup.stores["S2"].silent = True
-    monkeypatch.setattr(candidacy, "READ_TIMEOUT_S", 0.5, raising=False)
+    monkeypatch.setattr(kept_data, "READ_TIMEOUT_S", 0.5)
     candidate = setup.candidate()
     async with asyncio.timeout(5):
         with pytest.raises(Unavailable, match="S2: silent"):
