@@ -213,11 +213,11 @@ async def test_unreachable_primary_makes_the_protection_unknown(capsys: pytest.C
 
             await until(leader_reports_no_problem, "report of the leader")
             link.do(Fault.BLACK_HOLE)
-            await status_command.until_unprotected("the primary does not answer")
+            await status_command.until_unprotected("cannot query the primary")
             answer = await status_command.facts()
             assert answer["protection"] == "unknown", answer["reasons"]
             assert answer["reasons"][0]["since"]
             check = env.run("status", "--check")
             await check.ended()
-            assert check.output.startswith("THREEFOLD UNKNOWN - crm: the primary does not answer"), check.output
+            assert check.output.startswith("THREEFOLD UNKNOWN - crm: cannot query the primary"), check.output
             assert len(check.output.splitlines()) == 1

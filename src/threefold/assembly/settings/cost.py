@@ -40,7 +40,7 @@ class Cost(Section):
         default=0.01, ge=0, le=1, description="The probability that a provider loses all data of a store within a year."
     )
     hour_of_downtime: float = Field(
-        default=500, ge=0, le=_MAX_AMOUNT, description="The cost of an hour without the CRM."
+        default=500, ge=0, le=_MAX_AMOUNT, description="The cost of an hour without the application."
     )
     lost_change: float = Field(
         default=5,
@@ -49,7 +49,7 @@ class Cost(Section):
         description="The cost of losing one confirmed change, which only async durability can lose.",
     )
     everything: float = Field(
-        default=500000, ge=0, le=_MAX_AMOUNT, description="The cost of losing all data of the CRM."
+        default=500000, ge=0, le=_MAX_AMOUNT, description="The cost of losing all data."
     )
     notice: Duration = Field(
         default=timedelta(minutes=10),

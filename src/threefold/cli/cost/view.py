@@ -247,7 +247,7 @@ def _assumptions(report: CostReport) -> list[str]:
     entries = _count(report.measured.entries * 86400 / YEAR_S)
     assumed = (
         "[bold]Assumed, not measured[/] ([dim]set your own in \\[cost] of threefold.toml[/]): "
-        f"{own.disasters_per_year:g} disasters a year; an hour without the CRM {money(own.hour_of_downtime)}; "
+        f"{own.disasters_per_year:g} disasters a year; an hour of downtime {money(own.hour_of_downtime)}; "
         f"a lost change {money(own.lost_change)}; the loss of all data {money(own.everything)}; "
         f"a provider loses its data with a probability of {own.store_lost_per_year:g} a year."
     )

@@ -47,7 +47,7 @@ class Reason:
 class Commits:
     """What the primary reports about whether its commits wait for the stores.
 
-    - ``problems`` is None if the primary did not answer; ``error`` then says why.
+    - ``problems`` is None if the primary did not answer, or refused the login or the query; ``error`` then says why.
     - ``since_s`` says how long the problems have been the same, or how long the primary has not answered.
     - ``agents`` are the connected files agents, and None if they are unknown.
     - ``manager`` is the tool that owns the primary's settings, if the primary has answered this process.
@@ -201,13 +201,13 @@ def _of_fence(leader: LeaderSeen | None) -> Reason | None:
 
 
 def _of_commits(commits: Commits, *, begins: bool) -> Iterator[Reason]:
-    """Yield a reason for each problem that the primary reports, or one reason if it does not answer.
+    """Yield a reason for each problem that the primary reports, or one reason if it cannot be queried.
 
     ``begins`` means that the leader is between two epochs. It is not connected to the primary then, but will be soon,
     so blocked commits only degrade the state.
     """
     if commits.problems is None:
-        text = f"the primary does not answer, and may not wait for the stores: {commits.error}"
+        text = f"cannot query the primary, which may not wait for the stores: {commits.error}"
         hint = "is PostgreSQL running, and reachable from here? `threefold check` also tests the login"
         yield Reason(Protection.UNKNOWN, text, hint, commits.since_s)
     for problem in commits.problems or ():

@@ -146,9 +146,12 @@ def _require_protection(seen: Situation) -> None:
 
 
 def writable_primary(seen: Situation) -> RunningCluster:
-    """Return the running primary. Raises Unavailable if it does not answer or is in recovery."""
+    """Return the running primary. Raises Unavailable if it cannot be queried or is in recovery."""
     if seen.primary is None:
-        raise Unavailable(f"the primary does not answer: {seen.primary_error}", hint="start it, then try again")
+        raise Unavailable(
+            f"cannot query the primary: {seen.primary_error}",
+            hint="check that it runs and admits the role, then try again",
+        )
     if seen.primary.in_recovery:
         raise Unavailable("the server at the primary's address is in recovery", hint="promote it, then try again")
     return seen.primary

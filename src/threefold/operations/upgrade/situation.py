@@ -64,7 +64,7 @@ class StoredCluster:
 class Situation:
     """The observed facts from which the stage and the next steps of an upgrade are decided.
 
-    ``primary`` is None if it does not answer, and ``primary_error`` says why.
+    ``primary`` is None if it cannot be queried, and ``primary_error`` says why.
     """
 
     processes: Sequence[KnownProcess]

@@ -43,6 +43,7 @@ _AFTER_ATTACK: Final = (
 )
 _SERVE_DISKS: Final = (
     " For disks, run <code>threefold up dr --stores-only</code> in another terminal during the second command."
+    " If the first command prints other next steps, follow those."
 )
 _DISK_IN_USE: Final = " For a disk that is in use, give the URL and the key of its storage server instead."
 _OWN_DATABASE: Final = "Bring back the database, protect it again, and start the CRM."
