@@ -3,6 +3,7 @@
 import time
 from collections.abc import AsyncIterator
 
+import psycopg
 import pytest
 
 from tests.support.postgres.cluster import Cluster, cluster
@@ -73,3 +74,10 @@ async def test_base_backup_waits_for_a_long_checkpoint_but_not_for_a_suspended_p
         with suspended(primary), pytest.raises(Unavailable, match="has not answered"):
             await _rest(backup)
         assert waited > 2 * liveness.SILENCE_MAX_S, "the checkpoint was too short for this test"
+
+
+async def test_a_short_connect_timeout_in_the_dsn_is_not_an_answer(primary: Cluster, monkeypatch) -> None:
+    monkeypatch.setattr(liveness, "_NEW_CONNECTION_TIMEOUT_S", 2.5)  # psycopg's shortest timeout is 2 s
+    async with await psycopg.AsyncConnection.connect(primary.dsn(), connect_timeout=2) as connection:
+        with suspended(primary):
+            assert not await liveness.answers_new_connection(connection)

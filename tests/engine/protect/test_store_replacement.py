@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.storage.joint_membership import JOINT, KEYRING, _JointMembership
+from tests.support.storage.joint_membership import FORMAT, JOINT, KEYRING, _JointMembership
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import KEYRING as STORED
 from tests.support.storage.stored_data import create_stored_data
@@ -82,6 +82,18 @@ async def test_the_filling_waits_until_the_new_store_has_the_decided_copy_of_a_s
     assert not await joint.last()
     assert await joint.last()
     assert target.objects[key] == _step("winner")[1]
+
+
+@pytest.mark.parametrize(("votes", "kept"), [(False, "winner"), (True, "loser")])
+async def test_the_losing_copy_on_the_new_store_is_replaced_unless_that_store_votes(votes: bool, kept: str) -> None:
+    joint = _JointMembership()
+    for name, author in (("S1", "loser"), ("S2", "winner"), ("S3", "winner"), ("S4", "loser")):
+        key, joint.stores[name].objects[key] = _step(author)
+    if votes:
+        joint.stores["S4"].objects[object_keys.FORMAT] = FORMAT.encode()
+    await joint.last()
+    await joint.last()
+    assert joint.stores["S4"].objects[key] == _step(kept)[1]
 
 
 async def test_an_undecidable_step_during_a_replacement_has_a_hint_to_abandon_it() -> None:

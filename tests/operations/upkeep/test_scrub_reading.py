@@ -12,6 +12,7 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.storage.scrubbing import damage, scrub
 from tests.support.storage.stored_data import KEYRING, T0, StoredData, create_stored_data, flip_bit, keys_of
 from threefold.kernel.lsn import Lsn
+from threefold.operations.upkeep import scrub as scrub_module
 from threefold.operations.upkeep.repair import Defect
 from threefold.operations.upkeep.scrub_record import COMPLETE_KEY, FINDINGS_MAX, ScrubRecord, read_record
 from threefold.operations.upkeep.scrub_words import last_scrub, verdict
@@ -133,22 +134,28 @@ async def test_a_scrub_without_a_store_is_not_complete() -> None:
     assert verdict(await scrub(system, only="S3"), "S3").startswith("Incomplete: S3 could not be read.")
 
 
-async def test_a_store_that_was_away_before_an_interruption_keeps_the_scrub_incomplete() -> None:
+@pytest.mark.parametrize("killed", [False, True])
+async def test_a_store_that_was_away_before_an_interruption_keeps_the_scrub_incomplete(killed, monkeypatch) -> None:
     system = await create_stored_data()
+    monkeypatch.setattr(scrub_module, "_SAVE_INTERVAL_S", 0)
 
     class Interrupts(MemoryStore):
         async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
             if key.startswith("packs/") and length is None:
+                last_saved.update({} if last_saved else {name: dict(each.objects) for name, each in healthy.items()})
                 raise asyncio.CancelledError
             return await super().read(key, start=start, length=length)
 
-    healthy = dict(system.stores)
+    healthy, last_saved = dict(system.stores), {}
     system.stores.update(S2=Interrupts("S2"), S3=UnavailableStore("S3"))
     for name in ("S2", "S3"):
         system.stores[name].objects = healthy[name].objects
     with pytest.raises(asyncio.CancelledError):
         await scrub(system)
     system.stores.update(healthy)
+    if killed:  # the scrub has not written its record at the end
+        for name, objects in last_saved.items():
+            healthy[name].objects = objects
     report = await scrub(system)
     assert report.resumed
     assert verdict(report, None).startswith("Incomplete: S3")

@@ -73,3 +73,12 @@ async def test_a_store_that_answers_everything_but_the_check_does_not_block_the_
     monkeypatch.setattr(kept_data, "fence", recorded)
     assert (await _fence(system)).end == confirmed
     assert asked == [("S1", "S2", "S3"), ("S2", "S3")]
+
+
+async def test_an_emptied_store_is_not_called_silent(log, monkeypatch) -> None:
+    system, _ = log
+    system.stores["S1"].objects.clear()
+    for name in ("S2", "S3"):
+        monkeypatch.setattr(system.stores[name], "read", _times_out)
+    with pytest.raises(Unavailable, match="no store answers with the log"):
+        await read_extent(system.stores, KEYRING, CLOCK)

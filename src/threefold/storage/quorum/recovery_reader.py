@@ -259,9 +259,8 @@ def agreed_format(statuses: StoreStatuses, keyring: Keyring, decisive: int) -> F
     if len(statuses.members) < decisive:
         silent = "; ".join(f"{name}: {why}" for name, why in statuses.silent.items())
         if statuses.silent:
-            known = (
-                f"only {', '.join(statuses.members)} answers with the log" if statuses.members else "no store answers"
-            )
+            nobody = "no store answers with the log" if statuses.uninitialised else "no store answers"
+            known = f"only {', '.join(statuses.members)} answers with the log" if statuses.members else nobody
             lone = next(iter(statuses.members), "") or next(iter(statuses.uninitialised), "")
             alone = f"; or recover from {lone} alone, which may lack the last changes: --from {lone}"
             total = len(statuses.members) + len(statuses.silent) + len(statuses.uninitialised)
