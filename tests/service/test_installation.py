@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import ROOT
-from tests.support.docs.guide import why_not_run
+from tests.support.docs.guide import missing, why_not_run
 from tests.support.docs.pages import commands
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER
@@ -33,16 +33,18 @@ class Administrator:
 
     def __init__(self, root: CleanRoot, words: dict[str, str], stack: ExitStack) -> None:
         self.root, self._words, self._stack = root, words, stack
-        self.left = [command.text for command in commands(PAGE) if not why_not_run(command)]
-        assert self.left.pop(0) == "threefold service install ./dr"  # tests/system/containers/test_unattended.py
+        self.left = [command for command in commands(PAGE) if not why_not_run(command)]
+        assert self.left.pop(0).text == "threefold service install ./dr"  # tests/system/containers/test_unattended.py
 
     def follow(self, last: str) -> str:
         """Run the page's commands up to the one that begins with ``last``. Returns its output."""
         while True:
-            text = self.left.pop(0)
+            command = self.left.pop(0)
+            text = command.text
             for word, replacement in self._words.items():
                 text = text.replace(word, replacement)
             output = self.root.run(text)
+            assert not missing(command.output, output), f"{command}\nsays:\n{output[-3000:]}"
             if text.startswith(last):
                 return output
 

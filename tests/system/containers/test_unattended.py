@@ -14,6 +14,7 @@ from tests.support.containers.machine import INSTALL, USER, Machine, machine
 from tests.support.containers.network import address_of, log, wait_for_log
 from tests.support.containers.podman import podman
 from tests.support.containers.stores import KEYS, Stores
+from tests.support.docs.guide import missing
 from tests.support.docs.pages import commands
 from tests.support.invariant import check_invariant
 from tests.support.waiting import Polls
@@ -188,6 +189,7 @@ def test_services_take_over_from_up_and_leaving_removes_them(here: Machine) -> N
         print(output := here.user("sudo ~/.venv/bin/threefold service install ./dr"))
         assert "moving store S3 to its service" in output
         assert "The services run as root" in output
+        assert not missing(commands("docs/howto/run-as-a-service.md")[0].output, output)
         here.wait_for("journalctl -u terminal | grep 'The services take over'")
         pids = [here.pid(unit) for unit in (PROTECT, FILES)]
         here.user("threefold service restart ./dr")
