@@ -137,7 +137,8 @@ async def test_a_scrub_without_a_store_is_not_complete() -> None:
 @pytest.mark.parametrize("killed", [False, True])
 async def test_a_store_that_was_away_before_an_interruption_keeps_the_scrub_incomplete(killed, monkeypatch) -> None:
     system = await create_stored_data()
-    monkeypatch.setattr(scrub_module, "_SAVE_INTERVAL_S", 0)
+    if killed:
+        monkeypatch.setattr(scrub_module, "_SAVE_INTERVAL_S", 0)
 
     class Interrupts(MemoryStore):
         async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:

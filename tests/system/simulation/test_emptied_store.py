@@ -78,7 +78,7 @@ async def system():
     leader = await EpochWriter(system.stores).begin()
     await system.write(leader, 300)
     await leader.end()
-    system.stores["S3"].objects.pop(keys_of(system.stores, "log/")[-1], None)
+    del system.stores["S3"].objects[keys_of(system.stores, "log/")[-1]]
     return system
 
 

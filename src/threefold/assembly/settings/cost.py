@@ -48,9 +48,7 @@ class Cost(Section):
         le=_MAX_AMOUNT,
         description="The cost of losing one confirmed change, which only async durability can lose.",
     )
-    everything: float = Field(
-        default=500000, ge=0, le=_MAX_AMOUNT, description="The cost of losing all data."
-    )
+    everything: float = Field(default=500000, ge=0, le=_MAX_AMOUNT, description="The cost of losing all data.")
     notice: Duration = Field(
         default=timedelta(minutes=10),
         description="How long it takes until a person acts, where fail-over is not automatic or the standby is cold. A "

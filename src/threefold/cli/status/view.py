@@ -107,7 +107,11 @@ def indented(hint: str) -> str:
 
 
 def _host_lines(hosts: tuple[HostState, ...]) -> list[str]:
-    roles = {Role.WRITABLE: "accepts writes", Role.REPLICA: "is a replica", Role.UNKNOWN: "[yellow]does not answer[/]"}
+    roles = {
+        Role.WRITABLE: "accepts writes",
+        Role.REPLICA: "is a replica",
+        Role.UNKNOWN: "[yellow]cannot be queried[/]",
+    }
     return [f"{escape(each.host.name)} {roles[each.role]}." for each in hosts]
 
 

@@ -75,7 +75,7 @@ class CommitReport:
     answered_s: float | None = None
     since_s: float | None = None  # how long ``problems`` have been the same
     clock_ahead_s: float = 0.0  # the primary's clock, compared with the leader's
-    error: str = ""  # why the primary does not answer
+    error: str = ""  # why the primary cannot be queried
     wal_end_at: str = ""  # at this time by the primary's clock, its WAL ended at ``wal_end``, which the slot has passed
     wal_end: int = 0
     agents: tuple[AgentLink, ...] | None = None  # the connected files agents; None: unknown

@@ -207,7 +207,7 @@ def _of_commits(commits: Commits, *, begins: bool) -> Iterator[Reason]:
     so blocked commits only degrade the state.
     """
     if commits.problems is None:
-        text = f"cannot query the primary, which may not wait for the stores: {commits.error}"
+        text = f"cannot query the primary, so it is unknown whether commits wait for the stores: {commits.error}"
         hint = "is PostgreSQL running, and reachable from here? `threefold check` also tests the login"
         yield Reason(Protection.UNKNOWN, text, hint, commits.since_s)
     for problem in commits.problems or ():

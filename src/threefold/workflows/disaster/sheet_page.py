@@ -43,7 +43,6 @@ _AFTER_ATTACK: Final = (
 )
 _SERVE_DISKS: Final = (
     " For disks, run <code>threefold up dr --stores-only</code> in another terminal during the second command."
-    " If the first command prints other next steps, follow those."
 )
 _DISK_IN_USE: Final = " For a disk that is in use, give the URL and the key of its storage server instead."
 _OWN_DATABASE: Final = "Bring back the database, protect it again, and start the CRM."
@@ -106,7 +105,8 @@ Written on {sheet.date}.</p></header>
 <h2>3. Type these commands, as root (<code>sudo -i</code>)</h2>
 <ol>
 {"".join(map(_step, sheet.commands))}</ol>
-<p>A command that fails says what to do, and can be repeated.{remarks}</p>
+<p>A command that fails says what to do, and can be repeated.
+If the first one prints other steps, follow those.{remarks}</p>
 <h2>To rehearse</h2>
 <p>Type the first command with <code>drill run</code> instead of <code>init</code> and its folder. It recovers an
 isolated copy from this sheet alone, and leaves production as it is.{_DISK_IN_USE if has_disks else ""}</p>
