@@ -44,7 +44,7 @@ from threefold.storage.quorum.objects import Codec, Header, ObjectKind
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.store_status import Format
 from threefold.storage.stores.health import HealthBook
-from threefold.storage.stores.store import CreateResult, Gone, Page, Unknown
+from threefold.storage.stores.store import ABSENT, CreateResult, Gone, Page, Unknown
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 
@@ -178,6 +178,33 @@ async def test_an_emptied_store_is_dropped_at_once_if_its_vote_matters(
     idle.commit()
     await outlast(noticed_within_s)
     assert "store lost" in idle.events
+
+
+_OTHER_LOG = replace(_FORMAT, log=8).encode()
+_REFILLED = replace(_FORMAT, incarnation="other").encode()
+_LOST, _BACK = "store lost", "store votes again from the next epoch on"
+
+
+@pytest.mark.parametrize(
+    ("replies", "events"),
+    [
+        ([b"garbled"], []),
+        ([_REFILLED], []),
+        ([b"garbled", _REFILLED], [_LOST, _BACK]),
+        ([b"garbled", b"garbled", _OTHER_LOG], [_LOST, _BACK]),
+        ([_REFILLED] * 1000, [_LOST]),
+        ([ABSENT], [_LOST]),
+    ],
+)
+async def test_a_format_object_that_is_damaged_in_transit_costs_no_vote(idle: _System, replies, events) -> None:
+    read, left = idle.stores["S3"].read, list(replies)
+
+    async def with_wrong_replies(key: str, **options):
+        return left.pop(0) if key == object_keys.FORMAT and left else await read(key, **options)
+
+    idle.stores["S3"].read = with_wrong_replies
+    await outlast(120)
+    assert [each for each in idle.events if each in {_LOST, _BACK, "store may not vote"}] == events
 
 
 async def test_a_request_wakes_the_leader_although_it_names_an_earlier_idle_beacon(idle: _System) -> None:

@@ -19,8 +19,9 @@ from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.start_order import after_starts
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.deferred_entries import first_deferred_key
+from threefold.storage.quorum.requests import Answer
 from threefold.storage.quorum.send_queue import SendQueue
-from threefold.storage.quorum.store_status import Format, read_store_statuses
+from threefold.storage.quorum.store_status import Format, classify_stores, read_store_statuses
 from threefold.storage.stores.health import StoreOperation
 from threefold.storage.stores.probe import probe
 from threefold.storage.stores.store import ABSENT
@@ -45,6 +46,7 @@ class Voters:
         self._filling = ""
         self._away: set[str] = set()  # stores that did not answer for a while: may also lack objects of other writers
         self._lost: dict[str, str] = {}
+        self._maybe_misread: set[str] = set()  # lost stores that sent a wrong format object, and did not lack it
         self._refused: set[str] = set()  # stores that this epoch does not try to admit again
         self._joining = joining
         # The store that has joined, until it has the entries that were deferred.
@@ -58,22 +60,27 @@ class Voters:
         while True:
             for name in list(self._appender.queues):
                 answer = await self._deps.stores[name].read(object_keys.FORMAT)
-                why = ""
-                if answer is ABSENT:
-                    why = "the store answers without the log's format object: it was emptied"
-                elif isinstance(answer, bytes):
-                    try:
-                        incarnation = Format.decode(answer).incarnation
-                    except Damaged as damage:
-                        why = damage.message
-                    else:
-                        known = self._log.incarnations[name]
-                        why = "" if incarnation == known else "the store was emptied and filled again"
-                if why:
+                if isinstance(answer, bytes) and self._loss_in(name, answer):  # it may have been damaged in transit
+                    answer = await self._deps.stores[name].read(object_keys.FORMAT)
+                if why := self._loss_in(name, answer):
                     self._appender.drop(name)
                     self._lost[name] = why
+                    if answer is not ABSENT:
+                        self._maybe_misread.add(name)
                     self._deps.report("store lost", level="error", store=name, reason=why)
             await self._until_check_is_due()
+
+    def _loss_in(self, name: str, answer: Answer) -> str:
+        """Say how this answer to a read of ``format`` shows that the store has lost its data; "" if it does not."""
+        if answer is ABSENT:
+            return "the store answers without the log's format object: it was emptied"
+        if not isinstance(answer, bytes):
+            return ""
+        try:
+            incarnation = Format.decode(answer).incarnation
+        except Damaged as damage:
+            return damage.message
+        return "" if incarnation == self._log.incarnations[name] else "the store was emptied and filled again"
 
     async def _until_check_is_due(self) -> None:
         """Wait until the stores have to be checked for lost data again.
@@ -154,7 +161,8 @@ class Voters:
         seen = await self._epoch.driver.run(read_store_statuses(tuple(self._deps.stores)))
         store, found = self._deps.stores[name], seen.members.get(name)
         if found is not None:
-            if name in self._lost or not self._is_ours(name, found):
+            was_misread = name in self._maybe_misread and found.incarnation == self._log.incarnations[name]
+            if (name in self._lost and not was_misread) or not await self._is_ours(name, found):
                 return
             # The store has its data. If commits wait for a second store it is admitted now, and filled later.
             if self._epoch.stream.oldest_waiting() <= WAITING_S and not await self._fill(name):
@@ -174,12 +182,14 @@ class Voters:
         self._deps.report("store votes again from the next epoch on", store=name)
         raise NewEpochError
 
-    def _is_ours(self, name: str, found: Format) -> bool:
-        """Decide whether a store's ``format`` object is that of our log. If it is not, the store is refused."""
+    async def _is_ours(self, name: str, found: Format) -> bool:
+        """Decide whether a store's ``format`` object is that of our log. If two reads deny it, the store is refused."""
         ours = self._log.format
         if (found.log, found.key_id) == (ours.log, ours.key_id):
             return True
-        self._refuse(name, f"it holds the log of another database system, {found.log}")
+        again = classify_stores({name: await self._deps.stores[name].read(object_keys.FORMAT)})
+        if again.members.get(name) == found:
+            self._refuse(name, f"it holds the log of another database system, {found.log}")
         return False
 
     def _refuse(self, name: str, why: str) -> None:
