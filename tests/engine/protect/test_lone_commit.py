@@ -193,6 +193,7 @@ _LOST, _BACK = "store lost", "store votes again from the next epoch on"
         ([b"garbled", _REFILLED], [_LOST, _BACK]),
         ([b"garbled", b"garbled", _OTHER_LOG], [_LOST, _BACK]),
         ([_REFILLED] * 1000, [_LOST]),
+        ([_REFILLED, Unknown("timed out")], [_LOST, _BACK]),
         ([ABSENT], [_LOST]),
     ],
 )

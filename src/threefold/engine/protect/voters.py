@@ -21,10 +21,10 @@ from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.deferred_entries import first_deferred_key
 from threefold.storage.quorum.requests import Answer
 from threefold.storage.quorum.send_queue import SendQueue
-from threefold.storage.quorum.store_status import Format, classify_stores, read_store_statuses
+from threefold.storage.quorum.store_status import Format, read_store_statuses
 from threefold.storage.stores.health import StoreOperation
 from threefold.storage.stores.probe import probe
-from threefold.storage.stores.store import ABSENT
+from threefold.storage.stores.store import ABSENT, Unknown
 
 _FILL_PERIOD_S = 2.0
 _MEMORY_PERIOD_S = 5.0  # how often the leader checks that each store still has its data
@@ -61,7 +61,8 @@ class Voters:
             for name in list(self._appender.queues):
                 answer = await self._deps.stores[name].read(object_keys.FORMAT)
                 if isinstance(answer, bytes) and self._loss_in(name, answer):  # it may have been damaged in transit
-                    answer = await self._deps.stores[name].read(object_keys.FORMAT)
+                    again = await self._deps.stores[name].read(object_keys.FORMAT)
+                    answer = answer if isinstance(again, Unknown) else again
                 if why := self._loss_in(name, answer):
                     self._appender.drop(name)
                     self._lost[name] = why
@@ -162,7 +163,7 @@ class Voters:
         store, found = self._deps.stores[name], seen.members.get(name)
         if found is not None:
             was_misread = name in self._maybe_misread and found.incarnation == self._log.incarnations[name]
-            if (name in self._lost and not was_misread) or not await self._is_ours(name, found):
+            if (name in self._lost and not was_misread) or not self._is_ours(name, found):
                 return
             # The store has its data. If commits wait for a second store it is admitted now, and filled later.
             if self._epoch.stream.oldest_waiting() <= WAITING_S and not await self._fill(name):
@@ -182,14 +183,12 @@ class Voters:
         self._deps.report("store votes again from the next epoch on", store=name)
         raise NewEpochError
 
-    async def _is_ours(self, name: str, found: Format) -> bool:
-        """Decide whether a store's ``format`` object is that of our log. If two reads deny it, the store is refused."""
+    def _is_ours(self, name: str, found: Format) -> bool:
+        """Decide whether a store's ``format`` object is that of our log. If it is not, the store is refused."""
         ours = self._log.format
         if (found.log, found.key_id) == (ours.log, ours.key_id):
             return True
-        again = classify_stores({name: await self._deps.stores[name].read(object_keys.FORMAT)})
-        if again.members.get(name) == found:
-            self._refuse(name, f"it holds the log of another database system, {found.log}")
+        self._refuse(name, f"it holds the log of another database system, {found.log}")
         return False
 
     def _refuse(self, name: str, why: str) -> None:

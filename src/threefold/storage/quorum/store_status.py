@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from threefold.kernel.errors import Damaged
 from threefold.storage.quorum import object_keys
@@ -68,8 +68,18 @@ class StoreStatuses:
 def read_store_statuses(stores: tuple[str, ...]) -> Procedure[StoreStatuses]:
     """Find out which stores vote, by reading the ``format`` object of every store.
 
-    Once two stores have returned one, the others get `_GRACE_S` seconds to answer.
+    If the stores name different logs, they are asked once more: the object has no checksum, and a reply may have been
+    damaged in transit.
     """
+    statuses = yield from _read_once(stores)
+    logs = [replace(each, incarnation="") for each in statuses.members.values()]
+    if any(each != logs[0] for each in logs):
+        return (yield from _read_once(stores))
+    return statuses
+
+
+def _read_once(stores: tuple[str, ...]) -> Procedure[StoreStatuses]:
+    """Read each store's ``format`` object. Once two have returned one, the others get `_GRACE_S` seconds to answer."""
 
     def has_quorum(answers: Answers) -> bool:
         """Decide whether two stores have returned a ``format`` object."""
