@@ -100,7 +100,8 @@ async def test_the_alert_and_the_snapshot_outlast_a_restart_and_prune() -> None:
             await replace_primary(here, copy)
             (loss,) = (await counted(here, protecting))["losses"]
             await server.fires("CommitsLost")
-            await server.has('ALERTS{transactions="1", tables="public.notes (database postgres)"}')
+            # The count changes the labels, so the alert that has fired may be the one from before the count.
+            await server.has('ALERTS{alertstate="firing", transactions="1", tables="public.notes (database postgres)"}')
             protecting.kill()
             await server.fires("ProcessDown")
             assert "CommitsLost" in await server.firing()
