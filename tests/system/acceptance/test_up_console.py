@@ -47,7 +47,7 @@ class _Running:
                 if text in lines[number]:
                     self._seen = number + 1
                     return dict(json.loads(lines[number]))
-            assert not ended, lines[-20:]
+            assert not ended, "\n".join(lines[-20:])
         raise AssertionError
 
     def result(self) -> dict[str, Any]:
