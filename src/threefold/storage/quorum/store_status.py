@@ -68,7 +68,7 @@ class StoreStatuses:
 def read_store_statuses(stores: tuple[str, ...]) -> Procedure[StoreStatuses]:
     """Find out which stores vote, by reading the ``format`` object of every store.
 
-    If the stores name different logs, they are asked once more: the object has no checksum, and a reply may have been
+    If the stores name different logs, they are asked again: the object has no checksum, and a reply may have been
     damaged in transit.
     """
     statuses = yield from _read_once(stores)
