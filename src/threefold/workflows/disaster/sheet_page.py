@@ -106,7 +106,7 @@ Written on {sheet.date}.</p></header>
 <ol>
 {"".join(map(_step, sheet.commands))}</ol>
 <p>A command that fails says what to do, and can be repeated.
-If the first one prints other steps, follow those.{remarks}</p>
+If the first command prints other steps, follow those.{remarks}</p>
 <h2>To rehearse</h2>
 <p>Type the first command with <code>drill run</code> instead of <code>init</code> and its folder. It recovers an
 isolated copy from this sheet alone, and leaves production as it is.{_DISK_IN_USE if has_disks else ""}</p>
