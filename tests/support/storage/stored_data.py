@@ -42,6 +42,16 @@ LOG = 7
 SEGMENT = 4096
 NAMES = ("S1", "S2", "S3")
 T0 = datetime(2026, 11, 1, 10, tzinfo=UTC)
+_NO_RESOURCE_MANAGER = bytes(byte + 32 if byte < 32 else byte for byte in range(256))
+
+
+def filler(length: int) -> bytes:
+    """Return random bytes that stand in for WAL, and in which a recovery's search finds no record.
+
+    The search knows a record by the number of its resource manager, which is below 32, so no byte is. A match would
+    make it parse a WAL page, and segments of `SEGMENT` bytes, unlike PostgreSQL's, can begin in the middle of one.
+    """
+    return os.urandom(length).translate(_NO_RESOURCE_MANAGER)
 
 
 class EpochWriter:
@@ -101,7 +111,7 @@ class StoredData:
         return {key: body for key, body in found if not key.startswith("beacons/") and key != object_keys.FORMAT}
 
     async def write(self, leading: EpochWriter, length: int) -> None:
-        data = os.urandom(length)
+        data = filler(length)
         self.wal += data
         await leading.append(data)
         self.settled = len(self.wal)
