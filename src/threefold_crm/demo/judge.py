@@ -121,7 +121,7 @@ def judge(
     return LedgerVerdict(
         acked=sum(1 for ack in ledger.acked.values() if until is None or ack.at <= until),
         in_flight=len(ledger.tried) - len(ledger.acked),
-        rows=Counter(table for table, _ in present),
+        rows=dict(Counter(table for table, _ in present)),  # `asdict` would count the pairs of a Counter
         lost=tuple(wrong["lost"]),
         altered=tuple(wrong["altered"]),
         unexplained=tuple(wrong["unexplained"]),

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -97,7 +98,7 @@ def test_acknowledged_changes_survive_a_crash(site: Site) -> None:
     verdict = site.judge_after()
     assert verdict.exact, verdict
     assert verdict.acked > 300
-    assert verdict.rows["accounts"] == SMALL.accounts
+    assert asdict(verdict)["rows"]["accounts"] == SMALL.accounts  # as `demo --json` prints it
 
 
 def test_lost_and_altered_rows_are_distinguished(site: Site) -> None:
