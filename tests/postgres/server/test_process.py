@@ -124,6 +124,30 @@ async def test_killed_server_has_no_processes_left_and_recovers_all_commits(majo
             await server.start()
 
 
+async def test_server_starts_while_the_killed_postmaster_is_a_zombie_but_not_while_a_backend_lives() -> None:
+    async with cluster(18) as primary:
+        old = primary.server
+        await primary.sql("CREATE TABLE t AS SELECT 1 AS x")
+        postmaster = psutil.Process(old.pid)
+        postmaster.suspend()  # so that it starts no further child
+        survivor, *others = postmaster.children()
+        survivor.suspend()
+        try:
+            for process in (postmaster, *others):
+                process.kill()  # not `old.kill`, which collects the exit code
+            await until(lambda: all(map(has_ended, (postmaster, *others))), "end of the killed processes")
+            new = Server(old.binaries, old.data_dir, old.port, socket_dir=old.socket_dir, settings=old.settings)
+            with pytest.raises(Unavailable, match="pre-existing shared memory block"):
+                await new.start()
+        finally:
+            survivor.kill()
+        await until(lambda: has_ended(survivor), "end of the last process")
+        await new.start()
+        assert postmaster.status() == psutil.STATUS_ZOMBIE
+        assert await primary.sql("SELECT x FROM t") == [(1,)]
+        new.kill()
+
+
 @pytest.mark.parametrize("mode", ["fast", "smart", "immediate"])
 async def test_stop_waits_until_the_server_has_stopped(mode: str) -> None:
     async with cluster(18) as primary:
