@@ -128,24 +128,25 @@ async def test_server_starts_while_the_killed_postmaster_is_a_zombie_but_not_whi
     async with cluster(18) as primary:
         old = primary.server
         await primary.sql("CREATE TABLE t AS SELECT 1 AS x")
-        postmaster = psutil.Process(old.pid)
+        await primary.sql("CHECKPOINT")  # so that the checkpointer has started
+        ((pid,),) = await primary.sql("SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")
+        postmaster, survivor = psutil.Process(old.pid), psutil.Process(pid)
+        new = Server(old.binaries, old.data_dir, old.port, socket_dir=old.socket_dir, settings=old.settings)
         postmaster.suspend()  # so that it starts no further child
-        survivor, *others = postmaster.children()
         survivor.suspend()
+        killed = [postmaster, *(each for each in postmaster.children() if each != survivor)]
         try:
-            for process in (postmaster, *others):
+            for process in killed:
                 process.kill()  # not `old.kill`, which collects the exit code
-            await until(lambda: all(map(has_ended, (postmaster, *others))), "end of the killed processes")
-            new = Server(old.binaries, old.data_dir, old.port, socket_dir=old.socket_dir, settings=old.settings)
-            with pytest.raises(Unavailable, match="pre-existing shared memory block"):
+            await until(lambda: all(map(has_ended, killed)), "end of the killed processes")
+            with pytest.raises(Unavailable, match=r'lock file "postmaster\.pid" already exists'):
                 await new.start()
         finally:
             survivor.kill()
         await until(lambda: has_ended(survivor), "end of the last process")
-        await new.start()
+        await new.start()  # `cluster` stops it
         assert postmaster.status() == psutil.STATUS_ZOMBIE
         assert await primary.sql("SELECT x FROM t") == [(1,)]
-        new.kill()
 
 
 @pytest.mark.parametrize("mode", ["fast", "smart", "immediate"])

@@ -24,6 +24,7 @@ class PidFile:
     port: str
     socket_folder: str  # the server's first socket folder; also empty if it has no Unix socket
     listen_address: str  # the server's first address; also empty if it has no TCP port
+    shared_memory: str  # the key and the id of its System V segment; a socket's lock file has none
     status: str  # starting, ready, standby or stopping
 
 
@@ -35,6 +36,8 @@ def read_pid_file(data_dir: Path) -> PidFile:
 def parse_pid_file(content: bytes) -> PidFile:
     """Split the content of postmaster.pid into its values. Raises ValueError unless it begins with a process id."""
     lines = [*content.decode(errors="surrogateescape").split("\n"), *[""] * _LINES]
-    pid, data_dir, started, port, socket_folder, listen_address, _shared_memory, status = lines[:_LINES]
+    pid, data_dir, started, port, socket_folder, listen_address, shared_memory, status = lines[:_LINES]
     number = abs(int(pid))  # a server in single-user mode writes it with a minus sign
-    return PidFile(number, data_dir, started.strip(), port.strip(), socket_folder, listen_address, status.strip())
+    return PidFile(
+        number, data_dir, started.strip(), port.strip(), socket_folder, listen_address, shared_memory, status.strip()
+    )
