@@ -38,10 +38,19 @@ def _replace(owner: object, name: str, value: object) -> None:
     setattr(owner, name, value)
 
 
+def _shorten_margin(module: ModuleType) -> None:
+    """Limit the margin of a minute between a file and its row to half a short day.
+
+    Prune keeps the versions of files that much longer, which would delay their levelling off by several short days.
+    """
+    _replace(module, "SHORTLY_US", min(module.SHORTLY_US, int(_days()[1] / 2 * 10**6)))
+
+
 _CHANGES: Final[dict[str, Callable[[ModuleType], None]]] = {
     "threefold.supervisor.schedule": lambda module: _replace(module.Job, "next_after", _next_after),
     "threefold.engine.protect.epoch_leader": lambda module: _replace(module, "_MAX_EPOCH_S", _days()[1]),
     "threefold.operations.upkeep.reachability": lambda module: _replace(module, "FORK_BYTES", _FORK_BYTES),
+    "threefold.storage.files.choice": _shorten_margin,
 }
 
 
