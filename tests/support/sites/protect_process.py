@@ -152,12 +152,14 @@ provider = "own-{name}"
         log: str = "command",
         env: Mapping[str, str | None] | None = None,
         config: Path | None = None,
+        forked: bool = True,
     ) -> Process:
         """Starts any command with the configuration of this site."""
         process = Process(
             ["-c", VERB, *arguments, "--config", config or self.config],
             self.home / f"{log}-{len(self.processes)}.log",
             {**self.environment(), **{name: value or "" for name, value in (env or {}).items()}},
+            forked=forked,
         )
         self.processes.append(process)
         return process

@@ -68,7 +68,8 @@ async def measure(
         with FaultProxy(here.stores[AWAY].port) as proxy:
             here.ports[AWAY] = proxy.port
             here.configure()
-            protecting = await here.protect()
+            protecting = here.run("protect", log="protect", forked=False)  # a fork has the modules of all commands
+            await protecting.wait_for_output('"streaming"')
             async with commit_clients(here, 2) as clients:
                 await clients.progress(20)
                 proxy.do(Fault.BLACK_HOLE)
