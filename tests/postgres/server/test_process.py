@@ -132,9 +132,9 @@ async def test_server_starts_while_the_killed_postmaster_is_a_zombie_but_not_whi
         ((pid,),) = await primary.sql("SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")
         postmaster, survivor = psutil.Process(old.pid), psutil.Process(pid)
         new = Server(old.binaries, old.data_dir, old.port, socket_dir=old.socket_dir, settings=old.settings)
-        postmaster.suspend()  # so that it starts no further child
+        postmaster.suspend()  # so that it neither starts nor reaps a child
         survivor.suspend()
-        killed = [postmaster, *(each for each in postmaster.children() if each != survivor)]
+        killed = [*(each for each in postmaster.children() if each != survivor), postmaster]
         try:
             for process in killed:
                 process.kill()  # not `old.kill`, which collects the exit code
