@@ -120,6 +120,19 @@ async def test_strict_setting_decides_whether_the_new_site_accepts_writes_before
         assert await cluster.sql("SHOW synchronous_standby_names") == [(SYNC,)]
 
 
+@pytest.mark.extra
+@pytest.mark.parametrize("with_draas_server", [True, False])
+async def test_a_site_that_was_lost_a_moment_ago_does_not_look_healthy(with_draas_server: bool) -> None:
+    """The last beacon is recent and says "streaming", and there is no agent to give a verdict."""
+    async with two_sites() as sites:
+        refused = await sites.here.refused("failover", "--here")
+        assert refused["error"] == f"{HOME} looks healthy: a DRaaS server receives its changes"
+        if with_draas_server:
+            sites.here.processes[0].kill()
+        sites.here.primary.server.kill()
+        assert (await sites.here.done("failover", "--here", "--until", "serving"))["active"] == AWAY
+
+
 async def test_a_switch_without_an_agent_is_continued_after_the_promotion() -> None:
     async with two_sites() as sites:
         sites.here.primary.server.kill()

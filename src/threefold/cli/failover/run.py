@@ -44,7 +44,13 @@ async def _switch_over(given: FailoverOptions) -> None:
     async with given.open("failover") as parts:
         journal = journal_of(parts, by="a person at the command line")
         request = await read_request(
-            parts, journal, to=given.to, planned=given.planned, here=given.here, without_files=given.without_files
+            parts,
+            journal,
+            to=given.to,
+            planned=given.planned,
+            here=given.here,
+            without_files=given.without_files,
+            forced=given.yes,
         )
         if warning := await cluster_warning(parts.settings, request):
             output.warn(warning)

@@ -36,8 +36,7 @@ _SEE_SITES: Final = "the page Sites shows the active site, and the steps of each
 
 def works(request: SwitchRequest) -> bool:
     """Whether the active site works. The DRaaS server decides if the target's agent cannot tell."""
-    undecided = request.target is not None and request.target.verdict in {"unknown", "cut-off"}
-    return (replace(request, target=None) if undecided else request).seems_healthy
+    return (request if request.is_diagnosed else replace(request, target=None)).seems_healthy
 
 
 async def _failover(visit: Visit, fields: Fields) -> Preview:

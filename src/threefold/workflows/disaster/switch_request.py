@@ -17,7 +17,8 @@ from threefold.engine.failover.switching.expected_time import Expected, expected
 from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.steps import Active
 from threefold.engine.failover.switching.switch_request import SwitchRequest, check_site, describe
-from threefold.engine.health.beacon import PERIOD_S, SILENCE_S, LeaderStatus, read_leader
+from threefold.engine.health.beacon import PERIOD_S, SILENCE_S, LeaderStatus
+from threefold.engine.health.wake_up import may_wake, next_beacon
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.words import duration
 from threefold.operations.drill.reports.schedule import day_of
@@ -39,9 +40,11 @@ async def read_request(
     planned: bool = False,
     here: bool = False,
     without_files: bool = False,
+    forced: bool = False,
 ) -> SwitchRequest:
     """Collect the facts for a requested switch of sites: the active site, the agents and the leader.
 
+    With ``forced``, the operator switches whether or not the active site works, so there is no wait to find that out.
     Raises BadInput for an unknown site, Refused during an upgrade, or Unavailable.
     """
     active = await journal.active()
@@ -62,7 +65,24 @@ async def read_request(
             f"cannot switch while {notice.sentence}",
             hint="run `threefold upgrade finish` first; with --force if the primary is lost",
         )
-    return request if request.running else await _with_guard(request, await declared.completed())
+    if request.running:
+        return request
+    request = await _with_guard(request, await declared.completed())
+    return request if forced else await _with_proof_of_health(parts, request)
+
+
+async def _with_proof_of_health(parts: Components, request: SwitchRequest) -> SwitchRequest:
+    """Wait for the leader's next beacon, if its last one is the only sign that the active site works.
+
+    That beacon may have been written just before the disaster. An idle leader has been asked for a new one already.
+    """
+    leader = request.leader
+    if leader is None or leader.state != "streaming" or request.leader_silent:
+        return request
+    if request.is_diagnosed or may_wake(leader, parts.clock):
+        return request
+    leader, silent = await _watch_leader(parts, leader)
+    return replace(request, leader=leader, leader_silent=silent)
 
 
 async def _with_guard(request: SwitchRequest, declared: Declared) -> SwitchRequest:
@@ -113,13 +133,27 @@ async def _no_agent() -> None:
 
 
 async def _read_leader(parts: Components) -> tuple[LeaderStatus | None, bool]:
-    """The leader's beacon, and whether it is silent. An old one is read twice, because the clocks may differ."""
-    first = await awake_leader(parts)
-    if first is None or (parts.clock.now() - datetime.fromisoformat(first.at)).total_seconds() < SILENCE_S:
-        return first, False
-    await parts.clock.sleep(1.25 * PERIOD_S)
-    second = await read_leader(parts.stores, parts.keyring) or first
-    return second, (second.epoch, second.beat) == (first.epoch, first.beat)
+    """Return the leader's beacon, and whether the leader is known to be silent."""
+    leader = await awake_leader(parts)
+    if leader is None or _age_s(parts, leader) < SILENCE_S:
+        return leader, False
+    return await _watch_leader(parts, leader)
+
+
+async def _watch_leader(parts: Components, last: LeaderStatus) -> tuple[LeaderStatus, bool]:
+    """Wait for a later beacon than ``last``. Returns the newest beacon, and whether the leader is silent.
+
+    The leader is silent once ``last`` is `SILENCE_S` old. The clocks of the two machines may differ, so the wait is
+    always longer than the leader's period, and never longer than `SILENCE_S`.
+    """
+    within_s = min(max(SILENCE_S - _age_s(parts, last), 1.25 * PERIOD_S), SILENCE_S)
+    later = await next_beacon(parts.stores, parts.keyring, parts.clock, last, within_s)
+    return later or last, later is None
+
+
+def _age_s(parts: Components, leader: LeaderStatus) -> float:
+    """Return the age of a beacon in seconds, by this machine's clock."""
+    return (parts.clock.now() - datetime.fromisoformat(leader.at)).total_seconds()
 
 
 async def _drill_time(parts: Components) -> Expected | None:

@@ -103,6 +103,11 @@ class SwitchRequest:
             return verdict in {"healthy", "slow", "store-failure", "network-failure"}
         return self.leader is not None and self.leader.state == "streaming" and not self.leader_silent
 
+    @property
+    def is_diagnosed(self) -> bool:
+        """Tell whether the target has an agent that can say whether the active site works."""
+        return self.target is not None and self.target.verdict not in {"", "unknown", "cut-off"}
+
 
 def check_site(request: SwitchRequest) -> None:
     """Refuse a switch to the site that is active already, unless a switch is still to be finished."""
