@@ -70,6 +70,7 @@ def test_the_log_of_an_idle_database_is_complete_until_now() -> None:
     running = LeaderReport((1, 1), now - 2 * SECOND, streaming=True)
     stopped = replace(running, at=T0 + 15 * HOUR)
     assert complete_until(newest, END, snapshots, running, now) == now + SECOND
+    assert complete_until(newest, END, snapshots, replace(running, confirms_early=True), now) == running.at + SECOND
     assert complete_until(newest, END, snapshots, stopped, now) == stopped.at + SECOND
     assert complete_until(newest, END, snapshots, replace(running, streaming=False), now) == newest + SECOND
     assert complete_until(None, END, snapshots, None, now) == snapshots[0].stopped + SECOND

@@ -105,6 +105,7 @@ def protected_server(parts: Components, *, by_stores: bool = True) -> ProtectedS
             settled=leader.settled,
             wal_end=_wal_end(leader.commits),
             awaited=leader == awaited,
+            confirms_early=leader.durability == "async",
         )
 
     async def answering() -> str:

@@ -72,6 +72,9 @@ def complete_until(
     It is the latest of these: the log's ``newest`` commit, the stop of a snapshot that the log covers, and a time at
     which the leader's ``report`` shows that the log was complete. The result is rounded up, because commands print
     times in whole seconds.
+
+    A recent report counts until ``now`` only if commits wait for the stores. Otherwise the leader may have been lost
+    since then, together with commits that it had confirmed.
     """
     known = [each.stopped for each in snapshots if each.stop <= end]
     if newest is not None:
@@ -79,7 +82,7 @@ def complete_until(
     if report is not None and report.wal_end is not None and report.wal_end[1] <= end:
         known.append(report.wal_end[0])
     if report is not None and report.streaming and (report.settled or end) <= end:
-        known.append(now if abs(now - report.at) <= FRESH else report.at)
+        known.append(now if abs(now - report.at) <= FRESH and not report.confirms_early else report.at)
     return max(known).replace(microsecond=0) + timedelta(seconds=1)
 
 

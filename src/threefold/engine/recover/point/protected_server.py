@@ -25,6 +25,7 @@ class LeaderReport:
     wal_end: tuple[datetime, Lsn] | None = None  # a time by the primary's clock, and where its WAL ended then
     # An idle leader wrote this beacon while this process waited for it. The next one can take minutes.
     awaited: bool = False
+    confirms_early: bool = False  # durability is async, so a confirmed commit may not be in the stores yet
 
 
 @dataclass(frozen=True, slots=True)
