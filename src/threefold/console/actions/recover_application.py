@@ -132,7 +132,7 @@ async def _refuse_working_primary(parts: Components) -> None:
         raise Refused(f"the database still answers at {address}", hint=_INSTEAD)
     if report and report.streaming and abs(parts.clock.now() - report.at) <= FRESH:
         hint = f"if both have just failed, reload this page in {FRESH.seconds} s; {_INSTEAD}"
-        raise Refused("Threefold still receives the changes of the database", hint=hint)
+        raise Refused("Threefold was receiving the changes of the database some seconds ago", hint=hint)
 
 
 def _check_place(into: Path, site: Site) -> None:

@@ -141,7 +141,7 @@ def _require_protection(seen: Situation) -> None:
     if seen.alarmed_agents:
         raise Unavailable(
             f"the agent at {', '.join(seen.alarmed_agents)} takes the primary for failed, and could order a switch",
-            hint="check that it can log in: listen_addresses and pg_hba.conf",
+            hint="check that it can log in: listen_addresses and pg_hba.conf. If it has just ended, wait a minute",
         )
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from dataclasses import replace
-from datetime import datetime
 from typing import Any, Final
 
 from threefold.assembly.bootstrap.components import Components, conninfo_of, site_of
@@ -17,8 +16,6 @@ from threefold.engine.failover.switching.expected_time import Expected, expected
 from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.steps import Active
 from threefold.engine.failover.switching.switch_request import SwitchRequest, check_site, describe
-from threefold.engine.health.beacon import PERIOD_S, SILENCE_S, LeaderStatus
-from threefold.engine.health.wake_up import may_wake, next_beacon
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.words import duration
 from threefold.operations.drill.reports.schedule import day_of
@@ -27,7 +24,7 @@ from threefold.postgres.hosts import has_several
 from threefold.storage.quorum.declarations import Declared, list_declarations
 from threefold.storage.quorum.period_keys import PERIODS
 from threefold.storage.quorum.upgrade_notice import read_notice
-from threefold.workflows.idle_leader import awake_leader
+from threefold.workflows.disaster.leader_silence import last_beacon, later_beacon
 
 _DRILL_TIMEOUT_S: Final = 3.0
 
@@ -53,7 +50,7 @@ async def read_request(
     target, source, (leader, silent), declared = await asyncio.gather(
         wait_for_agent(stores, site.name, keyring, clock),
         wait_for_agent(stores, active.site, keyring, clock) if planned else _no_agent(),
-        _read_leader(parts),
+        last_beacon(parts),
         list_declarations(stores, keyring),
     )
     has_copy = bool(active.switch and site.data_dir and is_promoted_copy(site.data_dir, active.switch))
@@ -67,21 +64,19 @@ async def read_request(
         )
     if request.running:
         return request
-    request = await _with_guard(request, await declared.completed())
-    return request if forced else await _with_proof_of_health(parts, request)
+    declared = await declared.completed()
+    return await _with_guard(request if forced else await _with_proof_of_health(parts, request), declared)
 
 
 async def _with_proof_of_health(parts: Components, request: SwitchRequest) -> SwitchRequest:
     """Wait for the leader's next beacon, if its last one is the only sign that the active site works.
 
-    That beacon may have been written just before the disaster. An idle leader has been asked for a new one already.
+    That beacon may have been written just before the disaster.
     """
     leader = request.leader
-    if leader is None or leader.state != "streaming" or request.leader_silent:
+    if leader is None or leader.state != "streaming" or request.leader_silent or request.is_diagnosed:
         return request
-    if request.is_diagnosed or may_wake(leader, parts.clock):
-        return request
-    leader, silent = await _watch_leader(parts, leader)
+    leader, silent = await later_beacon(parts, leader)
     return replace(request, leader=leader, leader_silent=silent)
 
 
@@ -130,30 +125,6 @@ def _default_target(settings: Settings, active: Active, *, here: bool) -> str:
 
 async def _no_agent() -> None:
     return None
-
-
-async def _read_leader(parts: Components) -> tuple[LeaderStatus | None, bool]:
-    """Return the leader's beacon, and whether the leader is known to be silent."""
-    leader = await awake_leader(parts)
-    if leader is None or _age_s(parts, leader) < SILENCE_S:
-        return leader, False
-    return await _watch_leader(parts, leader)
-
-
-async def _watch_leader(parts: Components, last: LeaderStatus) -> tuple[LeaderStatus, bool]:
-    """Wait for a later beacon than ``last``. Returns the newest beacon, and whether the leader is silent.
-
-    The leader is silent once ``last`` is `SILENCE_S` old. The clocks of the two machines may differ, so the wait is
-    always longer than the leader's period, and never longer than `SILENCE_S`.
-    """
-    within_s = min(max(SILENCE_S - _age_s(parts, last), 1.25 * PERIOD_S), SILENCE_S)
-    later = await next_beacon(parts.stores, parts.keyring, parts.clock, last, within_s)
-    return later or last, later is None
-
-
-def _age_s(parts: Components, leader: LeaderStatus) -> float:
-    """Return the age of a beacon in seconds, by this machine's clock."""
-    return (parts.clock.now() - datetime.fromisoformat(leader.at)).total_seconds()
 
 
 async def _drill_time(parts: Components) -> Expected | None:

@@ -142,7 +142,8 @@ def check_request(request: SwitchRequest, *, forced: bool, accepts_loss: bool = 
     if not request.planned and not forced and request.seems_healthy:
         raise Refused(
             f"{active.site} looks healthy: {health_evidence(request)}",
-            hint="for a clean shutdown and switch: --planned; to switch anyway: --yes",
+            hint="for a clean shutdown and switch: --planned; to switch anyway: --yes. "
+            "A machine that has just been lost can look healthy for some seconds",
         )
     if request.planned and request.target is not None:
         _check_standby(request, request.target)
