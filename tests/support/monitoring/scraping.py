@@ -7,9 +7,11 @@ import json
 import re
 import subprocess
 import sys
+import zlib
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
+from ipaddress import IPv4Address
 from pathlib import Path
 from urllib.parse import urlencode
 
@@ -25,11 +27,20 @@ WAIT_S = 90
 
 def start(here: Site, *arguments: str | Path, **variables: str) -> Process:
     """Starts a command that writes its target file into the site's folder."""
-    own = {"THREEFOLD_METRICS_TARGETS": str(here.home / "targets"), "THREEFOLD_METRICS_LISTEN": "127.0.0.1"}
+    own = {"THREEFOLD_METRICS_TARGETS": str(here.home / "targets"), "THREEFOLD_METRICS_LISTEN": _own_address(here)}
     config = {} if "--all" in arguments else {"THREEFOLD_CONFIG": str(here.config)}
     log = here.home / f"{arguments[0]}-{len(here.processes)}.log"
     here.processes.append(Process(["-m", "threefold", *arguments], log, here.environment() | own | config | variables))
     return here.processes[-1]
+
+
+def _own_address(here: Site) -> str:
+    """Returns a loopback address for this site alone.
+
+    The default ports are the same in all tests. On a shared address, another test's process takes the port of a killed
+    one, and answers Prometheus in its place.
+    """
+    return str(IPv4Address("127.1.0.0") + zlib.crc32(bytes(here.home)) % 2**23)
 
 
 async def run(here: Site, *arguments: str | Path) -> None:
