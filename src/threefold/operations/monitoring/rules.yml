@@ -59,11 +59,17 @@ groups:
           summary: '{{ $labels.system }}: the protection is unknown'
           description: 'The primary or the stores do not answer, or the system cannot start. Run: threefold status'
 
+      # The count of a loss changes its labels. The third part keeps the alert until the one with the new labels fires.
       - alert: ThreefoldCommitsLost
         expr: |
           max by (system, loss, transactions, period, tables, remedy) (threefold_loss_info) == 1
           or max by (system, loss, transactions, period, tables, remedy) (threefold:held{alert="CommitsLost"})
             unless on (system) threefold_losses_undecided
+          or max by (system, loss, transactions, period, tables, remedy) (threefold:held{alert="CommitsLost"})
+            and on (system, loss) (
+              threefold_loss_info
+              unless on (system, loss, transactions, period, tables, remedy) threefold:firing{alert="CommitsLost"}
+            )
         for: 30s
         labels: {severity: critical}
         annotations:
