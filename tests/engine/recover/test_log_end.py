@@ -80,7 +80,7 @@ def test_the_log_of_an_idle_database_is_complete_until_now() -> None:
 
 def test_the_last_beacon_proves_an_idle_time_only_for_a_log_that_reaches_its_position() -> None:
     newest, idle, now = T0 + 11 * HOUR, T0 + 15 * HOUR, T0 + 20 * HOUR
-    lost = LeaderReport((1, 1), now, streaming=False, settled=END, wal_end=(idle, END))
+    lost = LeaderReport((1, 1), now, streaming=False, confirmed=END, wal_end=(idle, END))
     assert complete_until(newest, END, [], lost, now) == idle + SECOND
     behind = Lsn(END - 8)  # a single store that missed the last entries
     assert complete_until(newest, behind, [], lost, now) == newest + SECOND

@@ -14,7 +14,7 @@ from threefold.assembly.bootstrap.components import Components, active_site_read
 from threefold.engine.failover.detection.monitor_report import ProbeResult
 from threefold.engine.failover.detection.postgres_probe import PostgresProbe
 from threefold.engine.health.beacon import LeaderStatus, read_leader, sequence
-from threefold.engine.health.commit_wait import CommitReport
+from threefold.engine.health.commit_wait import CommitReport, Effect
 from threefold.engine.recover.plan.log import opened_log
 from threefold.engine.recover.plan.replay_plan import choose, segment_begin
 from threefold.engine.recover.plan.targets import Latest
@@ -102,10 +102,10 @@ def protected_server(parts: Components, *, by_stores: bool = True) -> ProtectedS
             streaming=leader.state == "streaming",
             stopped=leader.state == "stopped",
             reason=leader.reason,
-            settled=leader.settled,
+            confirmed=leader.received if _confirms_early(leader) else leader.settled,
             wal_end=_wal_end(leader.commits),
             awaited=leader == awaited,
-            confirms_early=leader.durability == "async",
+            confirms_early=_confirms_early(leader),
         )
 
     async def answering() -> str:
@@ -113,6 +113,12 @@ def protected_server(parts: Components, *, by_stores: bool = True) -> ProtectedS
         return next((address for address in answers if address), "")
 
     return ProtectedServer(last_report, answering)
+
+
+def _confirms_early(leader: LeaderStatus) -> bool:
+    """Tell whether the primary confirms commits before the stores have them."""
+    problems = leader.commits.problems if leader.commits else ()
+    return leader.durability == "async" or any(each.effect is Effect.UNCONFIRMED for each in problems)
 
 
 def _wal_end(commits: CommitReport | None) -> tuple[datetime, Lsn] | None:

@@ -74,16 +74,21 @@ def complete_until(
     times in whole seconds.
 
     A recent report counts until ``now`` only if commits wait for the stores. Otherwise the leader may have been lost
-    since then, together with commits that it had confirmed.
+    since then, and the primary may have confirmed commits that the stores lack.
     """
     known = [each.stopped for each in snapshots if each.stop <= end]
     if newest is not None:
         known.append(newest)
     if report is not None and report.wal_end is not None and report.wal_end[1] <= end:
         known.append(report.wal_end[0])
-    if report is not None and report.streaming and (report.settled or end) <= end:
+    if report is not None and report.streaming and (report.confirmed or end) <= end:
         known.append(now if abs(now - report.at) <= FRESH and not report.confirms_early else report.at)
     return max(known).replace(microsecond=0) + timedelta(seconds=1)
+
+
+def needs_later_report(report: LeaderReport, target: datetime) -> bool:
+    """Decide whether the leader's next report may show that the log reaches ``target``, which this one does not."""
+    return report.streaming and report.confirms_early and report.at < target <= report.at + FRESH
 
 
 async def _newest_commit(plan: Plan, log: OpenLog) -> datetime | None:

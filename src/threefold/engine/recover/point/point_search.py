@@ -8,13 +8,14 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 from threefold.engine.recover.plan.log import LogOpener, OpenLog, open_partial_log
 from threefold.engine.recover.plan.log_part import part_for
 from threefold.engine.recover.plan.replay_plan import Plan, choose
 from threefold.engine.recover.plan.targets import Immediate, Latest, Position, RestorePoint, Target, Time
 from threefold.engine.recover.point.after_upgrade import check_not_superseded, last_state_command, stopped_note
-from threefold.engine.recover.point.log_end import check_end
+from threefold.engine.recover.point.log_end import check_end, needs_later_report
 from threefold.engine.recover.point.newest_point import find_newest_point, with_newest_point
 from threefold.engine.recover.point.protected_server import LeaderReport, ProtectedServer
 from threefold.engine.recover.point.restore_points import find_restore_point
@@ -24,6 +25,9 @@ from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.revisions import original
+
+_NEXT_REPORT_S: Final = 3.0  # a leader reports every two seconds
+_POLL_S: Final = 0.25
 
 
 @dataclass
@@ -53,7 +57,7 @@ class PointSearch:
         """
         self.progress.step("plan", "finding the recovery points", unit="objects")
         now = self.vault.clock.now()
-        report = await self._report() if isinstance(self.target, Time) else None
+        report = await self._report_for(self.target.at) if isinstance(self.target, Time) else None
         catalogue, opened = await asyncio.gather(self.vault.catalogue(), self._open())
         self.snapshots = catalogue.summaries
         for note in catalogue.notes:
@@ -92,6 +96,15 @@ class PointSearch:
     async def _report(self) -> LeaderReport | None:
         """Read the leader's newest beacon; return None if there is none, or no way to ask for it."""
         return await self.protected.last_report() if self.protected else None
+
+    async def _report_for(self, target: datetime) -> LeaderReport | None:
+        """Read the leader's newest beacon, and wait briefly for a later one if only that can cover ``target``."""
+        clock, report = self.vault.clock, await self._report()
+        until = clock.monotonic() + _NEXT_REPORT_S
+        while report is not None and needs_later_report(report, target) and clock.monotonic() < until:
+            await clock.sleep(_POLL_S)
+            report = await self._report() or report
+        return report
 
     async def _check_end(
         self, plan: Plan, log: OpenLog, report: LeaderReport | None, now: datetime, *, newest: bool

@@ -21,11 +21,11 @@ class LeaderReport:
     streaming: bool
     stopped: bool = False
     reason: str = ""  # why the leader did not stream
-    settled: Lsn | None = None
+    confirmed: Lsn | None = None  # the log must reach this position to have the commits confirmed until ``at``
     wal_end: tuple[datetime, Lsn] | None = None  # a time by the primary's clock, and where its WAL ended then
     # An idle leader wrote this beacon while this process waited for it. The next one can take minutes.
     awaited: bool = False
-    confirms_early: bool = False  # durability is async, so a confirmed commit may not be in the stores yet
+    confirms_early: bool = False  # commits do not wait for the stores, as with durability async
 
 
 @dataclass(frozen=True, slots=True)
