@@ -17,18 +17,18 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.storage.stores.store import Unknown
-from threefold.workflows import idle_leader
-from threefold.workflows.disaster.leader_silence import later_beacon
+from threefold.workflows.disaster.leader_silence import proven_beacon
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 
 
-@pytest.fixture
-def parts(monkeypatch: pytest.MonkeyPatch) -> Any:
-    async def unreachable(*_: object) -> None:
-        raise Unavailable("the primary does not answer")
+class _Late(MemoryStore):
+    async def read(self, *_: object, **__: object) -> Unknown:
+        return Unknown("no answer in time")
 
-    monkeypatch.setattr(idle_leader, "_wake_at_primary", unreachable)
+
+@pytest.fixture
+def parts() -> Any:
     stores = {name: MemoryStore(name) for name in ("S1", "S2", "S3")}
     return SimpleNamespace(stores=stores, keyring=Keyring(bytes(32)), clock=SystemClock())
 
@@ -49,19 +49,26 @@ async def test_a_leader_is_silent_unless_it_writes_again(
     await _write(parts, last)
     async with asyncio.timeout(20):
         found, _ = await asyncio.gather(
-            later_beacon(parts, last), _write(parts, following if lives else last, PERIOD_S)
+            proven_beacon(parts, last, silent=False), _write(parts, following if lives else last, PERIOD_S)
         )
     assert found == ((following, False) if lives else (last, True))
 
 
+@pytest.mark.parametrize("late_stores", [("S1", "S2"), ("S1", "S2", "S3")])
+@pytest.mark.parametrize("silent", [True, False])
 async def test_stores_that_stop_answering_do_not_show_that_the_leader_is_silent(
-    parts: Any, monkeypatch: pytest.MonkeyPatch
+    parts: Any, late_stores: tuple[str, ...], silent: bool
 ) -> None:
-    async def late(*_: object) -> Unknown:
-        return Unknown("no answer in time")
-
-    last = leader_status(at=parts.clock.now().isoformat())
-    await _write(parts, last)
-    monkeypatch.setattr(MemoryStore, "read", late)
+    """S3 has only an earlier beacon."""
+    earlier = leader_status(at=parts.clock.now().isoformat())
+    await _write(parts, earlier)
+    parts.stores |= {name: _Late(name) for name in late_stores}
     with pytest.raises(Unavailable, match="whether the active site works"):
-        await later_beacon(parts, last)
+        await proven_beacon(parts, replace(earlier, beat=earlier.beat + 1), silent=silent)
+
+
+async def test_only_stores_that_answer_show_that_there_is_no_leader(parts: Any) -> None:
+    assert await proven_beacon(parts, None, silent=False) == (None, False)
+    parts.stores |= {name: _Late(name) for name in ("S1", "S2")}
+    with pytest.raises(Unavailable):
+        await proven_beacon(parts, None, silent=False)

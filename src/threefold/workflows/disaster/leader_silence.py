@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import datetime
 
 from threefold.assembly.bootstrap.components import Components
-from threefold.engine.health.beacon import PERIOD_S, SILENCE_S, LeaderStatus, read_leader, sequence
-from threefold.engine.health.wake_up import may_wake, next_beacon
+from threefold.engine.health.beacon import PERIOD_S, SILENCE_S, LeaderStatus, find_leader, sequence
+from threefold.engine.health.wake_up import may_wake, next_beacon, wake_by_stores
 from threefold.kernel.errors import Unavailable
 from threefold.workflows.idle_leader import awake_leader
 
@@ -14,7 +14,7 @@ from threefold.workflows.idle_leader import awake_leader
 async def last_beacon(parts: Components) -> tuple[LeaderStatus | None, bool]:
     """Return the leader's beacon, and whether it is so old that the leader counts as silent.
 
-    A recent beacon is returned without a wait, although its writer may be gone. `later_beacon` checks that.
+    A recent beacon is returned without a wait, although its writer may be gone. `proven_beacon` checks that.
     """
     leader = await awake_leader(parts)
     if leader is None or _age_s(parts, leader) < SILENCE_S:
@@ -23,20 +23,37 @@ async def last_beacon(parts: Components) -> tuple[LeaderStatus | None, bool]:
     return later or leader, later is None
 
 
-async def later_beacon(parts: Components, last: LeaderStatus) -> tuple[LeaderStatus, bool]:
-    """Wait for a later beacon than ``last``. Returns the newest beacon, and whether the leader is silent.
+async def proven_beacon(
+    parts: Components, last: LeaderStatus | None, *, silent: bool
+) -> tuple[LeaderStatus | None, bool]:
+    """Check the result of `last_beacon`, and return the newest beacon and whether the leader is silent.
 
-    Raises Unavailable if no store answers at the end of the wait, because that does not show silence.
+    A leader that says it streams has to write a later beacon. Raises Unavailable if the stores do not answer, because
+    that shows neither silence nor that there is no leader.
     """
-    later = await (awake_leader(parts) if may_wake(last, parts.clock) else _wait_for_beacon(parts, last))
-    if later is not None and sequence(later) > sequence(last):
-        return later, False
-    if (newest := await read_leader(parts.stores, parts.keyring)) is None:
+    last = last or await _read_beacon(parts, None)
+    if last is None or last.state != "streaming":
+        return last, silent
+    if silent:
+        later = None
+    elif may_wake(last, parts.clock):
+        later = await wake_by_stores(parts.stores, parts.keyring, parts.clock, last)
+    else:
+        later = await _wait_for_beacon(parts, last)
+    if later is None or later == last:
+        later = await _read_beacon(parts, last) or last
+    return later, sequence(later) == sequence(last)
+
+
+async def _read_beacon(parts: Components, last: LeaderStatus | None) -> LeaderStatus | None:
+    """Return the leader's beacon, or None if there is none. Raises Unavailable without a copy as new as ``last``."""
+    leader, certain = await find_leader(parts.stores, parts.keyring)
+    if not certain or (last is not None and (leader is None or sequence(leader) < sequence(last))):
         raise Unavailable(
             "the stores do not answer in time to show whether the active site works",
-            hint="try again; if that site is lost, add --yes",
+            hint="try again; if that site is lost: threefold failover --yes",
         )
-    return max(last, newest, key=sequence), sequence(newest) <= sequence(last)
+    return leader
 
 
 async def _wait_for_beacon(parts: Components, last: LeaderStatus) -> LeaderStatus | None:

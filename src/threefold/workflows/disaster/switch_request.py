@@ -24,7 +24,7 @@ from threefold.postgres.hosts import has_several
 from threefold.storage.quorum.declarations import Declared, list_declarations
 from threefold.storage.quorum.period_keys import PERIODS
 from threefold.storage.quorum.upgrade_notice import read_notice
-from threefold.workflows.disaster.leader_silence import last_beacon, later_beacon
+from threefold.workflows.disaster.leader_silence import last_beacon, proven_beacon
 
 _DRILL_TIMEOUT_S: Final = 3.0
 
@@ -73,10 +73,9 @@ async def _with_proof_of_health(parts: Components, request: SwitchRequest) -> Sw
 
     That beacon may have been written just before the disaster.
     """
-    leader = request.leader
-    if leader is None or leader.state != "streaming" or request.leader_silent or request.is_diagnosed:
+    if request.is_diagnosed:
         return request
-    leader, silent = await later_beacon(parts, leader)
+    leader, silent = await proven_beacon(parts, request.leader, silent=request.leader_silent)
     return replace(request, leader=leader, leader_silent=silent)
 
 
