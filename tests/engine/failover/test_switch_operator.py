@@ -13,6 +13,7 @@ import pytest
 from tests.support.sites.protect_process import SYNC, CommitClients, Process, until
 from tests.support.sites.two_sites import AWAY, DIES, HOME, THIRD, TwoSites, steps_of, two_sites
 from tests.support.waiting import HANG_S, Polls
+from threefold.assembly.bootstrap.failover import lock_data_dir
 
 pytestmark = pytest.mark.long
 
@@ -131,6 +132,25 @@ async def test_a_site_that_was_lost_a_moment_ago_does_not_look_healthy(with_draa
             sites.here.processes[0].kill()
         sites.here.primary.server.kill()
         assert (await sites.here.done("failover", "--here", "--until", "serving"))["active"] == AWAY
+
+
+@pytest.mark.extra
+async def test_a_switch_without_an_agent_does_not_stop_the_active_site_silently() -> None:
+    async with two_sites() as sites:
+        here, folder, command = sites.here, sites.folders[AWAY], ["failover", "--here", "--planned"]
+        folder.mkdir()
+        (folder / "notes.txt").touch()
+        assert "is not empty" in (await here.done(*command, "--dry-run"))["refused"]["error"]
+        assert "is not empty" in (await here.refused(*command))["error"]
+        assert await sites.switches() == ()
+        shutil.rmtree(folder)
+
+        with lock_data_dir(folder):
+            failed = here.run(*command)
+            assert await failed.ended() == 3
+        output = " ".join(failed.output.split())
+        assert f"PostgreSQL at {HOME} is not shut down" in output
+        assert "switch 1 is not finished" in output
 
 
 async def test_a_switch_without_an_agent_is_continued_after_the_promotion() -> None:

@@ -13,6 +13,7 @@ from threefold.engine.failover.agent_beacon import AgentStatus
 from threefold.engine.failover.switching.expected_time import Expected, expected_time
 from threefold.engine.failover.switching.steps import Active, Step, StepKind, Switch, Switches
 from threefold.engine.failover.switching.switch_request import SwitchRequest, check_site, describe
+from threefold.engine.failover.switching.switch_words import warnings_before
 from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem, Effect
 from threefold.kernel.errors import Refused
 
@@ -58,6 +59,14 @@ def test_a_silent_draas_server_is_no_sign_of_health() -> None:
     request = replace(TO_CLOUD, here=True, leader=leader_status())
     assert "office looks healthy" in describe(request, NOW, forced=False)["refused"]["error"]
     assert describe(replace(request, leader_silent=True), NOW, forced=False)["refused"] is None
+
+
+def test_the_operator_is_warned_of_what_a_switch_does_not_do() -> None:
+    working = replace(TO_CLOUD, leader=leader_status())
+    assert not list(warnings_before(working, strict=True))
+    assert "is not shut down" in next(warnings_before(replace(working, planned=True), strict=True))
+    assert "Commits at cloud wait" in next(warnings_before(replace(working, leader_silent=True), strict=True))
+    assert "do not reach the stores" in next(warnings_before(TO_CLOUD, strict=False))
 
 
 def test_the_loss_includes_commits_that_were_confirmed_without_the_stores() -> None:

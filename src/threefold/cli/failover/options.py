@@ -28,7 +28,9 @@ class FailoverOptions(KeyOptions, work="run:failover"):
     to: Annotated[
         str | None, typer.Option(help="The site to make active. Default: the site that is not active.", metavar="SITE")
     ] = None
-    planned: Annotated[bool, typer.Option("--planned", help="Shut down the active site's PostgreSQL first.")] = False
+    planned: Annotated[
+        bool, typer.Option("--planned", help="Let the active site's agent shut down its PostgreSQL first.")
+    ] = False
     dry_run: DryRun = False
     yes: Annotated[bool, typer.Option("--yes", "--force", help="Switch even if the active site seems healthy.")] = False
     accept_loss: AcceptLoss = False

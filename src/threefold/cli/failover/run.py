@@ -26,7 +26,7 @@ from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.steps import Step, StepKind, Switch
 from threefold.engine.failover.switching.switch import AbandonedError
 from threefold.engine.failover.switching.switch_request import check_request, order_facts
-from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
 from threefold.workflows.disaster.switch_request import cluster_warning, dry_run, read_request
 
@@ -54,6 +54,9 @@ async def _switch_over(given: FailoverOptions) -> None:
         )
         if warning := await cluster_warning(parts.settings, request):
             output.warn(warning)
+        if request.running is None:
+            for warning in switch_words.warnings_before(request, strict=parts.settings.failover.strict):
+                output.warn(escape(warning))
         if given.dry_run:
             _print_plan(
                 output, await dry_run(parts, journal, request, forced=given.yes, accepts_loss=given.accept_loss)
@@ -98,9 +101,22 @@ async def _execute_switch(
         if files is not None:
             files.agents.stop()
         raise _abandoned_error(abandoned.switch) from None
+    except (ThreefoldError, OSError):
+        if await _may_be_under_way(journal, switch):
+            output.warn(escape(switch_words.unfinished_text(switch)))
+        raise
     finally:
         if files is not None:
             await files.close()
+
+
+async def _may_be_under_way(journal: SwitchJournal, switch: Switch) -> bool:
+    """Tell whether the switch can still be abandoned. That is assumed if the journal cannot be read."""
+    try:
+        active = await journal.active()
+    except ThreefoldError:
+        return not switch.took_over
+    return active.under_way and active.switch_number == switch.number
 
 
 async def _follow(parts: Components, journal: SwitchJournal, switch: Switch, output: Output, until: StepKind) -> Switch:

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+from pathlib import Path
 
 from threefold.engine.recover.folder.destination import MARKER, disk_errors, read_marker, write_durably
 from threefold.engine.recover.settings.configure import write_files
@@ -132,14 +133,17 @@ class Standby:
 
     def _inspect(self) -> FolderState:
         """Look at what the data folder contains and whether a server runs on it, to decide what to do with it."""
-        folder = self.data_dir
-        exists = folder.is_dir()
-        postgres = major_of(folder) is not None and (folder / "global").is_dir()
-        return FolderState(
-            folder,
-            empty=not exists or not any(path.name != f"{MARKER}.new" for path in folder.iterdir()),
-            marker=read_marker(folder),
-            postgres=postgres,
-            signal=(folder / "standby.signal").exists(),
-            running=self.server.pid if postgres else None,
-        )
+        found = inspect_folder(self.data_dir)
+        return dataclasses.replace(found, running=self.server.pid) if found.postgres else found
+
+
+def inspect_folder(folder: Path) -> FolderState:
+    """Look at what a data folder contains, without asking whether a server runs on it."""
+    return FolderState(
+        folder,
+        empty=not folder.is_dir() or not any(path.name != f"{MARKER}.new" for path in folder.iterdir()),
+        marker=read_marker(folder),
+        postgres=major_of(folder) is not None and (folder / "global").is_dir(),
+        signal=(folder / "standby.signal").exists(),
+        running=None,
+    )

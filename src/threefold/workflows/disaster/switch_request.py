@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 from typing import Any, Final
 
 from threefold.assembly.bootstrap.components import Components, conninfo_of, site_of
+from threefold.assembly.bootstrap.failover import data_dir_of
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.check.nodes import managed_nodes
 from threefold.engine.failover.agent_beacon import wait_for_agent
@@ -16,6 +18,9 @@ from threefold.engine.failover.switching.expected_time import Expected, expected
 from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.steps import Active
 from threefold.engine.failover.switching.switch_request import SwitchRequest, check_site, describe
+from threefold.engine.recover.folder.destination import disk_errors
+from threefold.engine.standby.settings import choose_action
+from threefold.engine.standby.warm_standby import inspect_folder
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.words import duration
 from threefold.operations.drill.reports.schedule import day_of
@@ -64,8 +69,23 @@ async def read_request(
         )
     if request.running:
         return request
+    if here and target is None:
+        request = replace(request, folder_refusal=_folder_refusal(data_dir_of(parts.settings, site)))
     declared = await declared.completed()
     return await _with_guard(request if forced else await _with_proof_of_health(parts, request), declared)
+
+
+def _folder_refusal(folder: Path) -> Refused | None:
+    """Return the error with which a restore would refuse ``folder``, or None.
+
+    The switch itself finds that out only after its fence, which stops the commits of the active site.
+    """
+    try:
+        with disk_errors(folder):
+            choose_action(inspect_folder(folder), rebuild=False)
+    except Refused as refused:
+        return refused
+    return None
 
 
 async def _with_proof_of_health(parts: Components, request: SwitchRequest) -> SwitchRequest:

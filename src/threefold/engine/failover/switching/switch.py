@@ -390,11 +390,14 @@ async def _streaming(deps: SwitchDeps, switch: Switch) -> int:
             return leader.epoch
         if leader is not None and leader.idle_s:
             await request_wake_up(deps.stores, deps.keyring, deps.clock, leader)
-        if not logged and deps.clock.monotonic() - began > READ_TIMEOUT_S:
+        if deps.by_agent and not logged and deps.clock.monotonic() - began > READ_TIMEOUT_S:
             logged = True
             deps.report("no DRaaS server protects this site yet: start `threefold protect`", level="error")
         if deps.clock.monotonic() - began > _LEADER_START_S:
-            deps.held_up("no DRaaS server protects the new primary yet", "start `threefold protect`, or see its log")
+            effect = ", so its commits wait" if deps.strict else ""
+            deps.held_up(
+                f"no DRaaS server protects the new primary yet{effect}", "start `threefold protect`, or see its log"
+            )
         await deps.clock.sleep(_POLL_S)
         with suppress(Unavailable):
             await deps.journal.propose(switch, StepKind.SERVING)  # raises Refused if a later switch has taken over

@@ -5,6 +5,7 @@ A switch is refused
 - if the active site looks healthy, and the switch is neither planned nor forced with --yes;
 - if a switch to another site is in progress, or one with the files although the request is without them;
 - if the target has no agent, and its data directory is not on this machine;
+- if this machine is to restore the database, and the target's data folder has other content;
 - if it would be continued after ``promoting`` without the data folder that this step names;
 - if it is planned, and the standby is not ready, is far behind, or lacks files;
 - if the guard may have confirmed commits that the stores lack, and their loss is not accepted.
@@ -49,6 +50,7 @@ class SwitchRequest:
     has_copy: bool = False  # this machine has the data folder that the newest switch promotes
     periods: tuple[str, ...] = ()  # what the guard's periods without an end say
     limited: bool = False  # the stores have recorded that the wait has a limit
+    folder_refusal: Refused | None = None  # why the target's data folder on this machine cannot take the database
 
     @property
     def running(self) -> Switch | None:
@@ -139,10 +141,12 @@ def check_request(request: SwitchRequest, *, forced: bool, accepts_loss: bool = 
         raise copy_elsewhere(running)
     if running:
         return  # the command continues this switch
+    if request.folder_refusal is not None:
+        raise request.folder_refusal
     if not request.planned and not forced and request.seems_healthy:
         raise Refused(
             f"{active.site} looks healthy: {health_evidence(request)}",
-            hint="for a clean shutdown and switch: --planned; to switch anyway: --yes. "
+            hint="for a clean shutdown by its agent, and a switch: --planned; to switch anyway: --yes. "
             "A machine that has just been lost can look healthy for some seconds",
         )
     if request.planned and request.target is not None:
@@ -259,7 +263,7 @@ def describe(
         "steps": _steps(request),
         "detector": {
             "verdict": target.verdict if target else "",
-            "sentence": target.sentence if target else "no agent monitors from there",
+            "sentence": target.sentence if target else f"no agent monitors from {request.to}",
         },
         "lost": _loss(request),
         "unconfirmed_bytes": waiting,

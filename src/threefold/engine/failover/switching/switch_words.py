@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from threefold.engine.failover.agent_beacon import AgentStatus
 from threefold.engine.failover.switching.steps import StepKind, Switch
+from threefold.engine.failover.switching.switch_request import SwitchRequest
 from threefold.kernel.words import duration
 
 QUIET_S: Final = 5.0  # most steps take less, and need no explanation
@@ -63,6 +64,24 @@ def why_waiting(switch: Switch, agent: AgentStatus | None) -> tuple[str, str]:
             return f"{site} fences the log", ""
         case _:
             return f"the agent at {site} has not started the switch yet", "check its log, or cancel with --abandon"
+
+
+def warnings_before(request: SwitchRequest, *, strict: bool) -> Iterator[str]:
+    """Yield what the operator has to do in addition to a new switch. ``strict`` is the setting of that name."""
+    source = request.active.site
+    if request.planned and not request.stops_source:
+        yield f"PostgreSQL at {source} is not shut down, because no agent runs there: stop it after the switch"
+    if request.leader is None or request.leader_silent:
+        effect = "wait" if strict else "do not reach the stores"
+        yield f"no DRaaS server reports. Commits at {request.to} {effect} until `threefold protect` runs"
+
+
+def unfinished_text(switch: Switch) -> str:
+    """Return the warning for a switch whose command has failed before the promotion."""
+    return (
+        f"switch {switch.number} is not finished, and commits at {switch.source} may wait for it. Repeat the "
+        "command to continue, or cancel with: threefold failover --abandon"
+    )
 
 
 def result_text(site: str, step: str, seconds: float) -> str:
