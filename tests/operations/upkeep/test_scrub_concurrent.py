@@ -126,10 +126,13 @@ async def _run_concurrently(seed: int) -> int:
 
 
 async def test_concurrent_scrubs_never_make_settled_entries_look_absent() -> None:
+    """How many copies one seed replaces depends on the machine's load, so seeds are added until there are enough."""
     replaced = 0
-    for seed in range(12):
+    for seed in range(100):
         replaced += await _run_concurrently(seed)
-    assert replaced > 20  # enough copies were replaced for a meaningful test
+        if seed >= 11 and replaced > 20:
+            return
+    pytest.fail(f"only {replaced} copies were replaced, too few for a meaningful test")
 
 
 @pytest.mark.parametrize(
