@@ -142,6 +142,7 @@ async def test_a_switch_without_an_agent_does_not_stop_the_active_site_silently(
         (folder / "notes.txt").touch()
         assert "is not empty" in (await here.done(*command, "--dry-run"))["refused"]["error"]
         assert "is not empty" in (await here.refused(*command))["error"]
+        assert "after the switch" not in here.processes[-1].output
         assert await sites.switches() == ()
         shutil.rmtree(folder)
 

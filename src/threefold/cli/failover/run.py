@@ -25,7 +25,7 @@ from threefold.engine.failover.switching import switch_words
 from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.steps import Step, StepKind, Switch
 from threefold.engine.failover.switching.switch import AbandonedError
-from threefold.engine.failover.switching.switch_request import check_request, order_facts
+from threefold.engine.failover.switching.switch_request import check_request, order_facts, refusal
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
 from threefold.workflows.disaster.switch_request import cluster_warning, dry_run, read_request
@@ -54,7 +54,7 @@ async def _switch_over(given: FailoverOptions) -> None:
         )
         if warning := await cluster_warning(parts.settings, request):
             output.warn(warning)
-        if request.running is None:
+        if request.running is None and refusal(request, forced=given.yes, accepts_loss=given.accept_loss) is None:
             for warning in switch_words.warnings_before(request, strict=parts.settings.failover.strict):
                 output.warn(escape(warning))
         if given.dry_run:
