@@ -17,7 +17,7 @@ import pytest
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import HANG_S, delay
 from threefold.engine.failover.upgrade_hold import UpgradeHold
-from threefold.engine.protect.succession import part_for_successor
+from threefold.engine.protect.other_system import part_for_successor
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound, Refused, Unavailable
 from threefold.kernel.features import Feature

@@ -5,7 +5,7 @@ together with its part of the log (quorum/parts.py). Each route below names the 
 
 **Becoming the leader.** `run.py` reads which site is active, and `leader_loop.py` leads for that site's primary, one
 epoch after another. `primary_connector.py` connects to the primary, and `log_init.py` opens or creates the log.
-`comparison.py` compares the two by the rules of `continuity.py` and `succession.py`. `election_poll.py` waits until
+`comparison.py` compares the two by the rules of `continuity.py` and `other_system.py`. `election_poll.py` waits until
 `election.py` allows a take-over. `candidacy.py` then claims an epoch, and has the safety argument. `epoch_leader.py`
 runs and ends the epoch, `epoch.py` connects its components, `wal_receiver.py` keeps the stream alive, and `voters.py`
 looks after the stores. All of them get their settings and services from `deployment.py`.

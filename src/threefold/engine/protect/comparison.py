@@ -23,9 +23,9 @@ from threefold.engine.protect.continuity import (
     wal_removed,
 )
 from threefold.engine.protect.log_init import Log
+from threefold.engine.protect.other_system import part_for_successor
 from threefold.engine.protect.spool_file import SpoolFile
 from threefold.engine.protect.spool_manager import SpoolManager
-from threefold.engine.protect.succession import part_for_successor
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.features import Feature, FeatureGate, allow_all

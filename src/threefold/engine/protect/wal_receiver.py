@@ -14,8 +14,8 @@ from threefold.engine.protect.comparison import wal_of_primary
 from threefold.engine.protect.continuity import still_sends
 from threefold.engine.protect.deployment import Deployment
 from threefold.engine.protect.epoch import Epoch, NewEpochError
+from threefold.engine.protect.other_system import part_for_successor
 from threefold.engine.protect.primary_connector import RECONNECT_S, PrimaryConnector
-from threefold.engine.protect.succession import part_for_successor
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.tasks import cancel_and_wait

@@ -117,13 +117,21 @@ def create_document(
     return best
 
 
-def read_document(stores: Sequence[str], key: str, decrypt: Decrypt) -> Procedure[bytes | None]:
+def read_document(
+    stores: Sequence[str], key: str, decrypt: Decrypt, *, hurried: bool = False
+) -> Procedure[bytes | None]:
     """Return the body of the document ``key``, or None if two stores report it absent and none shows a copy.
 
-    Raises Unavailable if the answers do not decide this, and Damaged if no copy is intact.
+    With ``hurried``, the third store gets only a short time after two have reported that. Raises Unavailable if the
+    answers do not decide, and Damaged if no copy is intact.
     """
     copies = Copies(decrypt)
-    yield from _read(stores, key, copies, lambda: bool(copies.bodies), GRACE_S)
+
+    def is_decided() -> bool:
+        """Decide whether the answers so far make a wait for the others needless."""
+        return bool(copies.bodies) or (hurried and len(copies.absent) >= QUORUM)
+
+    yield from _read(stores, key, copies, is_decided, GRACE_S)
     silent = [store for store in stores if store not in copies.answered]
     if len(copies.holders()) < QUORUM and len(copies.sealed) > 1 and silent:
         yield from _read(silent, key, copies, lambda: False, 0)

@@ -73,14 +73,14 @@ class StoredDocuments:
         keys = await self._driver.run(procedure, timeout_s=_TIMEOUT_S)
         return sorted(name for key in keys if _is_name(name := key.removeprefix(f"{self._prefix}/")))
 
-    async def read(self, name: str) -> bytes | None:
+    async def read(self, name: str, *, hurried: bool = False) -> bytes | None:
         """Return the body of a document, for which one intact copy is enough.
 
         Returns None if two stores do not have the document and none shows it. Raises Unavailable if that is unknown,
-        and Damaged if there are only damaged copies.
+        and Damaged if there are only damaged copies. With ``hurried``, a third store that hangs is not waited for.
         """
         key = self._key(name)
-        procedure = read_document(self._names, key, partial(open_document, key, self._keyring))
+        procedure = read_document(self._names, key, partial(open_document, key, self._keyring), hurried=hurried)
         return await self._driver.run(procedure, timeout_s=_TIMEOUT_S)
 
     async def remove(self, *names: str) -> bool:

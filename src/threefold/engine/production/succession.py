@@ -1,0 +1,65 @@
+"""A succession: the record that one server has taken the log over from another. Pure.
+
+A promotion within a cluster, or a switch to the standby, keeps the server's id. The log's heirs and the journal of
+switches record those, and they need no succession.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, fields
+from enum import StrEnum
+from typing import Any
+
+
+class Cause(StrEnum):
+    """Why a server has taken the log over. The values are stored."""
+
+    RECOVERY = "recovery"  # it was recovered, and production has shown no life since
+    TAKE_OVER = "take-over"  # a person has chosen it
+    # It has production's id and another history: a clone, or a machine that was rolled back. This replaces no server.
+    DIVERGENCE = "divergence"
+
+
+@dataclass(frozen=True, slots=True)
+class Succession:
+    """The record with this ``number`` in the chain, which begins with 1.
+
+    The server with the id ``server`` on ``timeline`` has taken over from ``predecessor``, in the database system
+    ``system``. The fence of ``epoch`` ended the predecessor's log at the LSN ``end`` of ``part`` and
+    ``replaced_timeline``. The time and the hosts, which are those of the DRaaS servers, are only shown to people.
+
+    A record that no store can read has only its number, and applies to no system.
+    """
+
+    number: int
+    cause: str = ""
+    system: int = 0
+    server: str = ""
+    timeline: int = 0
+    predecessor: str = ""
+    replaced_timeline: int = 0
+    epoch: int = 0
+    part: int = 0
+    end: int = 0
+    at: str = ""
+    host: str = ""
+    replaced_host: str = ""
+
+    @property
+    def log_end(self) -> tuple[int, int]:
+        """Return the part and the LSN at which the predecessor's log ends, for comparisons."""
+        return self.part, self.end
+
+
+Chain = tuple[Succession, ...]  # oldest first, without a gap
+
+
+def replacements(chain: Chain, system: int) -> Chain:
+    """Return the successions by which a server of this database system has replaced another."""
+    return tuple(each for each in chain if each.system == system and each.cause != Cause.DIVERGENCE)
+
+
+def succession_from(record: Mapping[str, Any]) -> Succession:
+    """Build a succession from its JSON record, and ignore fields of later versions."""
+    return Succession(**{each.name: record[each.name] for each in fields(Succession) if each.name in record})
