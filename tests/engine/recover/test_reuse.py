@@ -73,6 +73,7 @@ async def test_only_differences_are_fetched_and_other_files_are_kept(tmp_path: P
         ((at, table),) = await primary.sql("SELECT clock_timestamp(), pg_relation_filepath('customer')")
         await new_tablespace(primary, "late")
         await primary.sql("CREATE UNLOGGED TABLE cache AS SELECT 1; DROP TABLE in_early")
+        await primary.sql("SELECT pg_create_physical_replication_slot('of_the_old_server')")
         ((cache,),) = await primary.sql("SELECT pg_relation_filepath('cache')")
         log = await _stored_log(primary, tmp_path / "log")
         await primary.server.stop("fast")
@@ -90,6 +91,7 @@ async def test_only_differences_are_fetched_and_other_files_are_kept(tmp_path: P
 
         async with recover_server(stores, log, Time(at), into=data, reuse=True) as (done, sql):
             assert await sql(COUNT) == rows
+            assert await sql("SELECT slot_name FROM pg_replication_slots") == []
             assert await sql("SELECT count(*) FROM in_early JOIN in_middle USING (id)") == [(100,)]
         assert done.bytes_fetched < done.bytes_needed / 3
         assert done.tablespaces == {early: home / "early", middle: home / "middle"}

@@ -10,6 +10,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from threefold.engine.health.chosen_end import CHOSEN_END
+from threefold.engine.recover.conf_files.overrides import HISTORY_MARKS
 from threefold.engine.recover.files.files_moment import moment_json, moment_of
 from threefold.engine.recover.folder.destination import Destination, disk_errors
 from threefold.engine.recover.machine.check import MachineCheck
@@ -21,6 +23,7 @@ from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.plan.targets import Immediate, Latest, Position, Time
 from threefold.engine.recover.point.after_upgrade import programs_for
 from threefold.engine.recover.point.doubts import note_guard, single_store_note
+from threefold.engine.recover.point.origin_reading import OriginReading
 from threefold.engine.recover.point.point_search import PointSearch
 from threefold.engine.recover.recording_progress import RecordingProgress
 from threefold.engine.recover.replay.completion import (
@@ -46,6 +49,7 @@ from threefold.engine.recover.wal.stop_point import StopPoint
 from threefold.engine.recover.wal.timelines import restore_command
 from threefold.engine.recover.wal.wal_files import BackgroundWal, scan_log
 from threefold.engine.recover.wal.wal_scan import created_tablespaces
+from threefold.kernel.atomic_file import READABLE, replace_file
 from threefold.kernel.errors import BadInput, Damaged, NotFound
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress, Progress
@@ -74,6 +78,7 @@ class Placement:
     tasks: AsyncExitStack  # ends the fetch of the log, which may outlast `place`
     may_overlap: bool
     log: OpenLog | None = None
+    origin: OriginReading | None = None  # None in a drill
     resumed: bool = False
     manifest: Manifest | None = None
     selected: SelectedDatabases | None = None
@@ -92,6 +97,8 @@ class Placement:
         with self.progress_log.phase("plan"):
             plan, log = await self.search.find(request.snapshot)
             self.log = log
+            if not request.drill:
+                self.origin = OriginReading(self.vault, (self.search.newest or log).extent, request.protected)
             self.may_overlap = self.may_overlap and start is not None and _keeps_its_timeline(plan)
             if only is not None:
                 self.progress_log.note(single_store_note(only, log.extent.end))
@@ -190,8 +197,14 @@ class Placement:
             replay = await prepare_replay(destination, plan, log, found, progress)
             await self._decide_settings(plan, replay.stop)
             await note_guard(self.search, log.extent, replay.stop)
-            await self.connections.decided()
+            await self._finish_checks()
         return fetched, replay
+
+    async def _finish_checks(self) -> None:
+        """Wait for the background checks on which the server's settings depend."""
+        if self.origin:
+            await self.origin.wait()
+        await self.connections.decided()
 
     def _planned(self) -> tuple[OpenLog, Manifest]:
         """Return the log and the manifest that `plan` has chosen. Raises ValueError before that call."""
@@ -248,7 +261,7 @@ class Placement:
         await self._create_placeholders(destination)
         early = await prepare_early_replay(destination, wal.plan)
         await self._decide_settings(wal.plan, early.stop)
-        await self.connections.decided()
+        await self._finish_checks()
         self.rest = RestOfLog(feed, partial(self._fetch_rest, request, early, wal, feed))
         return early
 
@@ -290,12 +303,21 @@ class Placement:
         The marker gets the moment for the application's files, and the caller is told the timeline of a successor. Call
         this when the WAL in the folder is complete.
         """
+        self._write_history_marks(replay)
         if request.files:
             pending = self.pending_files(request, plan, replay.stop)
             with disk_errors(self.into):
                 replay.destination.amend_marker(files_if_used=pending, isolated=self.connections.isolated)
         if not self.connections.isolated:
             request.before_successor(replay.stop.timeline)
+
+    def _write_history_marks(self, replay: Replay) -> None:
+        """Write the comments that PostgreSQL appends to the new timeline's history file at its promotion."""
+        marks = [] if isinstance(self.search.target, Latest) else [f"{CHOSEN_END}\n"]  # it has to be the first
+        if self.origin:
+            marks.append(f"{self.origin.result().line}\n")
+        with disk_errors(self.into):
+            replace_file(replay.destination.into / HISTORY_MARKS, "".join(marks), mode=READABLE)
 
     def pending_files(self, request: RecoveryRequest, plan: Plan, stop: StopPoint) -> dict[str, Any]:
         """Return the marker's entry that says for which moment the application's files are still to be restored.
@@ -325,21 +347,23 @@ class Placement:
     def end(self) -> None:
         """Stop the checks that run in the background."""
         self.connections.end()
+        if self.origin:
+            self.origin.end()
         if self.machine:
             self.machine.end()
 
     def server_files(self, plan: Plan, replay: Replay, start: ServerOptions | None) -> ServerFiles:
         """Create the object that writes the configuration files of the recovered server."""
         known = self.log.extent.history_files.keys() if self.log else ()
+        highest = self.origin.highest_timeline(plan.snapshot.system_identifier) if self.origin else 0
         return ServerFiles(
             replay.destination.into,
             self.progress_log,
-            restore_command(snapshot=plan.snapshot.timeline, wanted=replay.stop.timeline, known=known),
+            restore_command(snapshot=plan.snapshot.timeline, wanted=replay.stop.timeline, known=known, highest=highest),
             start.chosen if start else {},
             self.connections,
             highest_limits=replay.highest_limits,
             last_limits=replay.last_limits,
-            chosen_end=not isinstance(self.search.target, Latest),
             for_patroni=start is not None and start.for_patroni,
         )
 

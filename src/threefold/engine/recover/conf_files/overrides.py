@@ -17,7 +17,6 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from threefold.engine.health.chosen_end import CHOSEN_END
 from threefold.engine.recover.conf_files.settings_files import conf_lines, parse
 
 SEVERED: Final = {
@@ -32,6 +31,7 @@ SEVERED: Final = {
 }
 PROMOTED: Final = "postgresql.auto.conf.promoted"
 REPLAYING: Final = "threefold-replaying"
+HISTORY_MARKS: Final = "threefold-history-marks"  # the comments that the new timeline's history file gets
 _LAID_OVER: Final = "# Laid over by threefold recover:"
 _STANDBYS: Final = "# Laid over by threefold standby:"
 _STANDBYS_END: Final = "# Up to here."
@@ -62,16 +62,17 @@ def without(text: str, names: Collection[str]) -> str:
     return re.sub(rf"^[ \t]*(?:{any_of})[ \t=].*\n?", "", text, flags=re.MULTILINE | re.IGNORECASE)
 
 
-def while_replaying(restore_command: str, raised: Mapping[str, str], *, chosen_end: bool = False) -> dict[str, str]:
+def while_replaying(restore_command: str, raised: Mapping[str, str]) -> dict[str, str]:
     """Return the settings that postgresql.auto.conf has only during the replay.
 
     The file's final version is stored next to it, as `PROMOTED`. PostgreSQL replaces the file at the end of the replay,
     by the recovery_end_command. Only the settings in ``raised`` need a restart afterwards, where the final version has
     lower values.
 
-    With ``chosen_end``, the command also marks the new timeline's history file, which is the last one by then.
+    The command also moves `HISTORY_MARKS` into the new timeline's history file, which is the last one by then.
     """
-    mark = f'for h in pg_wal/*.history; do :; done; echo "{CHOSEN_END}" >> $h; sync $h; ' if chosen_end else ""
+    append = f"cat {HISTORY_MARKS} >> $h && rm {HISTORY_MARKS}"
+    mark = f"for h in pg_wal/*.history; do :; done; {append}; sync $h; "
     return {
         "restore_command": restore_command,
         "recovery_end_command": f"{mark}mv -f {PROMOTED} postgresql.auto.conf; rm -f {REPLAYING}",

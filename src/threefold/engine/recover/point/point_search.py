@@ -45,6 +45,7 @@ class PointSearch:
     target: Target
     protected: ProtectedServer | None = None
     log: OpenLog | None = None
+    newest: OpenLog | None = None  # the newest part, whichever has the target
     snapshots: Sequence[Summary] = ()
     chosen: Plan | None = None
     point_at: datetime | None = None  # the time of the restore point
@@ -62,7 +63,7 @@ class PointSearch:
         self.snapshots = catalogue.summaries
         for note in catalogue.notes:
             self.progress.note(note)
-        log = opened if not isinstance(opened, ThreefoldError) else await self._open_damaged(opened)
+        self.newest = log = opened if not isinstance(opened, ThreefoldError) else await self._open_damaged(opened)
         if isinstance(self.target, RestorePoint):
             snapshot = await self._find_restore_point(self.target, log, snapshot)
         self.log = log = await self._part(log, snapshot)

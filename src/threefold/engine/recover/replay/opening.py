@@ -27,7 +27,7 @@ from threefold.engine.recover.replay.indexes import IndexRebuild
 from threefold.engine.recover.replay.overlap import ASK, StartOver, replay_while_fetching
 from threefold.engine.recover.replay.private_replay import check_while_stopped, privately
 from threefold.engine.recover.replay.selected_databases import SelectedDatabases
-from threefold.engine.recover.replay.start import Promoted, ended_early, mark_chosen_end, start_and_promote
+from threefold.engine.recover.replay.start import Promoted, ended_early, mark_history, start_and_promote
 from threefold.engine.recover.settings import local_settings
 from threefold.engine.recover.settings.connections import Connections
 from threefold.engine.recover.settings.server_files import ServerFiles
@@ -129,8 +129,7 @@ class Opening:
                 error = ended_early(server, promoted)
                 self.replay.destination.withhold()
                 raise error
-            if self.files.chosen_end:
-                mark_chosen_end(server, promoted)
+            mark_history(server, promoted)
             self.files.put_final_files()
             if not is_long:
                 await self.files.put_in_force(server)

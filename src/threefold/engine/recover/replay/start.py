@@ -14,7 +14,7 @@ from typing import Final
 
 import psutil
 
-from threefold.engine.health.chosen_end import CHOSEN_END, chosen_ends
+from threefold.engine.recover.conf_files.overrides import HISTORY_MARKS
 from threefold.engine.recover.folder.destination import write_durably
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError, Unavailable
@@ -85,16 +85,16 @@ def ended_early(server: Server, promoted: Promoted) -> Damaged:
     )
 
 
-def mark_chosen_end(server: Server, promoted: Promoted) -> None:
-    """Record in the new timeline's history file that the user has chosen the end of the replay.
+def mark_history(server: Server, promoted: Promoted) -> None:
+    """Move the recovery's comments into the new timeline's history file.
 
-    PostgreSQL's recovery_end_command usually adds this mark (health/chosen_end.py). This function adds it if PostgreSQL
-    could not run that command.
+    PostgreSQL's recovery_end_command usually does that. This function does it if PostgreSQL could not run that command.
     """
-    path = server.data_dir / "pg_wal" / history_name(promoted.timeline)
-    content = path.read_bytes()
-    if parse_history(promoted.timeline, content).switches[-1].timeline not in chosen_ends(content):
-        write_durably(path, content + f"{CHOSEN_END}\n".encode())
+    marks = server.data_dir / HISTORY_MARKS
+    if marks.exists():
+        path = server.data_dir / "pg_wal" / history_name(promoted.timeline)
+        write_durably(path, path.read_bytes() + marks.read_bytes())
+        marks.unlink()
 
 
 async def wait_until_open(server: Server, clock: Clock, timeout_s: float, poll_s: float) -> None:

@@ -73,7 +73,6 @@ class ServerFiles:
     - ``start_overrides`` collects the recovery's own values, which replace the old server's.
     - ``highest_limits`` has the values of limits such as max_connections that the replay needs, and ``last_limits`` the
       primary's values at the end of the replay. Where the WAL sets none, the control file has them.
-    - ``chosen_end`` says that the user has named a target (health/chosen_end.py).
     - ``for_patroni`` says that Patroni starts the folder next, whatever managed the old server.
     """
 
@@ -87,7 +86,6 @@ class ServerFiles:
     highest_limits: Mapping[str, str] = field(default_factory=dict)
     # `last_limits` is None while it is unknown; the caller then calls `keep_limits` after the replay.
     last_limits: Mapping[str, str] | None = field(default_factory=dict)
-    chosen_end: bool = False
     for_patroni: bool = False
     manager: Tool | None = None  # known once the files are written
 
@@ -271,7 +269,7 @@ class ServerFiles:
         auto_conf, promoted = self.into / AUTO_CONF, self.into / overrides.PROMOTED
         final = (promoted if promoted.exists() else auto_conf).read_text(errors="surrogateescape")
         settings = {**self.start_overrides, **self.chosen}
-        replaying = overrides.while_replaying(self.restore_command, self.raised, chosen_end=self.chosen_end)
+        replaying = overrides.while_replaying(self.restore_command, self.raised)
         if self.manager:
             # Subscriptions that still name production's slots must stay disabled under the manager, too.
             isolated = self.connections is not None and self.connections.isolated

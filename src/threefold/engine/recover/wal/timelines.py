@@ -19,16 +19,17 @@ from threefold.engine.recover.conf_files.overrides import REPLAYING
 from threefold.postgres.wal.timeline import history_name
 
 
-def restore_command(*, snapshot: int, wanted: int, known: Collection[int]) -> str:
+def restore_command(*, snapshot: int, wanted: int, known: Collection[int], highest: int = 0) -> str:
     """Build the restore_command that makes PostgreSQL replay the timeline ``wanted``, and then choose an unused one.
 
     ``snapshot`` is the timeline of the snapshot. ``known`` has every timeline with a history file, also abandoned ones.
+    The new timeline is also above ``highest``, which may be of another part of the log.
 
     For example, if 2 is wanted and 3 is known, the command hides the history of 3 before the replay, and provides it at
     the promotion. PostgreSQL then replays timeline 2, and continues on 4.
     """
     between = [number for number in range(snapshot + 1, wanted) if number not in known]
-    later = range(wanted + 1, max(known, default=0) + 1)
+    later = range(wanted + 1, max([highest, *known]) + 1)
     if not between and not later:
         return "false"
     cases = []
