@@ -10,6 +10,7 @@ import shlex
 import sys
 from pathlib import Path
 
+from threefold.kernel.child_process import python_command
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.service.system_settings import load_variables
 from threefold.setup.home import Home
@@ -29,8 +30,9 @@ def serve(name: str, config: Path) -> None:
         "THREEFOLD_STORAGE_ACCESS_KEY_ID": home.settings.secret(store.access_key_id or ""),
         "THREEFOLD_STORAGE_SECRET_ACCESS_KEY": home.settings.secret(store.secret_access_key or ""),
     }
-    command = ["-P", "-m", "threefold", "storage", "serve", "--data", str(disk), "--listen", home.address(store)]
-    os.execve(sys.executable, [sys.executable, *command], os.environ | keys)  # noqa: S606 - our own command
+    options = ("--data", str(disk), "--listen", home.address(store))
+    command = python_command("threefold", "storage", "serve", *options, flags=["-P"])
+    os.execve(command[0], command, os.environ | keys)  # noqa: S606 - our own command
 
 
 if __name__ == "__main__":

@@ -10,12 +10,13 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 
+from threefold.kernel.child_process import python_command
 from threefold.kernel.errors import BadInput
 
 
 def as_root(arguments: Sequence[str]) -> list[str]:
     """Return the command line that runs `threefold ARGUMENTS` as root. Raises BadInput if this user cannot do that."""
-    command = [sys.executable, "-P", "-m", "threefold", *arguments]
+    command = list(python_command("threefold", *arguments, flags=["-P"]))
     if os.geteuid() == 0:
         return command
     sudo = shutil.which("sudo")
@@ -33,7 +34,7 @@ def become_root() -> None:
 
 def command_as_root(arguments: Sequence[str]) -> str:
     """The command that a person types to run `threefold ARGUMENTS` as root. A service's user has no sudo of its own."""
-    words = ["threefold"] if os.geteuid() == 0 else ["sudo", sys.executable, "-P", "-m", "threefold"]
+    words = ["threefold"] if os.geteuid() == 0 else ["sudo", *python_command("threefold", flags=["-P"])]
     return shlex.join([*words, *arguments])
 
 

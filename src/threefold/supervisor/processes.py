@@ -12,7 +12,6 @@ import contextlib
 import os
 import signal
 import socket
-import sys
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -21,6 +20,7 @@ from typing import IO
 import psutil
 
 from threefold.assembly import telemetry
+from threefold.kernel.child_process import python_command, start_child_async
 from threefold.kernel.errors import Refused, Unavailable
 
 OnLine = Callable[[str, str], None]  # (name of the process, line of its output)
@@ -155,10 +155,8 @@ async def start(
 async def _start(
     arguments: Sequence[str], environment: Mapping[str, str], output: int | IO[bytes]
 ) -> asyncio.subprocess.Process:
-    return await asyncio.create_subprocess_exec(
-        sys.executable,
-        "-m",
-        *arguments,
+    return await start_child_async(
+        python_command(*arguments),
         stdin=asyncio.subprocess.DEVNULL,
         stdout=output,
         stderr=output,

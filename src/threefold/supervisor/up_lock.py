@@ -10,13 +10,13 @@ import json
 import os
 import shlex
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from threefold.kernel.child_process import python_command, start_child
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.file_lock import try_lock
 
@@ -62,8 +62,8 @@ def hold_up_lock(folder: Path, standby: Path | None) -> Iterator[None]:
 
 @contextmanager
 def _watched(folder: Path, lock: int) -> Iterator[None]:
-    watcher = subprocess.Popen(
-        [sys.executable, "-m", "threefold.supervisor.watcher", str(folder)],
+    watcher = start_child(
+        python_command("threefold.supervisor.watcher", str(folder)),
         stdin=subprocess.PIPE,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,

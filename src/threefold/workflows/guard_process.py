@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -16,6 +15,7 @@ from threefold.assembly.settings.sections import Settings
 from threefold.engine.guard import process_lock
 from threefold.engine.guard.folder import hand_over
 from threefold.engine.guard.plan import DETACHED
+from threefold.kernel.child_process import python_command, start_child
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.threads import in_own_thread
@@ -46,8 +46,8 @@ def start_guard(settings: Settings, config: Path) -> int:
                 files.log.replace(files.log.with_name(f"{files.log.name}.1"))
         with files.log.open("ab") as log:
             hand_over(files.log)
-            command = [sys.executable, "-m", "threefold", "guard", "--config", str(config.absolute())]
-            child = subprocess.Popen(
+            command = python_command("threefold", "guard", "--config", str(config.absolute()))
+            child = start_child(
                 command,
                 stdin=subprocess.DEVNULL,
                 stdout=log,

@@ -10,7 +10,6 @@ import asyncio
 import json
 import secrets
 import socket
-import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -20,6 +19,7 @@ from typing import Final
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.assembly.bootstrap.components import Components
+from threefold.kernel.child_process import python_command
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.operations.drill.commands import Command, private_home, running
 from threefold.operations.drill.copy import Copy, Login, rows_of
@@ -64,7 +64,7 @@ class CrmChecks:
         home, address = private_home(copy.workspace), f"127.0.0.1:{_free_port()}"
         url = f"http://localhost:{address.rpartition(':')[2]}"
         config = _write_settings(home, make_conninfo("", **copy.address(login)), address, url)
-        arguments = [sys.executable, "-m", "threefold", "crm", "serve", "--config", str(config)]
+        arguments = python_command("threefold", "crm", "serve", "--config", str(config))
         restriction = self.sandbox.for_client(copy.workspace.path)
         with running(
             arguments, copy.workspace, {"PGPASSWORD": login.password}, cwd=home, before_exec=restriction

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import sys
 from functools import partial
 from pathlib import Path
 
@@ -22,6 +21,7 @@ from threefold.engine.protect.agent_process import AgentProgram
 from threefold.engine.recover.plan.log import open_log_quickly
 from threefold.engine.standby.files_copy import FilesCopy, newest_moment
 from threefold.engine.standby.files_place import CopyPlace
+from threefold.kernel.child_process import python_command
 from threefold.kernel.errors import BadInput
 from threefold.kernel.progress import Progress
 from threefold.kernel.report import Report
@@ -108,5 +108,5 @@ def _keys_need_no_person(settings: Settings) -> bool:
 def _program(site: Site, standby: str, config: Path) -> AgentProgram:
     options = ("--site", site.name, "--standby", standby, "--config", str(config.resolve()))
     folder = files_folder(site)
-    command = (sys.executable, "-m", "threefold", "files", "run", *options)
+    command = python_command("threefold", "files", "run", *options)
     return AgentProgram(command, folder / f"{standby}.lock", folder / f"{standby}.log")

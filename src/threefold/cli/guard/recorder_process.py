@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import sys
 from contextlib import suppress
 from dataclasses import asdict
 from typing import Final
@@ -13,11 +12,12 @@ from threefold.engine.guard.folder import standing_from
 from threefold.engine.guard.plan import GuardPlan
 from threefold.engine.guard.standing import Standing
 from threefold.engine.guard.watch import Order
+from threefold.kernel.child_process import python_command, start_child_async
 from threefold.kernel.clock import Clock
 from threefold.kernel.report import log_event
 from threefold.kernel.tasks import cancel_and_wait
 
-CHILD: Final = (sys.executable, "-m", "threefold.cli.guard.children")
+CHILD: Final = python_command("threefold.cli.guard.children")
 _SILENT_S: Final = 60.0  # a recorder that works writes a line after each attempt
 _END_S: Final = 10.0
 _RESTART_PAUSE_S: Final = 2.0
@@ -63,7 +63,7 @@ class RecorderProcess:
         Raises OSError if it ends or hangs before its order is withdrawn.
         """
         pipe = asyncio.subprocess.PIPE
-        child = await asyncio.create_subprocess_exec(*CHILD, "record", stdin=pipe, stdout=pipe, start_new_session=True)
+        child = await start_child_async([*CHILD, "record"], stdin=pipe, stdout=pipe, start_new_session=True)
         if child.stdin is None or child.stdout is None:
             raise OSError("it has no pipes")
         tasks = [asyncio.create_task(each) for each in (self._send(child.stdin, plan), self._receive(child.stdout))]

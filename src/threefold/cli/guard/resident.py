@@ -23,6 +23,7 @@ from threefold.engine.guard.plan import DETACHED, GuardPlan
 from threefold.engine.guard.primary import Session
 from threefold.engine.guard.watch import Guard
 from threefold.engine.health.active_site import HELD_GUARD_SESSION
+from threefold.kernel.child_process import start_child_async
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.report import log_event
 from threefold.kernel.tasks import cancel_and_wait
@@ -118,9 +119,7 @@ class _Resident:
     async def _read_settings(self) -> None:
         """Keep the present plan if the child fails. It logs why."""
         with suppress(OSError, ValueError, KeyError):
-            child = await asyncio.create_subprocess_exec(
-                *CHILD, "plan", self._plan.config, stdout=asyncio.subprocess.PIPE
-            )
+            child = await start_child_async([*CHILD, "plan", self._plan.config], stdout=asyncio.subprocess.PIPE)
             plan = GuardPlan.decode((await child.communicate())[0])
             if (plan.system, plan.folder) != (self._plan.system, self._plan.folder):
                 log_event("a running guard cannot change [system] name or guard_dir", level="error", hint="restart it")

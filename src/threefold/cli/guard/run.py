@@ -9,6 +9,7 @@ from threefold.assembly.bootstrap.guard import guard_files, plan_of
 from threefold.cli.guard.options import GuardOptions
 from threefold.cli.shared.common import execute
 from threefold.engine.guard.process_lock import take_lock
+from threefold.kernel.child_process import python_command
 from threefold.kernel.clock import SystemClock
 
 
@@ -26,6 +27,6 @@ def guard(given: GuardOptions) -> None:
     os.set_inheritable(lock, True)
     sys.stdout.flush()
     os.dup2(sys.stderr.fileno(), 2)  # in log mode, descriptor 2 is a pipe to a thread of this process
-    arguments = [sys.executable, "-m", "threefold", "guard", "--config", plan.config]
+    arguments = python_command("threefold", "guard", "--config", plan.config)
     flags = f"{handed} {lock} {int(given.quiet)} {int(given.as_json)}"
-    os.execve(sys.executable, arguments, os.environ | {"THREEFOLD_GUARD_RESIDENT": flags})  # noqa: S606
+    os.execve(arguments[0], arguments, os.environ | {"THREEFOLD_GUARD_RESIDENT": flags})  # noqa: S606

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import sys
 from functools import partial
 from pathlib import Path
 
@@ -33,6 +32,7 @@ from threefold.engine.protect.deployment import Deployment
 from threefold.engine.protect.run import protect as protect_until
 from threefold.engine.protect.spool_manager import SpoolLocation
 from threefold.engine.protect.stream import Durability
+from threefold.kernel.child_process import python_command
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.machine_id import this_machine
@@ -66,7 +66,7 @@ def agent_of(found: Settings, config: Path) -> AgentProgram | None:
     if {config.stem, "*"} & set(os.environ.get("THREEFOLD_AGENT_SERVICES", "").split()):
         return None  # the agent is a service of its own
     folder = found.path(recovery.data_dir)
-    command = (sys.executable, "-m", "threefold", "standby", "--config", str(config.resolve()))
+    command = python_command("threefold", "standby", "--config", str(config.resolve()))
     return AgentProgram(command, agent_lock(folder), folder.with_name(f"{folder.name}.agent.log"))
 
 
@@ -84,7 +84,7 @@ def snapshot_command(config: Path, source: str = "primary") -> tuple[str, ...]:
     By default it reads the primary: a standby may still hold an earlier part of the log.
     """
     options = ("--config", str(config.resolve()), "--from", source, "--json", "--quiet")
-    return sys.executable, "-m", "threefold", "snapshot", *options
+    return python_command("threefold", "snapshot", *options)
 
 
 def _log_bound(parts: Components, feed: LeaderFeed, config: Path, turn: asyncio.Lock) -> dict[str, StartTask]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shlex
-import subprocess
 import sys
 from functools import partial
 from typing import TYPE_CHECKING
@@ -14,6 +13,7 @@ from rich.markup import escape
 from threefold.assembly.bootstrap.no_credentials import credential_warnings
 from threefold.cli.shared.common import execute
 from threefold.cli.up.options import UpOptions
+from threefold.kernel.child_process import start_child
 from threefold.kernel.errors import BadInput, Refused
 from threefold.service.folder_services import running_services, stopped_services
 from threefold.service.sudo import as_root
@@ -111,7 +111,7 @@ def _start_the_rest(home: Home, given: UpOptions) -> None:
         )
         return
     formats = ["--json"] * given.output.as_json + ["--quiet"] * given.output.quiet
-    if code := subprocess.run(as_root([*arguments, *formats]), check=False).returncode:
+    if code := start_child(as_root([*arguments, *formats])).wait():
         sys.exit(code)
 
 

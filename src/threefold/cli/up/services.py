@@ -15,6 +15,7 @@ from typing import Final
 from rich.markup import escape
 
 from threefold.cli.shared.output import Output
+from threefold.kernel.child_process import start_child
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.service.sudo import as_root, is_in_foreground
@@ -57,7 +58,7 @@ class Installer:
             self._output.warn("--service needs systemd, which does not run here, so `threefold up` keeps running")
             return
         try:
-            self._process = subprocess.Popen(as_root(self._arguments))  # noqa: ASYNC220 - it outlives the event loop
+            self._process = start_child(as_root(self._arguments))  # it outlives the event loop
         except (ThreefoldError, OSError) as error:
             self._output.warn(with_hint(error))
             return

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import os
 import subprocess
-import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import Final
 from urllib.parse import quote
 
 from threefold.console.jobs.record import CANCEL, ID, LOG, SETTLE, Job, load_job
+from threefold.kernel.child_process import python_command, start_child
 from threefold.kernel.errors import NotFound, Refused, Unavailable
 from threefold.kernel.file_lock import try_lock
 
@@ -103,8 +103,8 @@ class Jobs:
 
     def _start_runner(self, job: Job, lock: int, *arguments: str) -> None:
         with (job.folder / LOG).open("ab") as log:
-            started = subprocess.Popen(
-                [sys.executable, "-m", _RUNNER, str(job.folder), *arguments],
+            started = start_child(
+                python_command(_RUNNER, str(job.folder), *arguments),
                 stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=log,

@@ -19,6 +19,7 @@ from typing import Final
 import psutil
 
 from threefold.console.jobs.record import LOG, OUTPUT, SETTLE, End, Job, State, command_line, load_job
+from threefold.kernel.child_process import python_command, start_child
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.words import first_line
 
@@ -43,9 +44,7 @@ def _run(job: Job) -> tuple[State, int | None]:
     # Python can lose a Ctrl-C during an import. The command inherits this mask, and lifts it after its first imports.
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     with (job.folder / OUTPUT).open("wb") as output, (job.folder / LOG).open("ab") as log:
-        command = subprocess.Popen(
-            _argv(job), stdin=subprocess.DEVNULL, stdout=output, stderr=log, start_new_session=True
-        )
+        command = start_child(_argv(job), stdin=subprocess.DEVNULL, stdout=output, stderr=log, start_new_session=True)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
     (job.folder / _PID).write_text(str(command.pid))
     stopped: State | None = None
@@ -64,7 +63,7 @@ def _settle(job: Job) -> tuple[State, int | None]:
     """The exit code is lost, so the command's last line decides."""
     with suppress(OSError, ValueError, psutil.Error):
         command = psutil.Process(int((job.folder / _PID).read_text()))
-        if command.cmdline()[1:] == _argv(job)[1:]:
+        if tuple(command.cmdline()[1:]) == _argv(job)[1:]:
             if not job.runs_to_end:
                 _stop(command.pid)
             _wait_for_end(command, None)
@@ -72,8 +71,8 @@ def _settle(job: Job) -> tuple[State, int | None]:
     return "failed" if output.error else "done" if output.result else "interrupted", None
 
 
-def _argv(job: Job) -> list[str]:
-    return [sys.executable, "-m", "threefold", *command_line(job.arguments, "--json", "--config", job.config)]
+def _argv(job: Job) -> tuple[str, ...]:
+    return python_command("threefold", *command_line(job.arguments, "--json", "--config", job.config))
 
 
 def _stop(pid: int) -> None:

@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import IO, Any, Final, cast
 
+from threefold.kernel.child_process import python_command, start_child
 from threefold.kernel.cores import compute_threads
 from threefold.kernel.hardening import keep_out_of_dumps
 from threefold.kernel.version import RELEASE
@@ -41,8 +42,8 @@ class Worker:
     def __init__(self, module: str, descriptors: Sequence[int] = ()) -> None:
         """Run the Python module ``module`` in a child process, with pipes for its requests and answers."""
         flags = ["-P", *["-E"] * sys.flags.ignore_environment, *["-s"] * sys.flags.no_user_site]  # the same modules
-        self._process = subprocess.Popen(
-            [sys.executable, *flags, "-m", module, str(os.getpid())],
+        self._process = start_child(
+            python_command(module, str(os.getpid()), flags=flags),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env={name: value for name, value in os.environ.items() if name.startswith(_INHERITED_VARIABLES)},

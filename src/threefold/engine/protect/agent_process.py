@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from threefold.kernel.child_process import start_child_async
 from threefold.kernel.clock import Clock
 from threefold.kernel.file_lock import is_locked
 from threefold.kernel.report import Report
@@ -59,8 +60,8 @@ async def _start(program: AgentProgram) -> asyncio.subprocess.Process:
     """Start the agent in a session of its own, with its output appended to its log file."""
     program.log.parent.mkdir(parents=True, exist_ok=True)
     with program.log.open("ab") as log:
-        return await asyncio.create_subprocess_exec(
-            *program.command, stdin=asyncio.subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+        return await start_child_async(
+            program.command, stdin=asyncio.subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
         )
 
 

@@ -11,6 +11,7 @@ from typing import Final
 
 import psutil
 
+from threefold.kernel.child_process import start_child_async
 from threefold.kernel.errors import ThreefoldError
 from threefold.postgres.sql import read_only_session
 
@@ -37,7 +38,7 @@ async def run_snapshot(command: Sequence[str]) -> str:
     Cancelling the call ends the child process.
     """
     try:
-        process = await asyncio.create_subprocess_exec(*command, stdin=DEVNULL, stdout=PIPE, stderr=DEVNULL)
+        process = await start_child_async(command, stdin=DEVNULL, stdout=PIPE, stderr=DEVNULL)
     except OSError as error:
         return f"cannot start it: {error.strerror}"
     with suppress(psutil.Error):

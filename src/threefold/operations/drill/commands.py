@@ -15,6 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from threefold.kernel.child_process import start_child
 from threefold.kernel.clock import Clock
 from threefold.operations.drill.workspace import MARK, Workspace
 
@@ -79,7 +80,7 @@ def running(
     with subprocess.Popen(["/bin/sh", "-c", _WATCHDOG], stdin=subprocess.PIPE, env={}, process_group=0) as watchdog:
         try:
             with os.fdopen(writing, "wb") as output:
-                process = subprocess.Popen(
+                process = start_child(
                     arguments,
                     stdin=subprocess.DEVNULL,
                     stdout=output,
@@ -87,7 +88,7 @@ def running(
                     cwd=cwd,
                     env=environment,
                     process_group=watchdog.pid,
-                    preexec_fn=before_exec,  # noqa: PLW1509 - it makes only system calls
+                    preexec_fn=before_exec,  # it makes only system calls
                 )
             command = Command(process, reading)
             loop.add_reader(reading, command.read)

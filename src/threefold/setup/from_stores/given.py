@@ -7,7 +7,6 @@ import re
 import secrets
 import socket
 import subprocess
-import sys
 import tempfile
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -19,6 +18,7 @@ from urllib.parse import unquote
 from threefold.assembly.bootstrap.no_credentials import variables_of
 from threefold.assembly.settings.sections import Store
 from threefold.kernel import secret_file, text_file
+from threefold.kernel.child_process import python_command, start_child
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput
 from threefold.setup.create import BUCKET, STORES, free_ports
@@ -174,7 +174,7 @@ async def serving_disks(stores: Sequence[GivenStore], clock: Clock) -> AsyncIter
 @asynccontextmanager
 async def _server(given: GivenStore, clock: Clock) -> AsyncIterator[None]:
     address = (given.store.endpoint or "").removeprefix("http://")
-    command = [sys.executable, "-m", "threefold", "storage", "serve", "--data", given.address, "--listen", address]
+    command = python_command("threefold", "storage", "serve", "--data", given.address, "--listen", address)
     environment = {name: value for name, value in os.environ.items() if not name.startswith("THREEFOLD_")} | {
         "THREEFOLD_STORAGE_ACCESS_KEY_ID": given.key_id or "",
         "THREEFOLD_STORAGE_SECRET_ACCESS_KEY": given.secret or "",
@@ -182,7 +182,7 @@ async def _server(given: GivenStore, clock: Clock) -> AsyncIterator[None]:
     }
     with (
         tempfile.TemporaryFile("w+") as log,
-        subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log) as server,  # noqa: ASYNC220
+        start_child(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log) as server,
     ):
         try:
             deadline = clock.monotonic() + _START_TIMEOUT_S

@@ -17,6 +17,7 @@ from typing import Final
 import psutil
 
 from threefold.engine.protect.agent_process import AgentProgram
+from threefold.kernel.child_process import start_child
 from threefold.kernel.clock import Clock
 from threefold.kernel.file_lock import is_locked, try_lock
 from threefold.kernel.report import Report
@@ -85,7 +86,7 @@ def _start(program: AgentProgram) -> subprocess.Popen[bytes]:
         if not try_lock(lock.fileno()):
             raise BlockingIOError(errno.EWOULDBLOCK, "another files agent holds the lock", str(program.lock))
         lock.truncate(0)
-        child = subprocess.Popen(
+        child = start_child(
             program.command,
             stdin=subprocess.DEVNULL,
             stdout=log,

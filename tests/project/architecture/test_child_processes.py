@@ -1,0 +1,43 @@
+"""Checks that Threefold starts its Python code only through kernel/child_process.py, where the tests fork it."""
+
+import re
+
+from tests.support import ROOT
+
+# These files start other programs, which cannot be forked.
+OTHER_PROGRAMS = {
+    "threefold/cli/down/leave.py",
+    "threefold/engine/recover/machine/offer.py",
+    "threefold/engine/recover/replay/selected_databases.py",
+    "threefold/engine/recover/settings/machine.py",
+    "threefold/engine/recover/verification/database_check.py",
+    "threefold/engine/source/schema/dump.py",
+    "threefold/kernel/version.py",
+    "threefold/operations/drill/commands.py",
+    "threefold/operations/drill/file_access.py",
+    "threefold/operations/drill/sandbox.py",
+    "threefold/postgres/binaries.py",
+    "threefold/postgres/server/accepted_settings.py",
+    "threefold/postgres/server/control.py",
+    "threefold/postgres/server/process.py",
+    "threefold/postgres/server/single_user.py",
+    "threefold/service/account.py",
+    "threefold/service/sudo.py",
+    "threefold/service/systemctl.py",
+    "threefold_crm/demo/telephone.py",
+}
+
+
+def other_files_with(pattern: str) -> set[str]:
+    source = ROOT / "src"
+    found = {str(file.relative_to(source)) for file in source.rglob("*.py") if re.search(pattern, file.read_text())}
+    return found - {"threefold/kernel/child_process.py"}
+
+
+def test_only_python_command_and_the_systemd_units_name_the_interpreter() -> None:
+    assert other_files_with(r"sys\.executable|from sys import") == {"threefold/cli/service/install.py"}
+
+
+def test_only_other_programs_start_without_start_child() -> None:
+    calls = r"Popen\(|subprocess\.(run|call|check_\w+)\(|subprocess_(exec|shell)|os\.(fork|system|popen|\w*spawn)"
+    assert other_files_with(f"{calls}|from subprocess import|multiprocessing|ProcessPool") == OTHER_PROGRAMS
