@@ -17,7 +17,7 @@ BY_FILE := --dist loadfile --no-loadscope-reorder
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help venv compile demo test test-all test-turn test-long test-extra containers scenarios durations lint format \
-  soak soak-scenarios simulation chaos histories weather torture bench coverage patroni docs screenshots release lock clean
+  soak soak-scenarios simulation chaos histories lives weather torture bench coverage patroni docs screenshots release lock clean
 
 help:  ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1 /p' Makefile | while read -r target text; do \
@@ -113,6 +113,9 @@ chaos: $(STAMP) $(filter patroni,$(WORLD))  ## check that random failures lose n
 histories: $(STAMP)  ## check that random histories are recovered exactly; SEED=, COUNT=, MAJOR=, PROGRAM=
 	@$(BIN)/python -m tests.system.differential $(if $(SEED),--seed $(SEED)) $(if $(COUNT),--count $(COUNT)) \
 	  $(if $(MAJOR),--major $(MAJOR)) $(if $(PROGRAM),--program $(PROGRAM)) $(ARGS)
+
+lives: $(STAMP)  ## check random lives of a system, with several disasters each; SEED=, COUNT=
+	@$(BIN)/python -m tests.system.life $(if $(SEED),--seed $(SEED)) $(if $(COUNT),--count $(COUNT)) $(ARGS)
 
 weather: $(STAMP)  ## check that HTTP faults of the stores lose no confirmed change; SEED=, ROUNDS=
 	@$(BIN)/python -m tests.system.acceptance.http_faults $(if $(SEED),--seed $(SEED)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(ARGS)
