@@ -9,6 +9,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from tests.support.forked import children_of
 from tests.support.postgres.cluster import cluster
 from tests.support.service.command import threefold
 from tests.support.sites.protect_process import PASSPHRASE, until
@@ -70,7 +71,7 @@ async def test_up_does_not_take_its_own_watcher_for_a_server_of_the_last_boot(tm
     assert threefold("init", tmp_path / "crm", THREEFOLD_PASSPHRASE=PASSPHRASE).code == 0
     home = Home.at(tmp_path / "crm")
     with hold_up_lock(home.folder, None):
-        watcher = max(psutil.Process().children(), key=psutil.Process.create_time)
+        watcher = max(children_of(os.getpid()), key=psutil.Process.create_time)
         await until(lambda: names_folder(watcher.pid, home.folder), "watcher")
         home.note_process("protect", watcher.pid)
         Stack(home, SystemClock(), print)._refuse_if_running()

@@ -28,6 +28,7 @@ _NOT_INSTALLABLE = (
     r"reads /proc/self/fd|O_DIRECT is Linux's",
     r"the file system has a page cache only|what the page cache holds cannot be dropped",
     r"this checkout lacks commit",
+    r"processes are not forked here",
     TOO_LATE,
 )
 _TIMED_OUT = "timed out"  # a property of the report, which a worker passes to the main process

@@ -14,16 +14,15 @@ from typing import Any
 
 import pytest
 
+from tests.support import forked
+
 
 def threefold(*arguments: str, cwd: Path | None = None, **environment: str) -> subprocess.CompletedProcess[str]:
     clean = {name: value for name, value in os.environ.items() if not name.startswith("THREEFOLD_")}
-    return subprocess.run(
+    return forked.run(
         [sys.executable, "-m", "threefold", *arguments],
         cwd=cwd,
-        capture_output=True,
-        text=True,
         timeout=570,  # before the limit of the test, whose report lacks the output
-        check=False,
         env={**clean, **environment},
     )
 

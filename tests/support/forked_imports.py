@@ -1,4 +1,4 @@
-"""Runs once in the fork server (forked.py): imports the modules that the tests' processes use most often."""
+"""Runs once in the fork server (fork_server.py): imports the modules that the tests' processes use most often."""
 
 import gc
 from importlib import import_module
@@ -14,12 +14,14 @@ for each in (
 ):
     import_module(each.name)
 for module in (
-    "tests.support.forked",
+    "threefold.console.jobs.runner",
+    "threefold.supervisor.watcher",
     "threefold.storage.server.serve",
     "uvicorn",
     "uvloop",
 ):
     import_module(module)
 import_module("tests.support.key_derivation").install()
+import_module("tests.support.forked").install()
 gc.freeze()  # otherwise the first full collection in each process copies all memory pages
 gc.enable()

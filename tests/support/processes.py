@@ -40,8 +40,8 @@ VERB = "from threefold.cli.main import run; run()"
 class Process:
     """A Python process. ``output``: its output on stdout and stderr.
 
-    ``forked``: from a server with the imports done (forked.py), after which it calls ``prepare``. It ignores
-    LD_PRELOAD. Otherwise a new interpreter starts in the caller's network namespace.
+    ``forked``: from a server with the imports done (forked.py), after which it calls ``prepare``. Otherwise a new
+    interpreter starts, also for each of its children.
     """
 
     def __init__(

@@ -16,6 +16,7 @@ import pytest
 from obstore.exceptions import AlreadyExistsError, BaseError
 from obstore.store import S3Store
 
+from tests.support.forked import children_of
 from tests.support.storage.clients import open_boto, open_obstore
 from tests.support.storage.server_process import BUCKET, Launch
 from tests.support.waiting import HANG_S, delay, next_poll
@@ -140,8 +141,7 @@ def test_sigterm_ends_the_server_cleanly_without_child_processes(launch: Launch)
     obstore.put(store, "k", os.urandom(8000))
     assert server.stop() == (0, "")
     server.start()
-    children = subprocess.run(["ps", "--ppid", str(server.process.pid), "-o", "pid="], capture_output=True, check=False)
-    assert children.stdout.strip() == b""
+    assert not children_of(server.process.pid)
     assert len(bytes(obstore.get(open_obstore(server), "k").bytes())) == 8000
 
 

@@ -22,6 +22,7 @@ import pytest
 import typer
 from typer.core import TyperGroup
 
+from tests.support import forked
 from tests.support.command_line import last_line, place, threefold
 from tests.support.invariant import check_invariant
 from tests.support.ports import free_port
@@ -147,7 +148,7 @@ def test_up_starts_and_stops_all_processes(place: Path) -> None:
     home = place / "crm"
     for empty in ("run", "log"):  # as after a copy that skips empty folders
         (home / empty).rmdir()
-    up = subprocess.Popen(
+    up = forked.Popen(
         [sys.executable, "-m", "threefold", "up", str(home), "--json"],
         stdout=subprocess.PIPE,
         text=True,
@@ -320,7 +321,7 @@ def _leader(home: Home) -> dict[str, Any]:
 def _up(home: Home, *options: str) -> Iterator[tuple[subprocess.Popen[str], dict[str, Any]]]:
     """Starts `threefold up`. Returns the process and its first output."""
     command = [sys.executable, "-m", "threefold", "up", str(home.folder), "--json", *options]
-    up = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+    up = forked.Popen(command, stdout=subprocess.PIPE, text=True)
     assert up.stdout is not None
     try:
         yield up, next(found for line in up.stdout if (found := json.loads(line))["type"] in {"result", "error"})
