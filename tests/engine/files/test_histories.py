@@ -1,5 +1,7 @@
 """Seeded histories of a real folder and keeper, with crashes, overflows, lost stores, prunes and forks.
 
+A recovery may follow damage that no commit has followed, and may leave files to come later. Timeline numbers repeat.
+
 At the instant of each confirmation the stores are copied without one of them: the commit's files must be in that copy.
 At the end, each kept commit of each history is recovered again.
 """
@@ -7,7 +9,7 @@ At the end, each kept commit of each history is recovered again.
 import asyncio
 import random
 import shutil
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
@@ -20,12 +22,14 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import next_poll
 from threefold.engine.files.folder import Folder
 from threefold.engine.files.keeper import Keeper
+from threefold.engine.files.later_record import Mark, RecordWriter, State
 from threefold.engine.files.observer import Primary, ProtectedSet
 from threefold.kernel.errors import Fenced, NotFound
 from threefold.storage.files import set_stores
-from threefold.storage.files.choice import Horizon, Moment
+from threefold.storage.files.choice import Horizon, Moment, Recovery
 from threefold.storage.files.compaction import compact, settled_manifest, unneeded
 from threefold.storage.files.journal_writer import fence
+from threefold.storage.files.object_keys import RUNS
 from threefold.storage.files.version import time_of
 from threefold.storage.stores.store import Unknown
 
@@ -80,6 +84,7 @@ class History:
             store.chance = random.Random(self.chance.random())
         self.primary = Primary(self.stores.clock, 0, 1, (), 1000)
         self.files, self.possible = {"keep": b"keep"}, {b"keep", b""}
+        self.to_come = {}  # the files that a restore has yet to bring
         self.commits, self.ancestry = [], []
         self.awaited, self.survivors = 0, None
         write_files(root, self.files)
@@ -97,7 +102,16 @@ class History:
             self.chance.choice(list(self.survivors.stores.values())).away = True
 
     async def run(self, steps):
-        faults = [self.crash, self.overflow, self.lose_store, self.prune, self.fork, self.fence]
+        faults = [
+            self.crash,
+            self.overflow,
+            self.lose_store,
+            self.prune,
+            self.fork,
+            self.fence,
+            self.recover,
+            self.clone,
+        ]
         try:
             for _ in range(steps):
                 await self.commit()
@@ -113,6 +127,8 @@ class History:
         others = sorted(self.files.keys() - {"keep"})
         old = self.chance.choice(others) if others else None
         new = "/".join([*self.chance.choices("abc", k=self.chance.randrange(3)), f"{self.chance.randrange(6)}"])
+        if new in self.to_come:
+            return
         action = self.chance.choice(("write", "write", "copy", "move", "delete", "move folder")) if old else "write"
         if action in {"write", "copy"}:
             self.files[new] = self.files[old] if action == "copy" else self.chance.randbytes(8)
@@ -129,7 +145,7 @@ class History:
             del self.files[old]
 
     def move_folder(self, old, new):
-        if (self.root / old).exists() and not (self.root / new).exists():
+        if not self.to_come and (self.root / old).exists() and not (self.root / new).exists():
             (self.root / old).rename(self.root / new)
             self.files = {new + path[1:] if path[0] == old else path: each for path, each in self.files.items()}
 
@@ -151,7 +167,8 @@ class History:
             if self.running.task.done():
                 await self.crash()
         moment = Moment(primary.part, primary.timeline, primary.forks, self.awaited, self.awaited, at, at)
-        commit = Commit(moment, dict(self.files), self.possible, set(self.possible))
+        moment = replace(moment, recoveries=primary.recoveries)
+        commit = Commit(moment, self.to_come | self.files, self.possible, set(self.possible))
         await self.check(self.survivors, replace(commit, moment=replace(moment, at=None)))
         self.commits.append(commit)
         self.ancestry.append(commit)
@@ -212,17 +229,79 @@ class History:
                     await store.delete(sorted(unneeded(self.stores.name, *settled, store.objects)))
 
     async def fork(self):
-        """A fail-over, or a recovery to an earlier commit, which begins a new part."""
+        """A fail-over, or an earlier build's recovery to an earlier commit, which begins a new part."""
         await self.running.stop()
         target, old = self.chance.choice(self.ancestry[-4:]), self.primary
         part = old.part + (target is not self.ancestry[-1])
         self.ancestry = self.ancestry[: self.ancestry.index(target) + 1]
         self.files = await self.check(self.stores, target)
         self.possible = {*self.files.values(), *(target.earlier if part > old.part else self.possible)}
+        self.to_come = {}
         shutil.rmtree(self.root)
         write_files(self.root, self.files)
+        timeline = max(each.moment.timeline for each in self.commits) + 1
         forks = (*target.moment.forks, (target.moment.timeline, target.moment.end))
-        self.primary = Primary(old.clock, part, old.timeline + 1, forks, target.moment.end + 50, old.ahead_us)
+        self.primary = Primary(old.clock, part, timeline, forks, target.moment.end + 50, old.ahead_us)
+        self.primary.recoveries = target.moment.recoveries
+        self.start()
+        await self.commit()
+
+    async def recover(self):
+        """Files are damaged after the last commit. A recovery of an earlier moment brings only some files at first."""
+        await self.crash()
+        await self.commit()
+        await self.running.idle()  # a new file that a scan finds would count as an extra one
+        self.primary.ahead_us += 100_000_000
+        for path in self.files:
+            (self.root / path).write_bytes(b"damaged")
+        write_files(self.root, {"ransom note": b"damaged"})
+        await self.running.idle()
+        await self.running.stop()
+        target, old = self.chance.choice([self.ancestry[-1], *self.ancestry[-3:]]), self.primary
+        part = old.part + (target is not self.ancestry[-1])
+        self.ancestry = self.ancestry[: self.ancestry.index(target) + 1]
+        given = await self.check(self.stores, target)
+        self.possible = {*given.values(), *target.earlier}
+        await self.restore_some(given)
+        moment, timeline = target.moment, target.moment.timeline + 1
+        forks = (*moment.forks, (moment.timeline, moment.end))
+        server = old.clock.new_id()
+        recovery = Recovery(server, timeline, time_of(old.now_us()), replace(moment, forks=(), recoveries=()))
+        recoveries = (*moment.recoveries, recovery)
+        without_agent = Moment(part, timeline, forks, recoveries=recoveries)
+        assert await stored_contents(self.stores, without_agent) == given, "the new site has other files"
+        self.primary = Primary(old.clock, part, timeline, forks, moment.end + 50, old.ahead_us, recoveries)
+        self.start()
+        await self.commit()
+
+    async def restore_some(self, given):
+        self.to_come = {path: each for path, each in given.items() if path != "keep" and self.chance.random() < 0.5}
+        self.files = {path: each for path, each in given.items() if path not in self.to_come}
+        shutil.rmtree(self.root)
+        write_files(self.root, self.files)
+        with closing(RecordWriter(self.root)) as record:
+            record.add(Mark.PLACED.of(path.encode()) for path in self.files)
+            record.save(State("data", await self.stores.newest(RUNS)))
+
+    async def clone(self):
+        """A clone leads a part of the log on the same timeline, and then production leads the next one."""
+        self.files["keep"] = self.chance.randbytes(8)
+        self.possible.add(self.files["keep"])
+        write_files(self.root, {"keep": self.files["keep"]})
+        await self.commit()
+        await self.running.stop()
+        production = self.root, self.files, self.possible, self.ancestry
+        old, self.root = self.primary, self.root.with_name(f"clone-{self.primary.part}")
+        shutil.copytree(production[0], self.root)
+        self.files, self.possible, self.ancestry = dict(self.files), set(self.possible), []
+        self.primary = replace(old, part=old.part + 1)
+        self.start()
+        for _ in range(3):
+            await self.commit()
+        await self.running.stop()
+        self.root, self.files, self.possible, self.ancestry = production
+        position = old.position + self.chance.choice((0, 1000))
+        self.primary = replace(self.primary, part=old.part + 2, position=position)
         self.start()
         await self.commit()
 

@@ -21,6 +21,7 @@ from threefold.engine.files.later_record import RecordWriter, State, remove_reco
 from threefold.engine.files.observer import Primary
 from threefold.kernel.progress import NoProgress
 from threefold.storage.files.catalogue import open_catalogue
+from threefold.storage.files.choice import Recovery
 from threefold.storage.files.set_stores import SetStores
 
 FILES = {f"in/{number:02}": b"old %d" % number for number in range(60)}  # the oldest first
@@ -36,6 +37,7 @@ async def _half_restored(
     for number, name in enumerate(FILES):
         os.utime(root / name, (number, number))
     moment = await store_folder(stores, root)
+    recovery = Recovery("own", 2, stores.clock.now(), moment)
     shutil.rmtree(root)
     root.mkdir()
     go_on, stage = asyncio.Event(), later_restore.restore_files
@@ -50,10 +52,12 @@ async def _half_restored(
     monkeypatch.setattr(later_restore, "_BATCH_FILES", (len(PLACED), 100))
     async with open_catalogue(stores.another()) as catalogue:
         with closing(RecordWriter(root)) as record:
-            later_restore.begin(record, State("data", catalogue.summary.run))
+            later_restore.begin(record, State("data", catalogue.summary.run, recovery=recovery.server))
             filling = asyncio.create_task(later_restore.fill(record, catalogue, moment, NoProgress(), owners=None))
             await until(lambda: record.state.files == len(AWAITED), "the first batch")
-            async with keeping(stores, root, Primary(stores.clock, 0, 2, ((1, moment.end),), 5000)) as agent:
+            async with keeping(
+                stores, root, Primary(stores.clock, 0, 2, ((1, moment.end),), 5000, 0, (recovery,))
+            ) as agent:
                 yield agent, go_on, filling
             go_on.set()
             await filling
@@ -85,6 +89,16 @@ async def test_only_the_applications_own_changes_are_stored(tmp_path: Path, monk
         await agent.until(lambda: agent.keeper.status().restore is None, "the end of the restore")
         await agent.commit()
         assert (await stored_contents(stores), agent.problems) == (expected, {})
+
+
+async def test_the_files_of_another_recovery_are_not_the_applications(tmp_path, monkeypatch) -> None:
+    stores, root = memory_set(), tmp_path / "root"
+    async with _half_restored(stores, root, monkeypatch) as (agent, _, _):
+        await agent.stop()
+        other = replace(agent.primary.recoveries[0], server="other")
+        write_files(tmp_path / "other", dict.fromkeys(FILES, b"other"))
+        await store_folder(stores, tmp_path / "other", replace(agent.primary, part=1, recoveries=(other,)))
+    assert {name: (root / name).read_bytes() for name in FILES} == FILES
 
 
 def test_the_hold_of_a_set_that_follows_ends_and_only_that_has_a_new_field(tmp_path: Path) -> None:

@@ -20,7 +20,6 @@ from threefold.cli.recover.files import FilesOutcome
 from threefold.engine.eject.file_sets import export_sets
 from threefold.engine.eject.readme import _files_section
 from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet, Reuse, only_files_remain
-from threefold.engine.recover.files.files_moment import moment_json
 from threefold.engine.recover.files.set_restore import recover_files
 from threefold.engine.recover.folder.destination import MARKER, Destination
 from threefold.engine.recover.plan.targets import Immediate, Latest
@@ -30,6 +29,7 @@ from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.progress import NoProgress
 from threefold.storage.files.choice import Moment
 from threefold.storage.files.compaction import compact
+from threefold.storage.files.moment_format import moment_json
 from threefold.storage.files.set_stores import stored_sets
 
 DOCS: dict[bytes, Content] = {b"": FOLDER, b"a": b"first", b"b": b"second"}

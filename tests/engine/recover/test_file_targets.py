@@ -21,12 +21,12 @@ from threefold.engine.files import restore_disk, restore_room, sweep
 from threefold.engine.files.hold import Hold, check_hold, restored_to, write_hold
 from threefold.engine.recover.files import set_restore
 from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet
-from threefold.engine.recover.files.files_moment import moment_json
 from threefold.engine.recover.files.set_restore import recover_files
 from threefold.engine.recover.folder.destination import MARKER
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.progress import NoProgress
 from threefold.storage.files.choice import Moment
+from threefold.storage.files.moment_format import moment_json
 from threefold.storage.files.set_stores import SetStores
 
 MIB = 2**20

@@ -21,13 +21,13 @@ from threefold.engine.files.later_record import restore_left
 from threefold.engine.health.files_beacon import RestoreLeft
 from threefold.engine.recover.files import set_restore
 from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet, Reuse, only_files_remain
-from threefold.engine.recover.files.files_moment import moment_json
 from threefold.engine.recover.files.set_restore import recover_files
 from threefold.engine.recover.folder.destination import MARKER
 from threefold.engine.recover.plan.targets import Latest
 from threefold.kernel.progress import NoProgress
 from threefold.storage.files.choice import Moment
 from threefold.storage.files.compaction import compact
+from threefold.storage.files.moment_format import moment_json
 from threefold.storage.files.set_stores import SetStores, stored_sets
 
 FOLDERS: dict[bytes, Content] = {b"": FOLDER, b"empty": FOLDER, b"in": FOLDER}

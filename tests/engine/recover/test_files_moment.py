@@ -9,12 +9,14 @@ from typing import Any
 
 import pytest
 
-from threefold.engine.recover.files.files_moment import moment_json, moment_of, parse_moment
+from threefold.engine.health.recovery_marks import recoveries_in, recovery_mark
+from threefold.engine.recover.files.files_moment import moment_of
 from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.plan.targets import Immediate, Latest, Position, Target, Time
 from threefold.engine.recover.wal.stop_point import StopPoint
 from threefold.kernel.lsn import Lsn
 from threefold.storage.files.choice import Moment
+from threefold.storage.files.moment_format import moment_json, parse_moment
 
 STOPPED = datetime(2026, 11, 22, 10, tzinfo=UTC)
 COMMIT, LATER = STOPPED + timedelta(minutes=1), STOPPED + timedelta(minutes=2)
@@ -50,3 +52,23 @@ def test_a_replay_that_ends_on_an_ancestor_has_only_the_earlier_forks() -> None:
 @pytest.mark.parametrize("commit", [None, STOPPED - timedelta(seconds=1)])
 def test_the_snapshot_gives_the_time_without_a_later_commit(commit: datetime | None) -> None:
     assert _moment(Immediate(), commit=commit).at == STOPPED
+
+
+GIVEN = Moment(1, 1, (), 0x200, 0x100, COMMIT, COMMIT)
+HISTORY = f"1\t0/200\tfirst\n{recovery_mark('b', GIVEN, LATER)}\n2\t0/900\tsecond\n".encode()
+
+
+def test_a_history_file_records_only_a_recovery_that_ended_at_its_moment() -> None:
+    assert [(each.timeline, each.moment) for each in recoveries_in(3, HISTORY)] == [(2, GIVEN)]
+    assert not recoveries_in(3, HISTORY.replace(b"0/200", b"0/300"))
+    assert not recoveries_in(2, HISTORY[:80])
+
+
+@pytest.mark.parametrize(("seconds", "timeline"), [(-1, 1), (1, 2)])
+def test_a_time_before_a_recovered_servers_first_commit_has_that_servers_files(seconds: int, timeline: int) -> None:
+    snapshot: Any = SimpleNamespace(part=1, stopped=STOPPED)
+    extent: Any = SimpleNamespace(history_files={3: HISTORY})
+    plan = Plan(snapshot, Time(LATER + timedelta(seconds=seconds)), 3, Lsn(0), Lsn(0x1000))
+    moment = moment_of(plan, StopPoint(Lsn(0x100), 1, COMMIT, Lsn(0x100), quiet_until=0x300), extent)
+    assert (moment.timeline, len(moment.recoveries)) == (timeline, timeline - 1)
+    assert parse_moment(json.loads(json.dumps(moment_json(moment)))) == moment

@@ -25,7 +25,6 @@ from tests.support.sites.recovery import (
 )
 from threefold.engine.recover.conf_files.overrides import PROMOTED
 from threefold.engine.recover.files.file_sets import only_files_remain
-from threefold.engine.recover.files.files_moment import parse_moment
 from threefold.engine.recover.folder.destination import Destination, read_marker
 from threefold.engine.recover.machine.first_checks import keep_used_database
 from threefold.engine.recover.plan.targets import Latest
@@ -38,6 +37,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
 from threefold.postgres.server.control import read_limits
 from threefold.postgres.server.process import Server
+from threefold.storage.files.moment_format import parse_moment
 
 INSERT = "INSERT INTO customer (name, note) VALUES ('one', 'x')"
 

@@ -17,6 +17,7 @@ from tests.support.sites.recovery import (
 )
 from threefold.engine.health.chosen_end import CHOSEN_END, chosen_ends
 from threefold.engine.health.manager import SIGNS_QUERY, Tool
+from threefold.engine.health.recovery_marks import recoveries_in
 from threefold.engine.recover.conf_files.overrides import PROMOTED
 from threefold.engine.recover.conf_files.settings_files import conf_lines, effective, of_file
 from threefold.engine.recover.plan.targets import Immediate, Latest
@@ -158,3 +159,4 @@ async def test_a_database_of_the_operator_starts_outside_its_pods(target: Immedi
             assert await sql(f"SELECT operator_settings FROM ({SIGNS_QUERY}) signs") == [(False,)]
             history = (done.into / "pg_wal" / "00000002.history").read_bytes()
             assert history.count(CHOSEN_END.encode()) == len(chosen_ends(history)) == (target != Latest())
+            assert len(recoveries_in(2, history)) == 1

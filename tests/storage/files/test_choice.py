@@ -4,7 +4,18 @@ from dataclasses import replace
 
 import pytest
 
-from threefold.storage.files.choice import Branch, Chooser, Chosen, Moment, Why, as_tree
+from threefold.storage.files.choice import (
+    Branch,
+    Chooser,
+    Chosen,
+    Horizon,
+    Moment,
+    Recovery,
+    Retention,
+    Why,
+    as_tree,
+    new_branch,
+)
 from threefold.storage.files.version import Kind, Version, time_of
 from threefold.storage.quorum.parts import line_of
 
@@ -61,3 +72,36 @@ def test_nothing_is_chosen_below_a_link():
     kinds = {b"": Kind.FOLDER, b"a": Kind.LINK, b"a/extra": Kind.FILE, b"ab": Kind.FILE}
     chosen = as_tree(Chosen(Version(path, kind=kind), Why.CURRENT) for path, kind in kinds.items())
     assert [each.version.path for each in chosen] == [b"", b"a", b"ab"]
+
+
+def recovered(part, second):
+    """The end of a server's log, which was recovered to TARGET at this second."""
+    return Moment(part, 2, ((1, 100),), recoveries=(Recovery(str(second), 2, time_of(second * 10**6), TARGET),))
+
+
+@pytest.mark.parametrize("agent_ran", [False, True])
+@pytest.mark.parametrize(
+    "versions",
+    [
+        [OLD, version(b"damaged", 100, 1001)],
+        [OLD, version(b"", 100, 1001)],
+        [OLD, version(b"", 90, 941)],
+        [OLD, version(b"", 20, 20), version(b"late", 150, 1059)],
+        [version(b"too late", 100, 1061)],
+    ],
+)
+def test_a_recovered_server_has_exactly_what_its_recovery_gave(versions, agent_ran):
+    moment = recovered(0, 2000)
+    branches = BRANCHES | ({2: new_branch(BRANCHES, moment, 2)} if agent_ran else {})
+    given = Chooser(BRANCHES, TARGET).choose(versions)
+    pruned = Retention(branches, Horizon(2, 9000, time_of(9000 * 10**6))).kept(versions) if agent_ran else versions
+    for kept in (versions, pruned):
+        found = Chooser(branches, replace(moment, end=120, committed=120)).choose(kept)
+        assert (found and found.version.data) == (given and given.version.data)
+
+
+def test_two_recoveries_with_one_timeline_number_stay_apart():
+    branches = dict(BRANCHES)
+    for run, moment in enumerate([recovered(1, 2000), recovered(2, 3000), recovered(3, 2000)], 2):
+        branches[moment.line] = new_branch(branches, moment, run)
+    assert [each.parent for each in branches.values()] == [0, 1, 1, line_of(1, 2)]

@@ -34,6 +34,7 @@ from threefold.engine.eject.file_sets import ExportedSet, export_sets
 from threefold.engine.eject.readme import SETTINGS, EjectedData, readme, sibling_folder
 from threefold.engine.eject.sort_script import SCRIPT, sort_script
 from threefold.engine.recover.conf_files.settings_files import effective
+from threefold.engine.recover.files.files_moment import newest_moment
 from threefold.engine.recover.folder.destination import MARKER, Destination, disk_errors, write_durably
 from threefold.engine.recover.machine.needs import machine_needs
 from threefold.engine.recover.plan.log import LogExtent, LogOpener, OpenLog, open_quorum_log
@@ -57,7 +58,6 @@ from threefold.kernel.progress import Progress
 from threefold.postgres.wal.layout import PAGE_BYTES, Record
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timeline import parse_history
-from threefold.storage.files.choice import Moment
 from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Catalogue, Vault
@@ -257,11 +257,9 @@ async def _export_files(sources: _Sources, log: OpenLog, snapshots: Sequence[Sum
     store, extent = sources.store, log.extent
     if not (names := await stored_sets({store.name: store})):
         return []
-    history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
-    forks = tuple((each.timeline, each.at) for each in history.switches)
     last = await last_moment(choose(snapshots, extent, Latest()), log, snapshots, None, sources.clock.now())
     committed_at = last or max(each.stopped for each in snapshots)
-    moment = Moment(extent.part, extent.timeline, forks, extent.end, extent.end, committed_at)
+    moment = replace(newest_moment(extent), end=extent.end, committed=extent.end, committed_at=committed_at)
     return await export_sets(
         store, sources.keyring, sources.clock, names, moment, to, sources.progress, sources.configured
     )

@@ -15,6 +15,7 @@ versions that belong to it (storage/files/choice.py).
    backlog.py keeps the changes that commits do not wait for.
 5. batch.py reads the changed files from a source (source.py), which is folder.py or bucket.py.
 6. recorder.py dates the new versions (dating.py), and appends them as an entry with storage/files/journal_writer.py.
+   On a new line it begins a branch, which inherits nothing from a clone (foreign_lines.py).
 7. reporter.py, condition.py and gaps.py say what is not protected, for `threefold status` and for a later recovery.
 
 **How it comes back.** storage/files/catalogue.py reads the journal, and storage/files/choice.py chooses the version of

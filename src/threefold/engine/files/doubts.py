@@ -14,7 +14,7 @@ from threefold.engine.files.restore_result import Listing
 from threefold.kernel.time_text import iso
 from threefold.kernel.words import plural
 from threefold.storage.files.catalogue import Catalogue
-from threefold.storage.files.choice import Chooser, Moment, lineage, visible
+from threefold.storage.files.choice import Chooser, Lineage, Moment
 from threefold.storage.files.notices import Notice, NoticeKind
 from threefold.storage.files.version import Kind, Version, decode, microseconds, origin_of, shown, time_of
 
@@ -120,7 +120,7 @@ def _notices_at(catalogue: Catalogue, moment: Moment) -> Iterator[Notice]:
 
     The time before a set's first scan is left to `Catalogue.incomplete`.
     """
-    lines = lineage(catalogue.summary.branches, moment)
+    lines = Lineage(catalogue.summary.branches, moment).lines
     at_us = None if moment.at is None else microseconds(moment.at)
     for each in catalogue.summary.notices.values():
         lag_us = 0 if each.kind == NoticeKind.UNSEEN else _NOTICE_LAG_US
@@ -143,10 +143,10 @@ def _holds_after(catalogue: Catalogue, periods: Sequence[Notice]) -> Iterator[No
 
 def _unseen(catalogue: Catalogue, moment: Moment, under: bytes, periods: Sequence[Notice], files: Listing) -> str:
     """Describe the periods without an agent, and add to ``files`` those whose content the next scan found changed."""
-    lines, until = lineage(catalogue.summary.branches, moment), {each.run: each.until_us for each in periods}
+    lineage, until = Lineage(catalogue.summary.branches, moment), {each.run: each.until_us for each in periods}
     for _, records in catalogue.table.walk(under):
         if any(run in until and not watched for run, *_, watched in map(origin_of, records)):
-            history = visible(map(decode, records), lines)
+            history = lineage.visible(list(map(decode, records)))
             for before, version in zip([Version(b""), *history], history, strict=False):
                 is_of_scan = not version.watched and version.changed_us <= until.get(version.run, -1)
                 if is_of_scan and (change := _change(before, version)):
@@ -192,11 +192,11 @@ def _steps(catalogue: Catalogue, moment: Moment, since_us: int) -> Counter[int]:
 
     A deletion is left out if the moment's recovery gives that file anyway.
     """
-    chooser, lines = Chooser(catalogue.summary.branches, moment), lineage(catalogue.summary.branches, moment)
+    chooser = Chooser(catalogue.summary.branches, moment)
     end_us, steps = microseconds(moment.at) if moment.at else None, Counter[int]()
     for _, records in catalogue.table.walk():
         versions, own, was_file = list(map(decode, records)), [], False
-        for each in visible(versions, lines):
+        for each in chooser.lineage.visible(versions):
             if (each.kind is Kind.FILE) != was_file and (end_us is None or each.changed_us <= end_us):
                 was_file = not was_file
                 own.append((each.changed_us, 1 if was_file else -1))

@@ -77,7 +77,7 @@ class State:
 
     ``data_dir`` is the recovered database's folder, and ``run`` is the set's last run of an agent before the recovery.
     ``command`` continues the restore. ``files`` and ``bytes`` are None until the restore has read the list of files.
-    ``staging`` is the number of staging folders so far.
+    ``staging`` is the number of staging folders so far. ``recovery`` is the recovered server's id, or "" if unknown.
     """
 
     data_dir: str = ""
@@ -86,6 +86,7 @@ class State:
     files: int | None = None
     bytes: int | None = None
     staging: int = 0
+    recovery: str = ""
 
 
 class Marks:

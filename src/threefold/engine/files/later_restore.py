@@ -231,7 +231,7 @@ class _Filling:
         """
         wanted, done = [], []
         for each in staged:
-            if self._was_written_since(each.path):
+            if self._was_written_since(each):
                 self.placer.leave_to_application(each.path)
                 done.append(each)
             else:
@@ -240,14 +240,16 @@ class _Filling:
             self.files_left, self.bytes_left = self.files_left - 1, self.bytes_left - each.size
         self._save_progress()
 
-    def _was_written_since(self, path: bytes) -> bool:
-        """Decide whether an agent of the recovered database has stored content at this path.
+    def _was_written_since(self, wanted: Version) -> bool:
+        """Decide whether an agent of the recovered database has stored other content at the path of ``wanted``.
 
-        An agent of the old primary may have run since the recovery too, but on a line that is older than the recovery.
+        The agents of the old primary and of another recovery may have run since too, but on lines of their own.
         """
-        branches = self._catalogue.summary.branches
-        lines = {line for line, branch in branches.items() if branch.first_run > self._state.run}
-        return bool(lines) and any(each.kind and each.line in lines for each in self._catalogue.versions(path))
+        own = self._state.recovery
+        newer = (each for each in self._catalogue.summary.branches.values() if each.first_run > self._state.run)
+        lines = {each.line for each in newer if not own or each.recovery in {own, None}}
+        stored = self._catalogue.versions(wanted.path) if lines else ()
+        return any(each.kind and each.line in lines and each.data != wanted.data for each in stored)
 
     def _save_progress(self) -> None:
         """Save in the record how many files and bytes are left, for `threefold status`."""

@@ -26,7 +26,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.features import FeatureGate, allow_all
 from threefold.kernel.report import log_event
-from threefold.storage.files.choice import Forks
+from threefold.storage.files.choice import Forks, Recovery
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import microseconds
 
@@ -81,6 +81,7 @@ class Primary:
     forks: Forks
     position: int
     ahead_us: int = 0
+    recoveries: tuple[Recovery, ...] = ()  # those that the history file of the timeline records
 
     def now_us(self) -> int:
         """Return the present time by the primary's clock, in microseconds since 1970."""

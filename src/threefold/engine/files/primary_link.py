@@ -18,6 +18,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from threefold.engine.files.observer import Primary
 from threefold.engine.health import beacon
 from threefold.engine.health.agent_links import CUT_OFF
+from threefold.engine.health.recovery_marks import recoveries_in
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
@@ -158,10 +159,13 @@ async def connect(
             )
         ahead_us = await measure_ahead(link, clock)
         at = await link.identify()
-        history = parse_history(at.timeline, await link.timeline_history(at.timeline))
+        history_file = await link.timeline_history(at.timeline)
+        history = parse_history(at.timeline, history_file)
         await link.start_streaming(slot=None, start=at.flushed, timeline=at.timeline)
         forks = tuple((each.timeline, each.at) for each in history.switches)
-        yield PrimaryLink(link, Primary(clock, part, at.timeline, forks, at.flushed, ahead_us), dsn, at.system_id)
+        recoveries = recoveries_in(at.timeline, history_file)
+        primary = Primary(clock, part, at.timeline, forks, at.flushed, ahead_us, recoveries)
+        yield PrimaryLink(link, primary, dsn, at.system_id)
 
 
 async def measure_ahead(link: ReplicationLink, clock: Clock) -> int:

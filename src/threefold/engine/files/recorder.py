@@ -19,6 +19,7 @@ from threefold.engine.files.batch import Batch, Read, Reading
 from threefold.engine.files.changes import Change
 from threefold.engine.files.condition import Condition
 from threefold.engine.files.dating import time_of_change
+from threefold.engine.files.foreign_lines import foreign_lines
 from threefold.engine.files.gaps import GapBook
 from threefold.engine.files.observer import Primary, ProtectedSet
 from threefold.engine.files.stored import StoredFiles
@@ -27,10 +28,10 @@ from threefold.kernel.report import log_event
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.files import object_keys
 from threefold.storage.files.catalogue import Catalogue
-from threefold.storage.files.choice import Branch, Moment, lineage, parent_of
+from threefold.storage.files.choice import Lineage, Moment, new_branch
 from threefold.storage.files.compaction import compact
 from threefold.storage.files.journal_writer import JournalWriter, begin_run
-from threefold.storage.files.objects import NEVER_SCANNED, Completeness, Entry, Summary, Unstored
+from threefold.storage.files.objects import NEVER_SCANNED, Completeness, Entry, Unstored
 from threefold.storage.files.packing import Packer
 from threefold.storage.files.version import Version, encode
 from threefold.storage.quorum.parts import line_of
@@ -88,8 +89,8 @@ class Recorder:
         moment = Moment(primary.part, primary.timeline)
         self.writer = writer
         branches, trusted = catalogue.summary.branches, not (protected.store_all or catalogue.lost)
-        lines = lineage(branches, moment) if len(branches) > 1 else None
-        self.stored = StoredFiles(catalogue.table, lines, writer.run, trusted=trusted)
+        lineage = Lineage(branches, moment) if len(branches) > 1 else None
+        self.stored = StoredFiles(catalogue.table, lineage, writer.run, trusted=trusted)
         self.completeness = catalogue.summary.completeness[moment.line]
         self.last_change_ns = 0
         self.summary = catalogue.summary
@@ -288,7 +289,7 @@ async def begin_recording(protected: ProtectedSet, primary: Primary, condition: 
     """
     catalogue = Catalogue(protected.stores, chunks=False, in_blocks=True)
     try:
-        writer = await begin_run(catalogue, lambda summary, run: _opening(protected, primary, summary, run))
+        writer = await begin_run(catalogue, lambda _, run: _opening(protected, primary, catalogue, run))
         recorder = Recorder(protected, primary, condition, catalogue, writer)
         try:
             await _supersede_prune(catalogue, line_of(primary.part, primary.timeline), writer.run)
@@ -314,18 +315,22 @@ async def _supersede_prune(catalogue: Catalogue, line: int, run: int) -> None:
         raise Unavailable(f"a new history of {stores.name} began during a compaction; its files are compared again")
 
 
-def _opening(protected: ProtectedSet, primary: Primary, summary: Summary, run: int) -> Entry:
+def _opening(protected: ProtectedSet, primary: Primary, catalogue: Catalogue, run: int) -> Entry:
     """Build the first entry of a run (slot 0), which begins a branch if the primary is on a new line.
 
-    The new branch inherits its parent's versions, and its completeness up to the position where the histories separate.
+    The new branch inherits versions, and its parent's completeness up to the position where the histories separate.
     """
     line = line_of(primary.part, primary.timeline)
+    summary = catalogue.summary
     if line in summary.branches:
         return Entry(source=protected.location)
-    parent, limit = parent_of(summary.branches, primary.part, primary.timeline, primary.forks, primary.position)
-    inherited = summary.completeness.get(parent, Completeness(0, 0, NEVER_SCANNED))
+    now = Moment(primary.part, primary.timeline, primary.forks, primary.position, recoveries=primary.recoveries)
+    foreign = foreign_lines(catalogue, protected.source, primary.timeline)
+    related = {each.line: each for each in summary.branches.values() if each.line not in foreign}
+    branch = new_branch(related, now, run, primary.now_us())
+    inherited = summary.completeness.get(branch.parent, Completeness(0, 0, NEVER_SCANNED))
     return Entry(
-        branches=(Branch(line, run, parent, limit, primary.now_us()),),
-        completeness=(Completeness(line, min(inherited.up_to, limit), inherited.pending),),
+        branches=(branch,),
+        completeness=(Completeness(line, min(inherited.up_to, branch.limit), inherited.pending),),
         source=protected.location,
     )

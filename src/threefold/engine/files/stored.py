@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import partial
-from itertools import chain, compress, starmap
+from itertools import chain, compress, groupby, starmap
 from operator import itemgetter
 
 from threefold.engine.files.plain_files import Found, PlainFiles
@@ -28,17 +28,17 @@ class StoredFiles:
     needed.
     """
 
-    def __init__(self, table: VersionTable, lines: Lineage | None, run: int, *, trusted: bool = True) -> None:
+    def __init__(self, table: VersionTable, lineage: Lineage | None, run: int, *, trusted: bool = True) -> None:
         """Create the view from the catalogue's ``table``, for the run with the number ``run``.
 
-        ``lines`` selects the versions of the agent's history, and is None if all are visible. Without ``trusted``, the
-        stores may have lost content, so only what this run has stored counts as present.
+        ``lineage`` selects the versions of the agent's history, and is None if all are visible. Without ``trusted``,
+        the stores may have lost content, so only what this run has stored counts as present.
         """
         self.takes_attributes: bool | None = None
         self._trusted = trusted
         self._run = run
         self._table = table
-        self._lines = lines
+        self._lineage = lineage
         table.query("CREATE TABLE reusable (name BLOB PRIMARY KEY) WITHOUT ROWID")
 
     def current(self, path: bytes) -> Version | None:
@@ -164,14 +164,33 @@ class StoredFiles:
 
     def _current(self, keys: list[bytes], records: list[bytes]) -> Page:
         """Return the last visible record of each key, unless it is a deletion."""
-        rows: Iterable[tuple[bytes, bytes]] = zip(keys, records, strict=True)
-        if (lines := self._lines) is not None:
-            rows = compress(rows, starmap(partial(is_visible, lines), map(versions.origin_of, records)))
-        last = dict(rows)
+        last = _last_visible(self._lineage, keys, records) if self._lineage else dict(zip(keys, records, strict=True))
         exists = list(map(_kind_of, last.values()))
         if len(last) == len(keys) and all(exists):
-            return keys, records
+            return keys, list(last.values())
         return list(compress(last, exists)), list(compress(last.values(), exists))
+
+
+def _last_visible(lineage: Lineage, keys: list[bytes], records: list[bytes]) -> dict[bytes, bytes]:
+    """Return the last record of each key that belongs to a history, in the order of the keys.
+
+    Commits wait for a first scan, so a record is decoded only where a recovery's choice has to be repeated.
+    """
+    within_limits = starmap(partial(is_visible, lineage.limits), map(versions.origin_of, records))
+    own = dict(compress(zip(keys, records, strict=True), within_limits))
+    if not lineage.has_recovery or len(own) == len(set(keys)):
+        return own
+    paths = groupby(zip(keys, records, strict=True), itemgetter(0))
+    last = ((key, own.get(key) or _inherited(lineage, [record for _, record in rows])) for key, rows in paths)
+    return {key: record for key, record in last if record}
+
+
+def _inherited(lineage: Lineage, records: list[bytes]) -> bytes:
+    """Return the record that a recovery has given for a path with these ``records``, or b"" if there is none."""
+    if len(records) == 1 and lineage.surely_inherits(*versions.origin_of(records[0])):
+        return records[0]
+    history = lineage.visible(list(map(versions.decode, records)))
+    return versions.encode(history[-1]) if history else b""
 
 
 class _Cursor:

@@ -11,7 +11,7 @@ combines the rules for each subject:
   finds and `applications.py` describes. `acceptance.py` reads which gaps are accepted.
 - A loss: `loss.py` defines it, and `stored_losses.py` stores its count and its acceptance.
   `engine/undo/losses/count.py` counts the commits for `operations/monitoring/loss_watch.py`. `chosen_end.py` recognises
-  an end that a person chose.
+  an end that a person chose, and `recovery_marks.py` the moment that a recovery gave.
 - What will fail later: `forecast_facts.py` measures, and `forecast.py` judges. `replica_order.py` compares the sort
   order of a cluster's nodes.
 

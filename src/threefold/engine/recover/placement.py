@@ -11,8 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from threefold.engine.health.chosen_end import CHOSEN_END
+from threefold.engine.health.recovery_marks import recovery_mark
 from threefold.engine.recover.conf_files.overrides import HISTORY_MARKS
-from threefold.engine.recover.files.files_moment import moment_json, moment_of
+from threefold.engine.recover.files.files_moment import moment_of
 from threefold.engine.recover.folder.destination import Destination, disk_errors
 from threefold.engine.recover.machine.check import MachineCheck
 from threefold.engine.recover.machine.first_checks import check_access
@@ -56,6 +57,7 @@ from threefold.kernel.progress import NoProgress, Progress
 from threefold.postgres.binaries import Binaries, account
 from threefold.postgres.wal.timeline import parse_history
 from threefold.storage.files.choice import Moment
+from threefold.storage.files.moment_format import moment_json
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Manifest
 from threefold.storage.vault.server_record import ServerRecord
@@ -303,7 +305,7 @@ class Placement:
         The marker gets the moment for the application's files, and the caller is told the timeline of a successor. Call
         this when the WAL in the folder is complete.
         """
-        self._write_history_marks(replay)
+        self._write_history_marks(plan, replay)
         if request.files:
             pending = self.pending_files(request, plan, replay.stop)
             with disk_errors(self.into):
@@ -311,11 +313,15 @@ class Placement:
         if not self.connections.isolated:
             request.before_successor(replay.stop.timeline)
 
-    def _write_history_marks(self, replay: Replay) -> None:
+    def _write_history_marks(self, plan: Plan, replay: Replay) -> None:
         """Write the comments that PostgreSQL appends to the new timeline's history file at its promotion."""
+        now, report = self.vault.clock.now(), self.search.report
+        confirmed_early = report is not None and (report.confirms_early or report.stopped)
         marks = [] if isinstance(self.search.target, Latest) else [f"{CHOSEN_END}\n"]  # it has to be the first
         if self.origin:
             marks.append(f"{self.origin.result().line}\n")
+            moment = self.moment(plan, replay.stop)
+            marks.append(recovery_mark(self.origin.result().server, moment, now, confirmed_early=confirmed_early))
         with disk_errors(self.into):
             replace_file(replay.destination.into / HISTORY_MARKS, "".join(marks), mode=READABLE)
 
@@ -324,7 +330,12 @@ class Placement:
 
         files/set_restore.py reads this entry.
         """
-        return {"target": str(request.target), "moment": moment_json(self.moment(plan, stop)), "reuse": request.reuse}
+        return {
+            "target": str(request.target),
+            "moment": moment_json(self.moment(plan, stop)),
+            "reuse": request.reuse,
+            "recovery": self.origin.result().server if self.origin else "",
+        }
 
     async def _decide_settings(self, plan: Plan, stop: StopPoint) -> None:
         """Set ``record`` to the primary's settings at the target, and check this machine again if they are newer."""

@@ -36,16 +36,14 @@ from threefold.engine.files.sweep import (
 )
 from threefold.engine.files.tree import with_parents
 from threefold.engine.recover.folder.destination import disk_errors, existing_parent, write_durably
-from threefold.engine.recover.plan.log import LogExtent
 from threefold.engine.standby.files_place import CopyPlace, admit_application, is_open_to_all, link_targets, marker_of
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError, Unavailable
 from threefold.kernel.folders import sync_folder
 from threefold.kernel.progress import NoProgress, Progress
 from threefold.kernel.report import Report
 from threefold.kernel.words import plural
-from threefold.postgres.wal.timeline import parse_history
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
-from threefold.storage.files.choice import Chosen, Moment, Why, as_tree, lineage, visible
+from threefold.storage.files.choice import Chosen, Lineage, Moment, Why, as_tree
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import Version, microseconds
 
@@ -66,15 +64,6 @@ class CopyState(StrEnum):
     CURRENT = "current"
     BLOCKED = "blocked"
     NOT_STORED = "not stored"
-
-
-def newest_moment(extent: LogExtent) -> Moment:
-    """Return the moment that selects the newest version of each file in the history of this log.
-
-    Unlike the moment of a recovery, it adds no extra files.
-    """
-    history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
-    return Moment(extent.part, extent.timeline, tuple((each.timeline, each.at) for each in history.switches))
 
 
 class FilesCopy:
@@ -373,10 +362,10 @@ class FilesCopy:
         def history(path: bytes) -> list[Version]:
             """Return the stored versions of a path; a local file that equals one of them need not be set aside."""
             # Versions of an abandoned history do not count as stored, because prune deletes them.
-            versions = visible(catalogue.versions(path), lines)
+            versions = lineage.visible(catalogue.versions(path))
             return [each for each, following in pairwise(versions) if following.watched] if first else versions
 
-        root, lines = self._root, lineage(catalogue.summary.branches, moment)
+        root, lineage = self._root, Lineage(catalogue.summary.branches, moment)
         aside = self._aside / f"{self._clock.now():%Y%m%dT%H%M%S.%fZ}"
         with disk_errors(root):
             surplus = await find_surplus(entries, chosen, history)

@@ -11,13 +11,13 @@ from dataclasses import replace
 from typing import Final
 
 from threefold.engine.recover.conf_files import overrides
+from threefold.engine.recover.files.files_moment import newest_moment
 from threefold.engine.recover.folder.destination import disk_errors, read_marker, write_durably
 from threefold.engine.recover.replay.start import Promoted
 from threefold.engine.recover.settings.configure import AUTO_CONF
 from threefold.engine.standby.copy import CopyDeps
 from threefold.engine.standby.differences import differences
 from threefold.engine.standby.feed import put_histories, taken_timelines
-from threefold.engine.standby.files_copy import newest_moment
 from threefold.engine.standby.log_feeder import LogFeeder, pg_wal_of
 from threefold.engine.standby.machine_fit import REBUILDS
 from threefold.engine.standby.position import StandbyPosition

@@ -12,8 +12,8 @@ puts their content into packs.
 
 **Restoring a file.** catalogue.py loads the newest manifest and, with journal.py, the entries after it, into a
 temporary database (version_table.py, or block_table.py for the agent). choice.py decides which version of each path
-belongs to a recovery's target, and explains why that keeps the promise. chunk_opener.py verifies the content, and
-engine/files/restore.py writes it.
+belongs to a recovery's target, and explains why that keeps the promise. moment_format.py encodes such a target.
+chunk_opener.py verifies the content, and engine/files/restore.py writes it.
 
 **Upkeep.** compaction.py writes a new manifest, and decides what prune may delete.
 """

@@ -19,7 +19,7 @@ from threefold.kernel.majority import QUORUM
 from threefold.kernel.time_text import iso
 from threefold.storage.files import object_keys, objects
 from threefold.storage.files.block_table import BlockTable
-from threefold.storage.files.choice import Chooser, Chosen, Moment, as_tree, lineage
+from threefold.storage.files.choice import Chooser, Chosen, Lineage, Moment, as_tree
 from threefold.storage.files.journal import WINDOW, RewoundError, Slot, copies_of, read_journal
 from threefold.storage.files.notices import Notice, NoticeKind
 from threefold.storage.files.objects import ChunkRow, Container, Entry, Manifest, Place, Summary, Unstored
@@ -117,7 +117,7 @@ class Catalogue:
 
     def incomplete(self, moment: Moment) -> str:
         """Return a sentence that says why files may be missing at this moment, or "" if there is no such reason."""
-        lines, name = list(lineage(self.summary.branches, moment)), self.stores.name
+        lines, name = Lineage(self.summary.branches, moment).lines, self.stores.name
         for key, healed_us in self.summary.lost.items():
             if not healed_us or _is_before(moment, healed_us):
                 return f"the stores have lost {key}, which held changes of {name}"
@@ -142,7 +142,7 @@ class Catalogue:
         They come from the list in the agent's last entry, which has only the first such paths. A pending change is
         included if it may precede the moment, and any other path only at the end of the log.
         """
-        lines = (line for line in lineage(self.summary.branches, moment) if line in self.summary.completeness)
+        lines = (line for line in Lineage(self.summary.branches, moment).lines if line in self.summary.completeness)
         if (state := self.summary.completeness.get(next(lines, 0))) is None:
             return []
         paths = self.summary.unstored.get(state.line, ())

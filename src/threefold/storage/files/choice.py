@@ -16,17 +16,22 @@ otherwise, and for the end of the log. Apart from this, times only add files: th
 their row, or writes after it.
 
 **Histories.** Positions are comparable only within one history. Each line (part and timeline) on which an agent has run
-is a `Branch`. It inherits its parent's versions up to the position where the histories separate, and only those of
-earlier runs, so what it inherits never changes. Its first scan compares the folder with exactly these versions, and
-stores the difference. So a wrong parent costs uploads but no file, and an abandoned history's versions are never used.
+is a `Branch`. It inherits only versions of earlier runs, so what it inherits never changes. Its first scan compares the
+folder with exactly these versions, and stores the difference.
+
+The branch of a recovered server inherits the files that its `Recovery` gave. A position cannot describe these, because
+files also change while no WAL is written. A scan cannot correct them either while `recover --files-later` has yet to
+bring them. Any other branch, as after a fail-over, inherits its parent's versions up to the position where the
+histories separate. Its folder is complete, so a wrong parent costs uploads but no file.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import Enum
+from functools import partial
 from typing import Final, NamedTuple
 
 from threefold.storage.files.version import Kind, Version, microseconds
@@ -39,7 +44,7 @@ _CLOCK_ERROR_US: Final = 100_000  # of the agent's estimate of the primary's clo
 Forks = Sequence[tuple[int, int]]  # each ancestor of a timeline, with the position at which it was left
 # The lines of a history, each with three limits. A version of that line is visible if its ``after`` is at most the
 # first, its run is below the second, and, if a scan found it, its ``before`` is at most the third.
-Lineage = Mapping[int, tuple[int, int, int]]
+Limits = Mapping[int, tuple[int, int, int]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +52,10 @@ class Branch:
     """A line (part and timeline) of the database's history on which an agent has run.
 
     The branch inherits the versions of the line ``parent``, up to the WAL position ``limit``. ``parent`` is 0 if it
-    inherits nothing.
+    inherits nothing. With an ``origin``, it inherits the files of that moment instead.
+
+    ``recovery`` is the server's id from the last recovery in its history, or "" if there is none. It tells apart two
+    servers with the same timeline number. It is None if an earlier build has written the branch.
     """
 
     line: int
@@ -55,6 +63,8 @@ class Branch:
     parent: int
     limit: int
     began_us: int  # by the primary's clock
+    origin: Moment | None = None
+    recovery: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +73,7 @@ class Moment:
 
     ``committed_at`` is the time of that transaction, or of the snapshot if that is later. If it is None, no files are
     added that were deleted shortly before or appeared shortly after. ``at`` is the target's time, or None for the end
-    of the log.
+    of the log. ``recoveries`` has those that have begun this timeline or an ancestor, oldest first.
     """
 
     part: int
@@ -73,11 +83,28 @@ class Moment:
     committed: int = 0
     committed_at: datetime | None = None
     at: datetime | None = None
+    recoveries: tuple[Recovery, ...] = ()
 
     @property
     def line(self) -> int:
         """Return the moment's part and timeline as one number, its *line* (quorum/parts.py)."""
         return line_of(self.part, self.timeline)
+
+
+@dataclass(frozen=True, slots=True)
+class Recovery:
+    """The record of a recovery that gave the files of ``moment``, and whose server began ``timeline``.
+
+    The moment has no forks and no recoveries, because the history that has this record has them too. ``made_at`` is by
+    the clock of the recovering machine. ``confirmed_early`` says that commits of the old server may have returned
+    without waiting for the stores.
+    """
+
+    server: str  # the id of the recovered server (engine/production/origin.py)
+    timeline: int
+    made_at: datetime
+    moment: Moment
+    confirmed_early: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,49 +133,87 @@ class Chosen(NamedTuple):
     why: Why
 
 
-def parent_of(branches: Mapping[int, Branch], part: int, timeline: int, forks: Forks, position: int) -> tuple[int, int]:
-    """Choose the line from which a new branch inherits its versions, and return it with the position up to which.
+def new_branch(branches: Mapping[int, Branch], moment: Moment, run: int = NO_LIMIT, began_us: int = 0) -> Branch:
+    """Decide what the moment's line inherits, and return the branch that an agent begins there with this run.
 
-    The parent is the highest earlier line on the new line's timeline or an ancestor of it, or else the highest earlier
-    line, or 0 if there is none. ``position`` is the WAL position at which the new line is now.
+    The parent is the highest earlier line that the server's history has had since its last recovery. Without one, the
+    branch inherits what that recovery gave. If no recovery is recorded either, the parent is the highest earlier line.
     """
-    left_at = {**dict(forks), timeline: position}
-    earlier = [line for line in branches if line < line_of(part, timeline)]
-    ancestors = [line for line in earlier if timeline_of(line) in left_at]
-    parent = max(ancestors or earlier, default=0)
-    return parent, left_at.get(timeline_of(parent), min(left_at.values()))
+    left_at = {**dict(moment.forks), moment.timeline: moment.end}
+    last = moment.recoveries[-1] if moment.recoveries else None
+    recovery = last.server if last else ""
+    timelines = {each for each in left_at if last is None or each >= last.timeline}
+    earlier = [line for line in branches if line < moment.line]
+    # A branch of an earlier build may be another server's. That matters only if the recovery can be used instead.
+    related = {recovery} if last and last.timeline == moment.timeline else {recovery, None}
+    ancestors = [line for line in earlier if timeline_of(line) in timelines and branches[line].recovery in related]
+    if ancestors or last is None:
+        parent = max(ancestors or earlier, default=0)
+        limit = left_at.get(timeline_of(parent), min(left_at.values()))
+        return Branch(moment.line, run, parent, limit, began_us, recovery=recovery)
+    forks = [(timeline, int(at)) for timeline, at in moment.forks if timeline < last.timeline]
+    origin = last.moment
+    if origin.line not in branches:  # no agent ran there, so its own history decides what it had
+        older = tuple(each for each in forks if each[0] < origin.timeline)
+        origin = replace(origin, forks=older, recoveries=moment.recoveries[:-1])
+    parent = next(iter(Lineage(branches, origin).lines), 0)
+    return Branch(moment.line, run, parent, forks[-1][1], began_us, origin, recovery)
 
 
-def lineage(branches: Mapping[int, Branch], moment: Moment) -> Lineage:
-    """Return the lines whose versions belong to the history of a moment, newest first, each with its limits.
-
-    For example, if timeline 2 left timeline 1 at position 500, a moment on timeline 2 sees all versions of timeline 2,
-    and those of timeline 1 with ``after`` up to 500 that earlier runs have stored.
-    """
-    own = branches.get(moment.line)
-    found = {own.line: (NO_LIMIT, NO_LIMIT, NO_LIMIT)} if own else {}
-    parent = parent_of(branches, moment.part, moment.timeline, moment.forks, moment.end)
-    child = own or Branch(moment.line, NO_LIMIT, *parent, 0)
-    limit = hidden = scanned = NO_LIMIT
-    while branch := branches.get(child.parent):
-        limit, hidden = min(limit, child.limit), min(hidden, child.first_run)
-        if part_of(branch.line) < part_of(child.line) and timeline_of(branch.line) != timeline_of(child.line):
-            # The rest of that history was abandoned: what followed the last common commit, and what scans found later.
-            limit, scanned = min(limit, child.limit - 1), min(scanned, child.limit)
-        found[branch.line] = limit, hidden, scanned
-        child = branch
-    return found
-
-
-def is_visible(lines: Lineage, run: int, line: int, after: int, before: int, watched: bool) -> bool:
-    """Decide whether a version with these fields of `Version` belongs to the history that ``lines`` describes."""
-    ends = lines.get(line)
+def is_visible(limits: Limits, run: int, line: int, after: int, before: int, watched: bool) -> bool:
+    """Decide whether a version with these fields of `Version` is on one of the lines, and within its ``limits``."""
+    ends = limits.get(line)
     return ends is not None and after <= ends[0] and run < ends[1] and (watched or before <= ends[2])
 
 
-def visible(versions: Iterable[Version], lines: Lineage) -> list[Version]:
-    """Return those of the versions that belong to the history that ``lines`` describes."""
-    return [v for v in versions if is_visible(lines, v.run, v.line, v.after, v.before, v.watched)]
+class Lineage:
+    """Selects the versions that belong to the history of a moment.
+
+    ``lines`` has all lines of that history, newest first, and ``limits`` those since its last recovery. For example, if
+    a fail-over left timeline 1 at position 500, a moment on timeline 2 sees all versions of timeline 2, and those of
+    timeline 1 with ``after`` up to 500 that earlier runs have stored.
+    """
+
+    def __init__(self, branches: Mapping[int, Branch], moment: Moment) -> None:
+        """Follow the parents of the moment's branch, back to the first branch or to one that a recovery began."""
+        own = branches.get(moment.line)
+        self.limits = {own.line: (NO_LIMIT, NO_LIMIT, NO_LIMIT)} if own else {}
+        child = own or new_branch(branches, moment)
+        limit = hidden = scanned = NO_LIMIT
+        while child.origin is None and (branch := branches.get(child.parent)):
+            limit, hidden = min(limit, child.limit), min(hidden, child.first_run)
+            if part_of(branch.line) < part_of(child.line) and timeline_of(branch.line) != timeline_of(child.line):
+                # That history was abandoned after the last common commit, and so was what its scans found later.
+                limit, scanned = min(limit, child.limit - 1), min(scanned, child.limit)
+            self.limits[branch.line] = limit, hidden, scanned
+            child = branch
+        self._oldest = child
+        earlier = {line: each for line, each in branches.items() if each.first_run < child.first_run}
+        self._recovered = Chooser(earlier, child.origin) if child.origin else None
+        self.lines: list[int] = [*self.limits, *(self._recovered.lineage.lines if self._recovered else ())]
+
+    @property
+    def has_recovery(self) -> bool:
+        """Tell whether a recovery has given this history versions, which ``limits`` do not describe."""
+        return self._recovered is not None
+
+    def visible(self, versions: Sequence[Version]) -> list[Version]:
+        """Return those of one path's versions that belong to this history, oldest first."""
+        own = [v for v in versions if is_visible(self.limits, v.run, v.line, v.after, v.before, v.watched)]
+        if self._recovered is None:
+            return own
+        given = self._recovered.history([each for each in versions if each.run < self._oldest.first_run])
+        # A file that appeared just after the moment has a position of the abandoned history. Here it precedes the fork.
+        fork = self._oldest.limit
+        return [each if each.after <= fork else each._replace(after=fork) for each in given] + own
+
+    def surely_inherits(self, run: int, line: int, after: int, before: int, watched: bool) -> bool:
+        """Decide quickly whether the last recovery gave a path's only version. After False, `visible` has to decide."""
+        origin = self._oldest.origin
+        if self._recovered is None or origin is None or origin.committed_at is None:
+            return False
+        is_earlier = run < self._oldest.first_run and after < min(origin.committed, self._oldest.limit)
+        return is_earlier and is_visible(self._recovered.lineage.limits, run, line, after, before, watched)
 
 
 class Chooser:
@@ -157,8 +222,9 @@ class Chooser:
     def __init__(self, branches: Mapping[int, Branch], moment: Moment) -> None:
         """Work out which of the journal's ``branches`` lead to ``moment``, to choose versions from them."""
         self._moment = moment
-        self._lines = lineage(branches, moment)
-        self._own_line = next(iter(self._lines), 0)
+        self._branches = branches
+        self.lineage: Lineage = Lineage(branches, moment)
+        self._own_line = next(iter(self.lineage.limits), 0)
         self._at = NO_LIMIT if moment.at is None else microseconds(moment.at)
         self._committed_at = None if moment.committed_at is None else microseconds(moment.committed_at)
 
@@ -169,14 +235,36 @@ class Chooser:
         path that does not exist then is still restored if it was deleted shortly before or appeared shortly after,
         because a row may refer to it. With ``deleted``, any deleted path gets its last content.
         """
-        history = visible(versions, self._lines)
+        history = self.lineage.visible(versions)
+        return self._choose(history, self._count_happened(history), versions, deleted=deleted)
+
+    def history(self, versions: Sequence[Version]) -> list[Version]:
+        """Return a path's versions up to the moment. The last is the one that `choose` gives, or else a deletion."""
+        history = self.lineage.visible(versions)
+        count = self._count_happened(history)
+        chosen = self._choose(history, count, versions, deleted=False)
+        past = history[:count]
+        if chosen and chosen.why is Why.APPEARED_SHORTLY_AFTER:
+            return [*past, chosen.version]
+        while chosen and not past[-1].kind:
+            past.pop()
+        return past
+
+    def _count_happened(self, history: Sequence[Version]) -> int:
+        """Count a path's visible versions up to the last one that was made before the moment."""
         count = len(history)
         while count and not self._has_happened(history[count - 1]):
             count -= 1
+        return count
+
+    def _choose(
+        self, history: Sequence[Version], count: int, versions: Sequence[Version], *, deleted: bool
+    ) -> Chosen | None:
+        """Choose as `choose` does, given the path's visible ``history``, of which ``count`` versions have happened."""
         contents = [each for each in history[:count] if each.kind]
         if contents and contents[-1] is history[count - 1]:
             return Chosen(contents[-1], self._why_current(contents))
-        if contents and self._is_recent(history[count - 1]):
+        if contents and self._is_recent(history[count - 1], contents[-1]):
             return Chosen(contents[-1], Why.DELETED_SHORTLY_BEFORE)
         if late := self._appeared(history[count:], versions):
             return Chosen(late, Why.APPEARED_SHORTLY_AFTER)
@@ -202,14 +290,20 @@ class Chooser:
                 return Why.CHANGED_AFTER_LAST_COMMIT
         return Why.CURRENT
 
-    def _is_recent(self, deletion: Version) -> bool:
+    def _is_recent(self, deletion: Version, content: Version) -> bool:
         """Decide whether a file was deleted so shortly before the moment that a row may still refer to it.
 
-        The time of a deletion that a scan found is that of the scan.
+        The time of a deletion that a scan found is that of the scan. That time does not count if the file's last
+        ``content`` is from an earlier part of the log: only another server, such as a clone, may have had that file.
         """
         if self._committed_at is None:
             return False
-        return deletion.before >= self._moment.committed or deletion.changed_us >= self._committed_at - SHORTLY_US
+        if deletion.before >= self._moment.committed:
+            return True
+        is_of_other_part = part_of(content.line) != part_of(deletion.line)
+        if is_of_other_part and not deletion.watched and self._branches[deletion.line].origin is None:
+            return False
+        return deletion.changed_us >= self._committed_at - SHORTLY_US
 
     def _appeared(self, later: Sequence[Version], versions: Sequence[Version]) -> Version | None:
         """Find a version for a path that does not exist at the moment, but to which a recovered row may refer.
@@ -222,7 +316,7 @@ class Chooser:
             return None
         if possible := [each for each in later if each.kind and each.after < self._moment.committed]:
             return possible[0]
-        limit, _, scanned = self._lines.get(self._own_line, (0, 0, 0))
+        limit, _, scanned = self.lineage.limits.get(self._own_line, (0, 0, 0))
         if scanned != NO_LIMIT:  # no agent has run since a recovery to an earlier point, which gave these files too
             found = [v for v in versions if v.line == self._own_line and v.after <= limit < v.before]
             return next((each for each in found[:1] if each.kind and not each.watched), None)
@@ -259,13 +353,15 @@ class Retention:
         self._time = microseconds(horizon.time) - SHORTLY_US if horizon else 0
         first = max((line for line in branches if horizon and line <= horizon.line), default=0)
         moments = [Moment(part_of(line), timeline_of(line)) for line in branches if line >= first]
-        self._lineages = [lineage(branches, moment) for moment in moments]
+        self._lineages = [Lineage(branches, moment) for moment in moments]
 
     def kept(self, versions: Sequence[Version]) -> list[Version]:
         """Return those of one path's ``versions``, in the order of the journal, that a kept recovery point can need."""
-        histories = [self._from_horizon(visible(versions, lines)) for lines in self._lineages]
-        needed = {id(each) for history in histories for each in history}
-        found = [each for each in versions if id(each) in needed]
+        histories = [self._from_horizon(lineage.visible(versions)) for lineage in self._lineages]
+        needed = {_identity(each) for history in histories for each in history}
+        found = [each for each in versions if _identity(each) in needed]
+        if len(found) < len(versions) and not all(map(partial(_still_gives, found), self._lineages, histories)):
+            found = list(versions)
         while found and not found[0].kind:  # a deletion with nothing before it hides nothing
             del found[0]
         return found
@@ -274,3 +370,17 @@ class Retention:
         """Return a path's versions in one history, from the last one that is older than the horizon on."""
         old = (at for at, each in enumerate(history) if each.before < self._lsn and each.changed_us < self._time)
         return history[max(old, default=0) :]
+
+
+def _identity(version: Version) -> tuple[object, ...]:
+    """Return what identifies a version of a path in every history. `Lineage.visible` can lower its ``after``."""
+    return version.run, version.before, version.changed_us, version.ctime_ns, version.kind, version.data
+
+
+def _still_gives(kept: Sequence[Version], lineage: Lineage, needed: Sequence[Version]) -> bool:
+    """Decide whether a history still ends with its ``needed`` versions if only the ``kept`` ones remain.
+
+    A recovery's choice also depends on versions that it does not give. For example, it gives a file that appeared just
+    after its moment only because of the deletion before it.
+    """
+    return not lineage.has_recovery or lineage.visible(kept)[-len(needed) :] == needed

@@ -131,6 +131,7 @@ async def begin_run(catalogue: Catalogue, opening: Callable[[Summary, int], Entr
     """Take the journal over from any earlier agent, load the catalogue, and return the writer of the new run.
 
     ``opening`` returns the entry for slot 0, without content, given the catalogue's summary and the new run's number.
+    It runs in another thread.
 
     Raises Fenced, Unavailable, Damaged, and what ``still_members`` raises.
     """
@@ -141,7 +142,7 @@ async def begin_run(catalogue: Catalogue, opening: Callable[[Summary, int], Entr
         await catalogue.load()
         await _seal_earlier_runs(catalogue, writer.run)
         repeated, follows = await _weak_tail(catalogue)
-        own = opening(catalogue.summary, writer.run)
+        own = await asyncio.to_thread(opening, catalogue.summary, writer.run)
         async with Uploads(stores.stores, stores.clock) as uploads:
             packer = writer.packer(uploads)
             entry, pack = await _with_own_content(stores, packer, objects.joined([*repeated, own]))

@@ -14,7 +14,7 @@ from __future__ import annotations
 import json
 import struct
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import astuple, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
 import zstandard
@@ -24,6 +24,7 @@ from threefold.kernel.keys import Keyring
 from threefold.kernel.sealed_document import open_object, seal_object
 from threefold.storage.files import object_keys
 from threefold.storage.files.choice import Branch
+from threefold.storage.files.moment_format import moment_json, parse_moment
 from threefold.storage.files.notices import Notice, Notices, Volume, add_notices
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault import validation
@@ -195,7 +196,7 @@ def encode_entry(entry: Entry, pack: bytes, key: str, keyring: Keyring, nonce: b
     """Return the stored bytes of a journal entry: its encrypted header, and then ``pack``, its own content."""
     record = {
         "containers": entry.containers,
-        "branches": list(map(astuple, entry.branches)),
+        **_branch_fields(entry.branches),
         "completeness": entry.completeness,
         "source": entry.source,
         "settled": entry.settled,
@@ -224,7 +225,7 @@ def encode_manifest(manifest: Manifest, key: str, keyring: Keyring, nonce: bytes
         "covers": (summary.run, summary.count),
         "packs": summary.packs,
         "source": summary.source,
-        "branches": list(map(astuple, summary.branches.values())),
+        **_branch_fields([*summary.branches.values()]),
         "completeness": list(summary.completeness.values()),
         "lost": summary.lost,
         "unstored": list(summary.unstored.items()),
@@ -258,7 +259,7 @@ def decode_slot(key: str, body: bytes, keyring: Keyring) -> Entry | Seal:
         versions=rest[record["chunks"] :],
         chunks=rest[: record["chunks"]],
         containers=tuple(each if each.key else each._replace(**own) for each in containers),  # type: ignore[arg-type]
-        branches=tuple(Branch(*each) for each in record["branches"]),
+        branches=_parse_branches(record),
         completeness=tuple(Completeness(*each) for each in record["completeness"]),
         source=record["source"],
         settled=record["settled"],
@@ -282,7 +283,7 @@ def decode_manifest(key: str, body: bytes, keyring: Keyring) -> Manifest:
         count=record["covers"][1],
         packs=record["packs"],
         source=record["source"],
-        branches={each[0]: Branch(*each) for each in record["branches"]},
+        branches={each.line: each for each in _parse_branches(record)},
         completeness={each[0]: Completeness(*each) for each in record["completeness"]},
         ends=dict(record["ends"]),
         lost=record["lost"],
@@ -343,6 +344,23 @@ def joined(entries: Sequence[Entry]) -> Entry:
             volumes=found.volumes if entry.volumes is None else entry.volumes,
         )
     return found
+
+
+def _branch_fields(branches: Sequence[Branch]) -> dict[str, Any]:
+    """Return the header's fields for these branches. An earlier build accepts only five numbers in ``branches``."""
+    return {
+        "branches": [(each.line, each.first_run, each.parent, each.limit, each.began_us) for each in branches],
+        "origins": [(each.origin and moment_json(each.origin), each.recovery) for each in branches],
+    }
+
+
+def _parse_branches(record: Mapping[str, Any]) -> tuple[Branch, ...]:
+    """Read the branches from a header. That of an earlier build has no ``origins``."""
+    origins = record.get("origins", [(None, None)] * len(record["branches"]))
+    return tuple(
+        replace(Branch(*numbers), origin=origin and parse_moment(origin), recovery=recovery)
+        for numbers, (origin, recovery) in zip(record["branches"], origins, strict=True)
+    )
 
 
 def _encode(record: Mapping[str, Any], rest: bytes, key: str, keyring: Keyring, nonce: bytes) -> bytes:

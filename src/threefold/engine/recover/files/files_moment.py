@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import asdict
 from datetime import datetime
-from typing import Any
 
+from threefold.engine.health.recovery_marks import recoveries_in
 from threefold.engine.recover.plan.log import LogExtent
 from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.plan.targets import Latest, Time
 from threefold.engine.recover.wal.stop_point import StopPoint
-from threefold.kernel.json_value import json_value
 from threefold.postgres.wal.timeline import parse_history
 from threefold.storage.files.choice import Moment
 
@@ -22,8 +19,6 @@ def moment_of(plan: Plan, stop: StopPoint, extent: LogExtent, point_at: datetime
     ``extent`` is that of the plan's part of the log. ``point_at`` is the time of the restore point, if that is the
     target.
     """
-    history = parse_history(plan.timeline, extent.history_files.get(plan.timeline))
-    forks = tuple((each.timeline, int(each.at)) for each in history.switches if each.timeline < stop.timeline)
     committed_at = max(filter(None, (stop.last_commit, plan.snapshot.stopped)))
     match plan.target:
         case Latest():
@@ -32,15 +27,29 @@ def moment_of(plan: Plan, stop: StopPoint, extent: LogExtent, point_at: datetime
             at = plan.target.at
         case _:
             at = point_at or committed_at
-    return Moment(plan.snapshot.part, stop.timeline, forks, int(stop.end), int(stop.quiet_from), committed_at, at)
+    history_file = extent.history_files.get(plan.timeline)
+    newest = _end_of(plan.snapshot.part, plan.timeline, history_file)
+    timeline, end = stop.timeline, int(stop.end)
+    # The replay ends with the last commit. A server that was recovered between that and the target had other files.
+    passed = {each.timeline for each in stop.passed(parse_history(plan.timeline, history_file))}
+    for each in newest.recoveries:
+        parent, fork = max(left for left in newest.forks if left[0] < each.timeline)
+        if at and parent in passed and each.timeline > timeline and each.made_at <= at:
+            timeline, end = each.timeline, max(end, fork)
+    forks = tuple(each for each in newest.forks if each[0] < timeline)
+    recoveries = tuple(each for each in newest.recoveries if each.timeline <= timeline)
+    return Moment(newest.part, timeline, forks, end, int(stop.quiet_from), committed_at, at, recoveries)
 
 
-def moment_json(moment: Moment) -> Any:
-    """Convert a moment to a JSON value, which the marker of the data folder keeps."""
-    return json_value(asdict(moment))
+def newest_moment(extent: LogExtent) -> Moment:
+    """Return the moment that selects the newest version of each file in the history of this log.
+
+    Unlike the moment of a recovery, it adds no extra files.
+    """
+    return _end_of(extent.part, extent.timeline, extent.history_files.get(extent.timeline))
 
 
-def parse_moment(saved: Mapping[str, Any]) -> Moment:
-    """Read a moment from the JSON value that `moment_json` has made of it."""
-    times = {name: saved[name] and datetime.fromisoformat(saved[name]) for name in ("committed_at", "at")}
-    return Moment(**{**saved, **times, "forks": tuple(map(tuple, saved["forks"]))})
+def _end_of(part: int, timeline: int, history_file: bytes | None) -> Moment:
+    """Return the moment at the end of a timeline, with the forks and the recoveries that its history file has."""
+    forks = tuple((each.timeline, int(each.at)) for each in parse_history(timeline, history_file).switches)
+    return Moment(part, timeline, forks, recoveries=recoveries_in(timeline, history_file))

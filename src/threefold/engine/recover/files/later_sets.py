@@ -37,9 +37,10 @@ class LaterSets:
     `threefold status` shows these restores as running until `close`.
     """
 
-    def __init__(self, data_dir: Path, moment: Moment, command: str) -> None:
+    def __init__(self, data_dir: Path, moment: Moment, command: str, recovery: str) -> None:
         """Prepare to restore sets as of ``moment`` for the recovery of ``data_dir``. No record is opened yet."""
         self._data_dir, self._moment, self._command = data_dir, moment, command
+        self._recovery = recovery
         self._records: dict[Path, RecordWriter] = {}
         self._stack = ExitStack()
 
@@ -67,7 +68,7 @@ class LaterSets:
         with disk_errors(root):
             record = self._records[root] = await asyncio.to_thread(lambda: RecordWriter(root.resolve()))
             self._stack.callback(record.close)
-            state = State(str(self._data_dir), catalogue.summary.run, self._command)
+            state = State(str(self._data_dir), catalogue.summary.run, self._command, recovery=self._recovery)
             await asyncio.to_thread(later_restore.begin, record, state)
 
     async def fill(

@@ -30,7 +30,6 @@ from threefold.engine.files.retired import began_us, retired_sets
 from threefold.engine.files.source import excluding
 from threefold.engine.files.volumes import ends_with_container, is_volume
 from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet, Reuse
-from threefold.engine.recover.files.files_moment import parse_moment
 from threefold.engine.recover.files.later_sets import LaterSets, has_usable_root
 from threefold.engine.recover.folder.destination import (
     Destination,
@@ -49,6 +48,7 @@ from threefold.kernel.time_text import iso
 from threefold.kernel.words import plural
 from threefold.postgres.server.folders import links
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
+from threefold.storage.files.moment_format import parse_moment
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import Kind, microseconds, time_of
 from threefold.storage.stores.store import ObjectStore
@@ -138,7 +138,8 @@ class _FilesRecovery:
         self._record: dict[str, Any] = empty | self._marker["files"]
         self._moment = parse_moment(self._record["moment"])
         self._catalogues: dict[str, Catalogue] = {}  # the whole lists of files, by set; outlines are not kept here
-        self.later = LaterSets(request.data_dir.resolve(), self._moment, request.command)
+        recovery = self._record.get("recovery", "")
+        self.later = LaterSets(request.data_dir.resolve(), self._moment, request.command, recovery)
 
     @property
     def has_later_sets(self) -> bool:

@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from threefold.engine.files.volumes import ends_with_container
-from threefold.engine.recover.conf_files.overrides import PROMOTED, REPLAYING
+from threefold.engine.recover.conf_files.overrides import HISTORY_MARKS, PROMOTED, REPLAYING
 from threefold.kernel.atomic_file import owner_of, replace_file
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.folders import sync_folder
@@ -37,8 +37,8 @@ from threefold.storage.vault.manifest import Manifest, Tablespace
 MARKER: Final = "threefold-recovery.json"
 # tablespace_map is in every backup, but its links lead to the old machine; the recovery creates its own. standby.signal
 # is in the backup of a standby: it overrides recovery.signal, and the server would never be promoted. The last
-# two remain from a recovery that Patroni has started, and would replace newer settings.
-_NOT_RESTORED: Final = frozenset({"tablespace_map", "standby.signal", MARKER, PROMOTED, REPLAYING})
+# three remain from a recovery that Patroni has started, and would replace newer settings.
+_NOT_RESTORED: Final = frozenset({"tablespace_map", "standby.signal", MARKER, PROMOTED, REPLAYING, HISTORY_MARKS})
 _CONTROL: Final = "global/pg_control"
 _MARGIN_BYTES: Final = 64 * 1024 * 1024
 

@@ -49,6 +49,7 @@ class PointSearch:
     snapshots: Sequence[Summary] = ()
     chosen: Plan | None = None
     point_at: datetime | None = None  # the time of the restore point
+    report: LeaderReport | None = None  # the leader's beacon, if the search has read it
 
     async def find(self, snapshot: str | None) -> tuple[Plan, OpenLog]:
         """Choose the snapshot and the WAL for the target; return that plan, and the opened part of the log.
@@ -96,7 +97,8 @@ class PointSearch:
 
     async def _report(self) -> LeaderReport | None:
         """Read the leader's newest beacon; return None if there is none, or no way to ask for it."""
-        return await self.protected.last_report() if self.protected else None
+        self.report = await self.protected.last_report() if self.protected else None
+        return self.report
 
     async def _report_for(self, target: datetime) -> LeaderReport | None:
         """Read the leader's newest beacon, and wait briefly for a later one if only that can cover ``target``."""

@@ -31,7 +31,7 @@ from threefold.postgres.wal.database_records import DROP_DATABASE
 from threefold.postgres.wal.layout import segment_name
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timed_records import TimedRecord
-from threefold.postgres.wal.timeline import History, history_name, timeline_at
+from threefold.postgres.wal.timeline import History, TimelineSwitch, history_name, timeline_at
 
 _LATEST_HINT: Final = "recover --to latest gives everything that is there"
 
@@ -42,7 +42,7 @@ class StopPoint:
 
     ``last_commit`` is the time of the last replayed commit, or None if there is none. No transaction ends between
     ``quiet_from`` and ``end``. ``skipped`` has the records that the replay must not apply, and ``notes`` what the user
-    should know.
+    should know. For a target time, ``quiet_until`` is where the first later transaction or the log ends.
     """
 
     end: Lsn
@@ -51,6 +51,11 @@ class StopPoint:
     quiet_from: Lsn
     skipped: Sequence[WholeRecord] = ()
     notes: Sequence[str] = ()
+    quiet_until: int = 0
+
+    def passed(self, history: History) -> list[TimelineSwitch]:
+        """Return the changes of timeline between the last transaction before a target time and the first after it."""
+        return [each for each in history.switches if self.quiet_from <= each.at <= self.quiet_until]
 
 
 def find_stop_point(
@@ -73,6 +78,7 @@ def find_stop_point(
     """
     wal, snapshot, notes = RestoredWal(pg_wal, plan, plan.end, horizon), plan.snapshot, []
     end = _end_of_target(wal, plan)
+    quiet_until = end if isinstance(plan.target, Time) else 0
     quiet_from = wal.last_transaction_end(end)
     earlier = isinstance(plan.target, Time | Position)
     if earlier and (first := earlier_end(between(found, snapshot.stop, end), quiet_from)):
@@ -87,7 +93,8 @@ def find_stop_point(
     reviewed = review(between(found, snapshot.start, end), RestoredWal(pg_wal, plan, end), skip_from=skip_from)
     notes += move_warnings(between(found, snapshot.start, end), snapshot.stop)
     timeline = plan.timeline if end == log_end else timeline_at(history, end - 1)
-    return StopPoint(end, timeline, wal.last_commit(end), quiet_from, reviewed.skipped, notes + reviewed.notes)
+    notes += reviewed.notes
+    return StopPoint(end, timeline, wal.last_commit(end), quiet_from, reviewed.skipped, notes, quiet_until)
 
 
 def _end_of_target(wal: RestoredWal, plan: Plan) -> Lsn:
