@@ -37,7 +37,7 @@ from threefold.kernel.errors import BadInput
 from threefold.operations.drill.reports.schedule import History
 from threefold.operations.status.drills import DrillStatus
 from threefold.operations.status.system_status import ProtectionStatus
-from threefold.workflows.status.collector import unknown_status
+from threefold.workflows.status.all_systems import unknown_status
 
 
 def _switching(status: ProtectionStatus, step: str) -> ProtectionStatus:

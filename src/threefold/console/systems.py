@@ -22,7 +22,8 @@ from threefold.operations.monitoring.stored_facts import Snapshots, StoreAccess,
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.operations.status.watcher import Watcher, watcher_of
 from threefold.workflows.serving.open_system import OpenSystem, SharedBySystems
-from threefold.workflows.status.collector import read_again, unknown_status
+from threefold.workflows.status.all_systems import unknown_status
+from threefold.workflows.status.collector import read_again
 
 # A page claims protection only from a measurement that began at most this long before its request. console.js hides
 # the claim 3.5 s after the request, so no claim is older than 5 s.

@@ -20,6 +20,7 @@ from threefold.operations.offsite_plan.site_watch import SiteWatch
 from threefold.operations.offsite_plan.stored_plan import StoredPlan
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.ui.printing.protection_words import Drills, Fault, Level, measured_findings
+from threefold.workflows.production import require_production
 from threefold.workflows.status.collector import read_protection
 
 _Status = Callable[[], Awaitable[ProtectionStatus]]
@@ -33,7 +34,10 @@ def site_of(parts: Components, report: Report, crm: CrmSource | None = None, sta
     name, has_crm, calls = parts.settings.system.name, parts.settings.crm is not None, call_switch_of(parts)
     measure = partial(_measure, status or partial(read_protection, parts))
     findings = Measuring(measure, _texts(Level.UNKNOWN, None), parts.clock, report)
-    return PlanSite(SiteDeps(name, parts.stores, parts.keyring, parts.clock, report, findings, has_crm, crm, calls))
+    check = partial(require_production, parts, "save the plan")
+    return PlanSite(
+        SiteDeps(name, parts.stores, parts.keyring, parts.clock, report, findings, has_crm, crm, calls, check)
+    )
 
 
 async def _measure(read: _Status) -> Measured:

@@ -8,8 +8,8 @@ import psycopg
 import pytest
 
 from tests.support.postgres.cluster import cluster
+from threefold.engine.health.primary_facts import STARTED_SQL
 from threefold.engine.protect.admission import _started, current_heirs
-from threefold.engine.protect.replica import STARTED_SQL
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.storage.quorum.heirs import Heir, barring_heir

@@ -52,13 +52,16 @@ async def test_recovered_primary_continues_the_log_and_the_old_one_does_not(mega
                 protecting.kill()
                 await env.recover()
                 await clients.check_commits()
-        # The old primary returns at its address, first unchanged, then promoted to its own timeline 2. Both times a
-        # new part of the log begins, and the stores keep the previous part.
+        # The old primary returns at its address, and a person chooses it. Then it is promoted to its own timeline 2.
+        # A new part of the log begins, and the stores keep the previous part.
         end, *_ = await env.log_end()
         env.primary.server.kill()
         env.primary = Cluster(Server(old.server.binaries, copy, old.server.port, settings=old.server.settings), copy)
         await env.primary.server.start()
-        protecting = await env.protect()
+        refusing = env.begin_protecting()
+        await refusing.wait_for_output("this primary was replaced")
+        refusing.kill()
+        protecting = await env.protect("--take-over")
         await protecting.wait_for_output("does not descend from the log's timeline")
         protecting.kill()
         await env.primary.server.stop("immediate")

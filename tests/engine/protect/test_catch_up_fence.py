@@ -17,9 +17,10 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import QUICK, Cluster, folder
 from tests.support.sites.protect_process import SYNC, Site, site, until
 from threefold.assembly.bootstrap.components import active_site_reader
+from threefold.engine.health.primary_facts import STARTED_SQL
 from threefold.engine.protect import leader_loop
 from threefold.engine.protect.catch_up_fence import FenceDeps, FencedLog, fence_for
-from threefold.engine.protect.replica import STARTED_SQL, Replica
+from threefold.engine.protect.replica import Replica
 from threefold.kernel.errors import Fenced, Refused, Unavailable
 from threefold.kernel.features import Feature
 from threefold.kernel.lsn import Lsn

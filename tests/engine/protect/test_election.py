@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from threefold.engine.health.beacon import LeaderStatus
-from threefold.engine.protect.election import RESTART_S, Election, TakeoverObservation, TakeoverTimeouts
+from threefold.engine.health.commit_wait import CommitReport
+from threefold.engine.protect.election import Contender, Election, TakeoverObservation, TakeoverTimeouts
 from threefold.kernel.lsn import Lsn
 
 _LEADER = LeaderStatus(
@@ -32,7 +35,7 @@ _IDLE = replace(_STREAMED, streams=False)
 
 
 def _election(switch: int = 0, fenced: int = 0) -> Election:
-    return Election(TakeoverTimeouts(5.0, cut_off=2.0).times(fenced), switch, 0.0)
+    return Election(TakeoverTimeouts(5.0, cut_off=2.0).times(fenced), switch, 0.0, Contender(1))
 
 
 def _beat(seen: TakeoverObservation, beat: int, state: str = "streaming", epoch: int = 3) -> TakeoverObservation:
@@ -83,7 +86,7 @@ def test_an_unreachable_primary_is_no_reason_to_take_over() -> None:
 
 
 def test_without_a_cut_off_timeout_only_silence_counts() -> None:
-    election = Election(TakeoverTimeouts(10.0), 0, 0.0)
+    election = Election(TakeoverTimeouts(10.0), 0, 0.0, Contender(1))
     for tenth in range(200):
         assert election.takeover_reason(_beat(_IDLE, tenth, "waiting-for-primary"), tenth / 10) == ""
 
@@ -117,20 +120,52 @@ def test_each_fencing_doubles_the_timeouts_up_to_a_limit() -> None:
     assert TakeoverTimeouts(5.0, 2.0).times(9) == TakeoverTimeouts(80.0, 32.0)
 
 
-def test_a_running_leader_is_not_replaced_for_a_primary_that_needs_a_new_part() -> None:
-    """Otherwise two DRaaS servers with two primaries would repeatedly end each other's epochs."""
-    election = Election(TakeoverTimeouts(5.0, cut_off=2.0), 0, 0.0, new_part=True)
-    for beat in range(1, 30):
-        assert election.takeover_reason(_beat(_IDLE, beat), 2.0 * beat) == ""
-    assert election.protects_another
-    stopped = _beat(_IDLE, 30, "stopped")
-    assert election.takeover_reason(stopped, 60.0) == ""  # it may be restarting
-    assert election.takeover_reason(_beat(_IDLE, 1, epoch=4), 70.0) == ""
-    assert election.takeover_reason(_beat(_IDLE, 2, "stopped", epoch=4), 80.0) == ""
-    assert election.takeover_reason(_beat(_IDLE, 2, "stopped", epoch=4), 80.0 + RESTART_S)
+def _beside(contender: Contender) -> Election:
+    return Election(TakeoverTimeouts(5.0, cut_off=2.0), 0, 0.0, contender)
+
+
+def _elsewhere(answered_s: float = 0.5, **more) -> TakeoverObservation:
+    leader = replace(_LEADER, commits=CommitReport(answered_s=answered_s, started="1"), **more)
+    return replace(_IDLE, leader=leader, started="2")
+
+
+@pytest.mark.parametrize("contender", [Contender(1), Contender(1, new_part=True), Contender(2, is_recovered=True)])
+def test_a_clone_or_a_rehearsal_meets_a_living_production_and_does_not_replace_it(contender: Contender) -> None:
+    election = _beside(contender)
+    for beat in range(1, 9):
+        assert election.takeover_reason(_beat(_elsewhere(), beat), 2.0 * beat) == ""
+        assert election.met_production == (beat >= 4)
+
+
+def test_a_leader_that_has_missed_a_restart_of_the_primary_makes_it_no_copy() -> None:
+    election = _beside(Contender(1))
+    for beat in range(1, 9):
+        election.takeover_reason(_beat(_elsewhere(answered_s=beat - 1.0), beat), 2.0 * beat)
+    assert not election.met_production
+
+
+def test_the_new_leader_of_a_cluster_is_no_copy() -> None:
+    election = _beside(Contender(2, new_part=True, in_cluster=True))
+    assert not any(election.takeover_reason(_beat(_elsewhere(), beat), 2.0 * beat) for beat in range(1, 9))
+    assert not election.met_production
+
+
+def test_an_idle_leader_of_another_server_gets_the_time_to_wake_up() -> None:
+    election, idle = _beside(Contender(1)), _elsewhere(idle_s=120.0)
+    assert [bool(election.takeover_reason(idle, at)) for at in (0.0, 3.0, 24.9, 25.0)] == [False, False, False, True]
+    assert election.takeover_reason(replace(idle, wake_up_overdue=True), 5.0)
+
+
+@pytest.mark.parametrize("is_recovered", [True, False])
+def test_only_a_recovery_begins_a_part_beside_a_leader_that_has_lost_its_primary(is_recovered: bool) -> None:
+    election = _beside(Contender(2, new_part=True, is_recovered=is_recovered))
+    reasons = [election.takeover_reason(_beat(_IDLE, beat, "waiting-for-primary"), 2.0 * beat) for beat in range(9)]
+    assert any(reasons) == is_recovered
 
 
 def test_a_new_part_begins_immediately_if_no_leader_was_running() -> None:
-    assert Election(TakeoverTimeouts(5.0), 0, 0.0, new_part=True).takeover_reason(_beat(_IDLE, 1, "stopped"), 0.0)
-    silent = Election(TakeoverTimeouts(5.0, cut_off=2.0), 0, 0.0, new_part=True)
+    assert Election(TakeoverTimeouts(5.0), 0, 0.0, Contender(1, new_part=True)).takeover_reason(
+        _beat(_IDLE, 1, "stopped"), 0.0
+    )
+    silent = Election(TakeoverTimeouts(5.0, cut_off=2.0), 0, 0.0, Contender(1, new_part=True))
     assert [bool(silent.takeover_reason(_IDLE, at)) for at in (0.0, 4.9, 5.0)] == [False, False, True]

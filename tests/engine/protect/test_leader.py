@@ -23,6 +23,7 @@ from threefold.engine.protect.epoch import Epoch, MembershipChangeError, NewEpoc
 from threefold.engine.protect.epoch_leader import Leader
 from threefold.engine.protect.leader_loop import LeaderLoop
 from threefold.engine.protect.log_init import Log
+from threefold.engine.protect.production_gate import ProductionGate
 from threefold.engine.protect.stream import Durability
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
@@ -98,7 +99,8 @@ class _Setup:
     def candidate(self, read_site: ReadActiveSite = _read_site) -> Candidate:
         no_link = cast("ReplicationLink", None)
         comparison = Comparison(self.stores, self.log, _KEYRING, self.deployment.clock, no_link, "dsn")
-        return Candidate(self.deployment, self.log, no_link, comparison, _SITE, read_site)
+        gate = ProductionGate(self.deployment, PrimaryAddress("dsn", "slot"), chosen=False)
+        return Candidate(self.deployment, self.log, no_link, comparison, _SITE, read_site, gate=gate)
 
     def _report(self, event: str, **_: Any) -> None:
         self.events.append(event)

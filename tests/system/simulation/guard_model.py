@@ -16,10 +16,11 @@ from typing import Any
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import delay
 from threefold.engine.guard.folder import GuardFolder
+from threefold.engine.guard.knowledge import Knowledge
 from threefold.engine.guard.policy import Reading
-from threefold.engine.guard.standing import Standing
 from threefold.engine.health.agent_links import STAND_IN, WalSender
 from threefold.engine.health.commit_rules import parse_standby_names
+from threefold.engine.production.standing import Server
 from threefold.kernel.errors import Unavailable
 from threefold.storage.stores.store import Unknown
 
@@ -118,7 +119,12 @@ class ModelPrimary:
             if each
         )
         return Reading(
-            SYSTEM, TIMELINE, self.names, self.wal_end, tuple(map(str, reversed(self.waiting))), senders, self.slot
+            Server(SYSTEM, TIMELINE),
+            self.names,
+            self.wal_end,
+            tuple(map(str, reversed(self.waiting))),
+            senders,
+            self.slot,
         )
 
     async def latency(self) -> None:
@@ -203,16 +209,19 @@ class MemoryFolder(GuardFolder):
     """Survives the guard's restarts, without the time of a disk."""
 
     def __init__(self) -> None:
-        self.known: Standing | None = None
+        self.known: Knowledge | None = None
         self.kept: list = []
         self.decision = ""
 
-    def standing(self) -> Standing | None:
+    def knowledge(self) -> Knowledge | None:
         return self.known
 
-    def learn(self, news: Standing) -> Standing:
-        self.known = (self.known or Standing()).updated(news)
+    def learn(self, news: Knowledge) -> Knowledge:
+        self.known = (self.known or Knowledge()).updated(news)
         return self.known
+
+    def role(self) -> None:
+        return None
 
     def periods(self) -> list:
         return list(self.kept)

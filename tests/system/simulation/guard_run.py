@@ -33,8 +33,8 @@ from tests.system.simulation.guard_model import (
     ModelSession,
     Standby,
 )
+from threefold.engine.guard.knowledge import Knowledge
 from threefold.engine.guard.records import GuardRecords
-from threefold.engine.guard.standing import Standing
 from threefold.engine.guard.watch import Guard, Order
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
@@ -88,7 +88,7 @@ class GuardRun:
         self._exposed: dict[int, set[str]] = {}  # commits that returned before they were stored, with their periods
         self._violations: list[str] = []
         self._order: Order | None = None
-        self.news: Standing | None = None
+        self.news: Knowledge | None = None
         self.has_tried, self.ended = False, frozenset[str]()
 
     def execute(self) -> GuardRun:
@@ -209,7 +209,7 @@ class GuardRun:
                 await self._records.declare(period, declared)
             with suppress(Unavailable):
                 if self._has_quorum():
-                    news = Standing(system=SYSTEM, timeline=TIMELINE + self._deposed, epoch=1 + self._deposed)
+                    news = Knowledge(system=SYSTEM, timeline=TIMELINE + self._deposed, epoch=1 + self._deposed)
                     self._learnt_at = min(self._learnt_at, self._clock.monotonic()) if self._deposed else inf
                     self._folder.learn(replace(news, allowed=(self._folder.known or news).allowed))
                     allowed = self._limit_s < inf and not await self._records.allow_limit(declared, allow_all)

@@ -14,8 +14,8 @@ from threefold.assembly import telemetry
 from threefold.assembly.bootstrap.guard import plan_of
 from threefold.assembly.settings.sections import load, load_tables
 from threefold.engine.guard.folder import Period
+from threefold.engine.guard.knowledge import Knowledge
 from threefold.engine.guard.plan import GuardPlan
-from threefold.engine.guard.standing import Standing
 from threefold.engine.guard.watch import Order
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
@@ -44,7 +44,7 @@ async def record() -> None:
         while line := await lines.readline():
             order = json.loads(line)
             periods = tuple(Period(**each) for each in order["periods"])
-            recorder.set_order(Order(periods, order["confirms"], order["refusal"]))
+            recorder.set_order(Order(periods, order["confirms"], order["refusal"], order.get("is_copy", False)))
         stop.set()
 
     orders = asyncio.create_task(take_orders())
@@ -54,9 +54,9 @@ async def record() -> None:
         await cancel_and_wait(orders)
 
 
-def _tell(standing: Standing | None, ended: set[str]) -> None:
+def _tell(knowledge: Knowledge | None, ended: set[str]) -> None:
     with suppress(OSError):  # the guard has died, and the end of stdin follows
-        os.write(1, json.dumps({"standing": standing and asdict(standing), "ended": sorted(ended)}).encode() + b"\n")
+        os.write(1, json.dumps({"standing": knowledge and asdict(knowledge), "ended": sorted(ended)}).encode() + b"\n")
 
 
 if __name__ == "__main__":

@@ -15,16 +15,16 @@ from threefold.assembly.bootstrap.guard import guard_files
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.guard.options import GuardOptions
 from threefold.engine.guard.folder import GuardFolder
+from threefold.engine.guard.knowledge import Knowledge
 from threefold.engine.guard.policy import Reading
 from threefold.engine.guard.primary import Session
 from threefold.engine.guard.process_lock import is_running
-from threefold.engine.guard.standing import Standing
 from threefold.engine.health.active_site import GUARD_SESSION
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.workflows.guard_process import guard_is_frozen, guard_pid, start_guard
-from threefold.workflows.serving.guard_recorder import read_standing
+from threefold.workflows.serving.guard_recorder import read_knowledge
 from threefold.workflows.status.collector import open_for_status, read_holds
 from threefold.workflows.status.health import setup_of
 
@@ -41,11 +41,11 @@ async def go_on_now(given: GuardOptions) -> None:
     if obstacle := settings.needs_unlimited_wait:
         raise Refused(f"the guard cannot be used with {obstacle}", hint=setup_of(settings).way_out)
     output.note("asking the stores and the primary")
-    standing, answers, works = await _look(settings)
-    primary = primary_of(settings, standing.dsn)
+    knowledge, answers, works = await _look(settings)
+    primary = primary_of(settings, knowledge.dsn)
     async with aclosing(await Session.open(primary.dsn, primary.slot, "threefold decision")) as session:
         reading = await session.read()
-        if deposed := standing.deposed(reading.system, reading.timeline):
+        if deposed := knowledge.deposed(reading.server):
             hint = "its commits would be lost: stop this PostgreSQL, and see `threefold status`"
             raise Refused(f"this primary must not confirm commits: {deposed}", hint=hint)
         if not reading.ours or works:
@@ -64,15 +64,15 @@ async def go_on_now(given: GuardOptions) -> None:
         await SystemClock().sleep(1.0)
 
 
-async def _look(settings: Settings) -> tuple[Standing, bool, bool]:
+async def _look(settings: Settings) -> tuple[Knowledge, bool, bool]:
     """What is known of the primary, whether the stores answer, and whether commits return with their protection."""
     files = guard_files(settings)
-    known = files.standing() or Standing()
+    known = files.knowledge() or Knowledge()
     with suppress(ThreefoldError):
         async with open_for_status(settings, None) as parts:
             measuring = asyncio.create_task(read_holds(parts))
             try:
-                news, _ = await read_standing(parts)
+                news, _ = await read_knowledge(parts, known.chain)
                 holds = await measuring
             finally:
                 await cancel_and_wait(measuring)

@@ -8,9 +8,9 @@ from contextlib import suppress
 from dataclasses import asdict
 from typing import Final
 
-from threefold.engine.guard.folder import standing_from
+from threefold.engine.guard.folder import knowledge_from
+from threefold.engine.guard.knowledge import Knowledge
 from threefold.engine.guard.plan import GuardPlan
-from threefold.engine.guard.standing import Standing
 from threefold.engine.guard.watch import Order
 from threefold.kernel.child_process import python_command, start_child_async
 from threefold.kernel.clock import Clock
@@ -28,7 +28,7 @@ class RecorderProcess:
 
     def __init__(self, plan: GuardPlan, clock: Clock) -> None:
         self.plan = plan
-        self.news: Standing | None = None
+        self.news: Knowledge | None = None
         self.has_tried = False
         self.ended: frozenset[str] = frozenset()
         self._clock = clock
@@ -100,6 +100,6 @@ class RecorderProcess:
     async def _receive(self, pipe: asyncio.StreamReader) -> None:
         while line := await asyncio.wait_for(pipe.readline(), _SILENT_S):
             told = json.loads(line)
-            self.news = standing_from(told["standing"]) if told["standing"] else None
+            self.news = knowledge_from(told["standing"]) if told["standing"] else None
             self.has_tried, self.ended = True, frozenset(told["ended"])
         raise OSError("it has ended")

@@ -27,7 +27,9 @@ class ProtectOptions(ServerOptions, work="run:protect"):
     take_over: Annotated[
         bool,
         typer.Option(
-            "--take-over", help="Take over immediately, even from a running DRaaS server or an unfinished catch-up."
+            "--take-over",
+            help="Take over immediately, even from a running DRaaS server or an unfinished catch-up. A primary that is "
+            "a copy or was replaced becomes production.",
         ),
     ] = False
     wait: Annotated[

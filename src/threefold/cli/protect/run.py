@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -152,7 +153,7 @@ async def _protect(
                     tasks |= _log_bound(parts, feed, config, snapshot_turn)
                     if renewal:
                         tasks["the locks"] = partial(keep_locked, renewal, parts.clock, report, found.locks.period)
-                    deployment = _deployment(found, parts, feed, lag, snapshot)
+                    deployment = replace(_deployment(found, parts, feed, lag, snapshot), on_judgement=guard.judged)
                     if found.catch_up.token:
                         tasks["the catch-up listener"] = partial(serve_catch_up, parts, deployment.cache, report)
                     async with background_tasks(tasks, parts.clock, report):

@@ -15,6 +15,7 @@ from threefold.cli.shared.words import facts_table, moment
 from threefold.kernel.words import duration, plural, size
 from threefold.operations.upkeep.prune import Prune, PruneReport
 from threefold.storage.vault.retention import RetentionPolicy
+from threefold.workflows.production import require_production
 
 _MAX_SHOWN_KEYS = 20
 
@@ -23,6 +24,8 @@ async def prune(given: PruneOptions) -> None:
     output = given.output
     policy = policy_of(given.settings)
     async with given.open("prune") as parts:
+        if not given.dry_run:
+            await require_production(parts, "prune")
         with output.progress() as progress:
             pruning = Prune(
                 parts.stores,

@@ -22,6 +22,7 @@ from threefold.cli.shared.progress import BarProgress
 from threefold.cli.shared.words import facts_table, moment
 from threefold.cli.snapshot.options import SnapshotOptions, Source
 from threefold.engine.health.beacon import LeaderStatus, find_leader
+from threefold.engine.production.judgement import read_postmaster
 from threefold.engine.protect.comparison import same_wal
 from threefold.engine.snapshot.needed_log import snapshot_log
 from threefold.engine.snapshot.pace import Pace
@@ -40,6 +41,7 @@ from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.wal.layout import parse_size
 from threefold.storage.vault.chunk_store import Vault
+from threefold.workflows.production import require_production
 
 if TYPE_CHECKING:
     from threefold.operations.upkeep.renew import RenewalResult
@@ -66,6 +68,7 @@ async def snapshot(given: SnapshotOptions) -> None:
         dsn = await primary_dsn(active_site.primary.dsn, system_id=leader.system_identifier, timeline=leader.timeline)
         pace = Pace(parts.clock, rate, read_rate)
         async with await _connect(dsn) as primary, pace.commits_first(enabled=limits.commits_first):
+            await require_production(parts, "take a snapshot")
             with output.progress() as progress:
                 vault = Vault(parts.stores, parts.keyring, parts.clock, note=progress.note)
                 job = _Job(given, parts, vault, leader, primary, dsn, progress, pace)
@@ -134,10 +137,13 @@ class _Job:
         parts, leader = self.parts, self.leader
         self.progress.note(f"reading the database from the {'primary' if link is self.primary else 'standby'}")
         identity = await link.identify()
+        postmaster = partial(read_postmaster, self.primary_dsn)
         return await take_snapshot(
             link,
             self.vault,
-            settled=partial(until_settled, parts.stores, parts.keyring, parts.clock, identity, before=leader),
+            settled=partial(
+                until_settled, parts.stores, parts.keyring, parts.clock, identity, before=leader, postmaster=postmaster
+            ),
             needed_log=partial(snapshot_log, parts.stores, parts.keyring, parts.clock),
             clock=parts.clock,
             progress=self.progress,

@@ -21,7 +21,8 @@ from threefold.kernel.open_files import raise_open_file_limit
 from threefold.operations.status.json_form import status_json, systems_json
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.supervisor.up_lock import is_free
-from threefold.workflows.status.collector import open_for_status, read_protection, read_status, read_systems
+from threefold.workflows.status.all_systems import read_systems
+from threefold.workflows.status.collector import open_for_status, read_protection, read_status
 
 
 def status(given: StatusOptions) -> None:

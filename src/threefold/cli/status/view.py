@@ -40,6 +40,8 @@ def protection_lines(status: ProtectionStatus, stopped_folder: Path | None) -> l
     assessment, leader, seen, site = status.assessment, status.leader, status.leader_seen, wording.site_name(status)
     name = f"[bold]{status.system}[/]" + (f" at {escape(site)}" if site else "")
     lines: list[RenderableType] = [_headline(name, status), *_reasons(assessment, status.at)]
+    if status.standing.reasons:  # the leader and the files in the stores are those of another server
+        return lines
     if stopped_folder is not None:
         lines += [
             "  `threefold up` is not running. To start everything:",
@@ -55,6 +57,8 @@ def protection_lines(status: ProtectionStatus, stopped_folder: Path | None) -> l
 
 def other_lines(whole: SystemStatus) -> list[RenderableType]:
     status = whole.protection
+    if status.standing.reasons:
+        return []
     drills = wording.drill_lines(status.drills) if status.drills else []
     lines = [*_markup([wording.snapshot_line(whole.points)]), *_outlook_lines(whole.outlook), *_markup(drills)]
     return [*lines, *sites_lines(status.sites), *_watcher_lines(whole.watcher)]

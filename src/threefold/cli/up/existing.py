@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import pwd
+import shlex
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -28,6 +29,7 @@ from threefold.cli.up import existing_text as text
 from threefold.cli.up.console import UpConsole
 from threefold.cli.up.foreground import renew_sheet, run
 from threefold.cli.up.options import UpOptions
+from threefold.cli.up.production import ProductionCheck
 from threefold.cli.up.services import Installer, missing_lines
 from threefold.engine.check.cluster_rules import SLOT
 from threefold.engine.health import manager_advice as advice
@@ -96,6 +98,26 @@ def beside_services(home: Home, given: UpOptions, services: Sequence[str]) -> No
     execute(ExistingPrimarySteps(home, given, administrator).complete(services), given.output)
 
 
+def take_over_beside(home: Home, given: UpOptions) -> None:
+    """Make the primary production while another `threefold up` runs its servers, and wait until those protect it."""
+    execute(_take_over(home, given), given.output)
+    config = escape(shlex.quote(str(home.config)))
+    lines = "This database is production. To follow its protection:", f"  threefold status --config {config}"
+    given.output.result({"standing": {"state": "production"}}, *lines)
+
+
+async def _take_over(home: Home, given: UpOptions) -> None:
+    """Choose the active site's primary as production, and wait for its DRaaS server."""
+    _, active = await database.active_primary(home, _ACTIVE_SITE_TIMEOUT_S)
+    primary = active or database.configured_primary(home)
+    production = ProductionCheck(home, primary.dsn, given.output, take_over=True, stays=False)
+    await production.look()
+    await production.during(primary.until_confirming([APPLICATION_NAME], SystemClock(), given.output.note))
+    if given.admin:
+        administrator = database.administrator(given.admin, home, given.output)
+        await ExistingPrimarySteps(home, given, administrator).last_step()
+
+
 def _create_store(home: Home, name: str) -> None:
     """Create the bucket of a store that lost its disk. Its service keeps trying to start, and then succeeds."""
     (store,) = (each for each in home.local_stores if each.name == name)
@@ -143,25 +165,28 @@ class ExistingPrimarySteps:
         """Check the system and start its servers. A failed check refuses only the first start."""
         slot = primary_of(self._home.settings).slot
         is_first = not (self.began or await self.primary.waits_for_us() or await self.primary.has_slot(slot))
+        production = self._production_check()
+        if self._given.take_over or self._administrator is not None:  # a boot starts its servers first
+            await production.look()
         if is_first:
             await self._refuse_lone_store()
             await self._check(stack, refuse=True)
         await self._start_servers(stack)
         if not is_first:
             await self._check(stack, refuse=False)
-        await self.primary.until_confirming([APPLICATION_NAME], self._clock, self._output.note)
+        await self._until_led(production)
 
     async def start_application(self, stack: Stack) -> None:
         """Start nothing: the application of an existing database runs already."""
 
     async def finish(self, stack: Stack, due: dict[str, datetime]) -> list[SetupItem]:
-        return await self._show(stack, due, await self._last_step())
+        return await self._show(stack, due, await self.last_step())
 
     async def watch(self, stack: Stack) -> None:  # noqa: ARG002 - every server is restarted, so nothing ends `up`
         await asyncio.Event().wait()
 
     async def complete(self, services: Sequence[str]) -> None:
-        """Take the steps of `bring_up` that need no server of its own. Without --admin, it waits for none of them."""
+        """Take the steps of `bring_up` that need no server of its own, if --admin or --take-over asks for them."""
         stack = Stack(self._home, self._clock, lambda *_: None)
         last = text.LastStep()
         if self._administrator is not None:
@@ -169,10 +194,22 @@ class ExistingPrimarySteps:
         await self._follow_active_site()
         if self._administrator is not None:
             await self._prepare(await self.primary.access())
-            await self.primary.until_confirming([APPLICATION_NAME], self._clock, self._output.note)
+        if self._administrator is not None or self._given.take_over:
+            production = self._production_check()
+            await production.look()
+            await self._until_led(production)
             await self.take_first_snapshot(stack, None)
-            last = await self._last_step()
+            last = await self.last_step()
         await self._show(stack, {}, last, services)
+
+    def _production_check(self) -> ProductionCheck:
+        """Prepare the check of the primary's standing. Without --admin, a boot may have started `up`."""
+        stays = self._administrator is None
+        return ProductionCheck(self._home, self.primary.dsn, self._output, take_over=self._given.take_over, stays=stays)
+
+    async def _until_led(self, production: ProductionCheck) -> None:
+        """Wait until the DRaaS server confirms. Raises Refused if the primary is not to become production."""
+        await production.during(self.primary.until_confirming([APPLICATION_NAME], self._clock, production.note_wait))
 
     async def _refuse_lone_store(self) -> None:
         settings = self._home.settings
@@ -325,7 +362,7 @@ class ExistingPrimarySteps:
             else:
                 self._output.warn(with_hint(error))
 
-    async def _last_step(self) -> text.LastStep:
+    async def last_step(self) -> text.LastStep:
         """Make commits wait, if that was requested and the server has no manager. Returns what is left."""
         settings = self._home.settings
         agents, sync = settings.files_standbys, settings.system.durability == "sync"

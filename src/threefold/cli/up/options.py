@@ -25,6 +25,9 @@ class UpOptions(Options, work="run:up"):
     [bold]To survive a reboot[/], add --service: systemd takes over, and `up` ends. On a terminal, `up` offers this. In
     a folder that the services run, `up` only applies --admin and prints the state.
 
+    [bold]Only production is protected.[/] A recovered database becomes production if the old one has shown no life
+    since the recovery. Otherwise, and for a clone or a replaced primary, --admin asks first or ends with exit code 3.
+
     With Patroni or CloudNativePG, --admin only prepares the role. The rest is shown in their terms.
 
     [bold]For a trial[/] (`threefold init` without --database) it also runs PostgreSQL, the CRM with a sample company,
@@ -56,6 +59,14 @@ class UpOptions(Options, work="run:up"):
     service: Annotated[
         bool,
         typer.Option("--service", help="Then hand over to systemd with `threefold service install DIR`, and end."),
+    ] = False
+    take_over: Annotated[
+        bool,
+        typer.Option(
+            "--take-over",
+            help="Make this database production, although it is a copy or was replaced, or production is alive. The "
+            "other server then stops confirming commits.",
+        ),
     ] = False
     agent: Annotated[
         list[str] | None,

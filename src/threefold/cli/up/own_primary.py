@@ -15,10 +15,12 @@ from typing import Any
 
 from rich.markup import escape
 
+from threefold.assembly.bootstrap.components import primary_of
 from threefold.assembly.bootstrap.crm_plugin import runs_crm
 from threefold.cli.shared.output import Output
 from threefold.cli.up.console import UpConsole
 from threefold.cli.up.foreground import renew_sheet
+from threefold.cli.up.production import ProductionCheck
 from threefold.cli.up.services import missing_lines
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError, Unavailable
@@ -49,6 +51,7 @@ class OwnPrimary:
     stays: bool = True  # keep running when PostgreSQL, the DRaaS server or the CRM ends
     lists_setup: bool = True  # end the report with what the system still needs
     prepare: Callable[[Stack], Awaitable[None]] | None = None  # a last step before the report
+    take_over: bool = False  # make the database production, even if it is a copy or was replaced
     _people: dict[str, Any] = field(default_factory=dict, init=False)  # the CRM's users, with links that enrol devices
 
     @property
@@ -66,9 +69,14 @@ class OwnPrimary:
         is_new = check_primary_folder(stack.primary.place.folder) is FolderContents.NOTHING
         note("starting PostgreSQL" + (" (first start: creating the database)" if is_new else ""))
         await stack.start_primary()
+        dsn = next(each.dsn for each in stack.home.settings.sites() if each.name == stack.primary.place.site)
+        primary = primary_of(stack.home.settings, dsn)
+        production = ProductionCheck(stack.home, primary.dsn, self.output, take_over=self.take_over, stays=False)
+        if not is_new:
+            await production.look()
         note("starting the DRaaS server")
         await stack.start_standby()
-        await stack.start_protect()
+        await production.during(stack.start_protect())
         if started := await start_agents(stack, self.agents, self.reports):
             awaited = [name for name in started if name in stack.home.settings.files_standbys]
             await ExistingPrimary(stack.primary.conninfo()).until_confirming(awaited, SystemClock(), note)

@@ -21,7 +21,7 @@ from threefold.setup.home import Home
 from threefold.supervisor import hand_over
 from threefold.supervisor.preflight import refusal
 from threefold.supervisor.survey import obstacles, standby_folder
-from threefold.supervisor.up_lock import AS_SERVICE, hold_up_lock
+from threefold.supervisor.up_lock import AS_SERVICE, hold_up_lock, is_free
 
 if TYPE_CHECKING:
     from threefold.cli.up.services import Installer
@@ -32,7 +32,13 @@ def up(given: UpOptions) -> None:
     _check_options(given, home)
     for warning in credential_warnings(home.settings):
         given.output.warn(escape(warning))
-    if services := _services_that_run(home, given):
+    services = _services_that_run(home, given)
+    if given.take_over and (home.owns_primary or not services) and not is_free(home.folder):
+        from threefold.cli.up import existing  # noqa: PLC0415 - a slow import
+
+        existing.take_over_beside(home, given)
+        return
+    if services:
         _beside_services(home, given, services)
         return
     with hold_up_lock(home.folder, standby_folder(home)):
@@ -55,7 +61,7 @@ def _run_servers(home: Home, given: UpOptions) -> Installer:
     output = given.output
     installer = Installer(home, output, requested=given.service)
     if home.owns_primary:
-        primary = OwnPrimary(output, given.recover, given.agent or (), _stays(given, home))
+        primary = OwnPrimary(output, given.recover, given.agent or (), _stays(given, home), take_over=given.take_over)
         work = partial(
             bring_up,
             primary=primary,
@@ -126,7 +132,7 @@ def _check_options(given: UpOptions, home: Home) -> None:
         from threefold.supervisor.file_agents import local_agents  # noqa: PLC0415 - a slow import
 
         local_agents(home.settings, given.agent)
-    if given.stores_only and (given.admin or given.new_store or given.agent or given.service):
+    if given.stores_only and (given.admin or given.new_store or given.agent or given.service or given.take_over):
         raise BadInput("--stores-only starts nothing but the stores that have data", hint="omit the other options")
     if home.owns_primary and (given.admin or given.stores_only):
         raise BadInput(

@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-import asyncio
-import os
 import subprocess
-import sys
-import termios
 import textwrap
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from typing import Final
 
 from rich.markup import escape
 
 from threefold.cli.shared.output import Output
+from threefold.cli.up.question import answer_to, may_ask
 from threefold.kernel.child_process import start_child
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
-from threefold.service.sudo import as_root, is_in_foreground
+from threefold.service.sudo import as_root
 from threefold.service.systemctl import systemd_runs
 from threefold.setup.home import Home
 from threefold.supervisor.restarts import with_hint
@@ -52,7 +48,7 @@ class Installer:
     async def offer(self, items: Sequence[SetupItem]) -> None:
         """Install if that was requested, or if the person at the terminal agrees. A failure leaves `up` running."""
         is_missing = any(item.key == "reboot" and item.done is False for item in items)
-        if not (self._requested or (is_missing and self._may_ask() and await _agrees())):
+        if not (self._requested or (is_missing and await self._agrees())):
             return
         if not systemd_runs():
             self._output.warn("--service needs systemd, which does not run here, so `threefold up` keeps running")
@@ -71,24 +67,6 @@ class Installer:
         """After the end of `up`: wait for the installation, and return its exit code. None if none runs."""
         return self._process.wait() if self._process else None
 
-    def _may_ask(self) -> bool:
-        """A process in the background would be suspended when it reads the terminal, and commits wait for this one."""
-        if self._output.as_json or self._output.quiet or not (systemd_runs() and os.isatty(0) and os.isatty(2)):
-            return False
-        return is_in_foreground()
-
-
-async def _agrees() -> bool:
-    """Ask without blocking the event loop, which keeps the servers running."""
-    loop, typed = asyncio.get_running_loop(), asyncio.Event()
-    termios.tcflush(0, termios.TCIFLUSH)  # an Enter during the long start is no answer
-    sys.stderr.write(_QUESTION)
-    sys.stderr.flush()
-    loop.add_reader(0, typed.set)
-    try:
-        await typed.wait()
-    finally:
-        loop.remove_reader(0)
-    with suppress(OSError):
-        return is_in_foreground() and os.read(0, 1024).lower() in {b"\n", b"y\n", b"yes\n"}
-    return False
+    async def _agrees(self) -> bool:
+        """Offer the installation to the person at the terminal, if there is one and systemd runs."""
+        return systemd_runs() and may_ask(self._output) and await answer_to(_QUESTION) in {"", "y", "yes"}

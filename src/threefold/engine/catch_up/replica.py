@@ -18,7 +18,8 @@ from psycopg.rows import dict_row
 
 from threefold.engine.catch_up.decision import ReplicaState
 from threefold.engine.catch_up.segments import Segments
-from threefold.engine.protect.replica import STARTED_SQL, Replica
+from threefold.engine.health.primary_facts import STARTED_SQL
+from threefold.engine.protect.replica import Replica
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.server.pid_file import read_pid_file

@@ -19,12 +19,14 @@ from threefold.engine.files.observer import Primary
 from threefold.engine.health import beacon
 from threefold.engine.health.agent_links import CUT_OFF
 from threefold.engine.health.recovery_marks import recoveries_in
+from threefold.engine.production.judgement import read_postmaster
+from threefold.engine.production.life import leads_for
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.hosts import next_primary_dsn, unless_superseded
 from threefold.postgres.replication import messages
-from threefold.postgres.replication.connection import Identity, ReplicationLink, StreamEnd
+from threefold.postgres.replication.connection import ReplicationLink, StreamEnd
 from threefold.postgres.replication.messages import Keepalive, WalData
 from threefold.postgres.replication.shutdown import unless_blocking_shutdown
 from threefold.postgres.wal.timeline import parse_history
@@ -190,7 +192,7 @@ async def _part(link: ReplicationLink, stores: SetStores) -> int:
             first = first or leader
             age = abs((clock.now() - datetime.fromisoformat(leader.at)).total_seconds())
             fresh = beacon.sequence(leader) > beacon.sequence(first) or age < 2 * beacon.PERIOD_S
-            if fresh and _leads(leader, await link.identify()):
+            if fresh and await _leads(leader, link):
                 return leader.part
         await clock.sleep(_LEADER_POLL_S)
     raise Unavailable(
@@ -199,14 +201,20 @@ async def _part(link: ReplicationLink, stores: SetStores) -> int:
     )
 
 
-def _leads(leader: beacon.LeaderStatus, server: Identity) -> bool:
-    """Decide whether the leader's beacon shows that the DRaaS server writes the log of this very server.
+async def _leads(leader: beacon.LeaderStatus, link: ReplicationLink) -> bool:
+    """Decide whether the leader of this beacon writes the log of this very server.
 
-    The system and the timeline must match, the leader must not be waiting for a primary, and the log must not have more
-    WAL than the server.
+    A leader streams only from production, so the agent shares its judgement. The beacon must also fit the server's WAL,
+    or it may be that of an earlier part of the log.
     """
+    server = await link.identify()
     same = (leader.system_identifier, leader.timeline) == (server.system_id, server.timeline)
-    return same and leader.state != "waiting-for-primary" and leader.settled <= server.flushed
+    if not same or leader.state == "waiting-for-primary" or leader.settled > server.flushed:
+        return False
+    postmaster = await read_postmaster(link.dsn)
+    if postmaster is None:  # this server refuses SQL to our role, so it would refuse the leader's queries too
+        return leader.commits is None or bool(leader.commits.error)
+    return leads_for(leader, postmaster)
 
 
 def _ahead(primary: datetime, own: datetime) -> int:

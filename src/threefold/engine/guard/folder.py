@@ -1,7 +1,8 @@
 """The guard's folder, which has what it must know at a restart without the stores.
 
     {system}.lock        locked by the running guard, with its process id; its time shows that the guard works
-    {system}.standing    what the stores last said (standing.py); the DRaaS server writes it too
+    {system}.standing    what the stores last said (knowledge.py); the DRaaS server writes it too
+    {system}.role        "copy" or "replaced", if the DRaaS server last judged the primary so
     {system}.periods     the periods whose end the stores do not have yet
     {system}.going-on    work goes on until the protection is back; "asked" in it: by `threefold guard --now`
     {system}.log         the log of a guard that was started in the background
@@ -20,7 +21,9 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from threefold.engine.guard.standing import Standing
+from threefold.engine.guard.knowledge import Knowledge
+from threefold.engine.production.standing import Role
+from threefold.engine.production.succession import succession_from
 from threefold.kernel.atomic_file import owner_of, replace_file
 
 # A running guard renews the decision to go on. One that is older than this was made about another outage.
@@ -52,8 +55,9 @@ class GuardFolder:
         """Derive the paths of the guard's files for ``system`` in ``folder``, without touching the disk."""
         self.path = folder
         self.lock, self.log = folder / f"{system}.lock", folder / f"{system}.log"
-        self._standing, self._periods = folder / f"{system}.standing", folder / f"{system}.periods"
+        self._knowledge, self._periods = folder / f"{system}.standing", folder / f"{system}.periods"
         self._going_on = folder / f"{system}.going-on"
+        self._role = folder / f"{system}.role"
 
     def create(self) -> None:
         """Create the guard's folder if it is missing.
@@ -64,17 +68,29 @@ class GuardFolder:
             self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
             hand_over(self.path)
 
-    def standing(self) -> Standing | None:
+    def knowledge(self) -> Knowledge | None:
         """Return what the stores last said about the limit and the active primary, or None if nothing is saved."""
-        return standing_from(record) if isinstance(record := _read(self._standing), dict) else None
+        return knowledge_from(record) if isinstance(record := _read(self._knowledge), dict) else None
 
-    def learn(self, news: Standing) -> Standing:
-        """Merge ``news`` from the stores into the saved standing, save the result, and return it."""
-        before = self.standing()
-        known = (before or Standing()).updated(news)
+    def learn(self, news: Knowledge) -> Knowledge:
+        """Merge ``news`` from the stores into the saved knowledge, save the result, and return it."""
+        before = self.knowledge()
+        known = (before or Knowledge()).updated(news)
         if known != before:
-            self._write(self._standing, asdict(known))
+            self._write(self._knowledge, asdict(known))
         return known
+
+    def role(self) -> Role | None:
+        """Return whether the primary was last judged to be a copy or replaced, for times when it does not answer."""
+        saved = _read(self._role)
+        return next((each for each in Role if each == saved), None)
+
+    def keep_role(self, role: Role | None) -> None:
+        """Save the role of a primary that is a copy or replaced. None deletes the saved role."""
+        if role is None:
+            self._role.unlink(missing_ok=True)
+        elif role is not self.role():
+            self._write(self._role, role)
 
     def periods(self) -> list[Period]:
         """Return the saved unprotected periods whose end the stores do not have yet."""
@@ -121,9 +137,11 @@ class GuardFolder:
         replace_file(path, json.dumps(record), mode=None, owner=owner, requires_owner=False, draft_name=draft_name)
 
 
-def standing_from(record: dict[str, Any]) -> Standing:
-    """Build a `Standing` from its JSON record, and ignore fields of later versions."""
-    return Standing(**{each.name: record[each.name] for each in fields(Standing) if each.name in record})
+def knowledge_from(record: dict[str, Any]) -> Knowledge:
+    """Build a `Knowledge` from its JSON record, and ignore fields of later versions."""
+    known = {each.name: record[each.name] for each in fields(Knowledge) if each.name in record}
+    known["chain"] = tuple(map(succession_from, record.get("chain", ())))
+    return Knowledge(**known)
 
 
 def hand_over(path: Path) -> None:

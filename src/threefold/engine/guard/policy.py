@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 from threefold.engine.health.active_site import APPLICATION_NAME
 from threefold.engine.health.agent_links import WalSender
 from threefold.engine.health.commit_rules import our_standbys, parse_standby_names
+from threefold.engine.production.standing import Server
 
 RESUME_S: Final = 1.0  # replaces max_wait once it is decided that work goes on
 _TROUBLE_S: Final = 1.5  # a longer wait or absence is no part of normal work
@@ -42,8 +43,7 @@ class Reading:
     replication slot.
     """
 
-    system: int
-    timeline: int
+    server: Server
     standby_names: str
     wal_end: int
     waiting: tuple[str, ...]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from typing import Any, Final, Self
 
 import psycopg
@@ -11,6 +12,8 @@ from psycopg.rows import dict_row
 
 from threefold.engine.guard.policy import Reading
 from threefold.engine.health.agent_links import STAND_IN, WalSender
+from threefold.engine.production.server_marks import ServerMarks, identify_server
+from threefold.engine.production.standing import Server
 from threefold.kernel.deadline import deadline
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.lsn import Lsn
@@ -25,6 +28,7 @@ from threefold.postgres.replication.messages import WalData
 
 _TIMEOUT_S: Final = 5.0
 _SENDER_TIMEOUT: Final = "-c wal_sender_timeout=10s"  # a frozen guard must not keep the place of a real standby
+_ORIGIN_SESSION: Final = "origin for threefold"
 _SETUP: Final = "SET search_path = pg_catalog; SET default_transaction_read_only = on"
 _SERVER: Final = """
 SELECT (SELECT system_identifier FROM pg_control_system()) AS system, pg_has_role('pg_read_all_stats', 'USAGE') AS sees,
@@ -36,6 +40,7 @@ SELECT ARRAY(SELECT concat_ws(' ', pid, query_start) FROM pg_stat_get_activity(N
               ORDER BY query_start DESC) AS waiting,
        (pg_current_wal_flush_lsn() - '0/0')::int8 AS wal_end, current_setting('synchronous_standby_names') AS names,
        (SELECT (restart_lsn - '0/0')::int8 FROM pg_replication_slots WHERE slot_name = {slot}) AS stored,
+       ARRAY(SELECT slot_name::text FROM pg_replication_slots) AS slots,
        (SELECT coalesce(json_agg(json_build_array(application_name, state, sync_state, false, (flush_lsn - '0/0')::int8,
                                                   (replay_lsn - '0/0')::int8, (write_lsn - '0/0')::int8, pid)), '[]')
           FROM pg_stat_replication WHERE state IS NOT NULL) AS senders
@@ -56,7 +61,8 @@ class Session:
         self._dsn = dsn
         self._reading = _READING.format(slot=literal(slot))
         self._name = name
-        self._system = self._timeline = 0
+        self._marks = ServerMarks(slot)
+        self._server = Server(0, 0)
 
     @classmethod
     async def open(cls, dsn: str, slot: str, name: str) -> Self:
@@ -82,9 +88,8 @@ class Session:
         (row,) = await self._rows(self._reading)
         senders = tuple(WalSender(name or "", state, sync or "", *more) for name, state, sync, *more in row["senders"])
         stored = row["stored"] or 0
-        return Reading(
-            self._system, self._timeline, row["names"], row["wal_end"], tuple(row["waiting"]), senders, stored
-        )
+        server = self._marks.added_to(self._server, row["slots"])
+        return Reading(server, row["names"], row["wal_end"], tuple(row["waiting"]), senders, stored)
 
     def use_password(self, password: str | None) -> None:
         """Use another password for the stand-ins. The session itself needs no new login."""
@@ -114,7 +119,7 @@ class Session:
         link = await ReplicationLink.connect(dsn, application_name=name, connect_timeout_s=_TIMEOUT_S)
         try:
             at = await link.identify()
-            if (at.system_id, at.timeline) != (self._system, self._timeline):
+            if (at.system_id, at.timeline) != (self._server.system, self._server.timeline):
                 raise Unavailable("the primary's address now leads to another server")
             await link.start_streaming(slot=None, start=at.flushed, timeline=at.timeline)
         except BaseException:
@@ -127,7 +132,7 @@ class Session:
         await self._connection.close()
 
     async def _identify(self) -> None:
-        """Make the session read-only, and read the server's system identifier and timeline.
+        """Make the session read-only, and read the server's system identifier, timeline and origin.
 
         Raises Unavailable for a server in recovery, and BadInput if the role cannot see which commits wait.
         """
@@ -137,7 +142,11 @@ class Session:
             raise Unavailable("the server is in recovery: it takes no writes")
         if not row["sees"]:
             raise BadInput("the role cannot see which commits wait", hint="grant it pg_monitor: `threefold check`")
-        self._system, self._timeline = row["system"] % 2**64, int(row["timeline"], 16)
+        self._server = Server(row["system"] % 2**64, int(row["timeline"], 16))
+        if self._server.timeline > 1:  # only a replication connection may read the history file
+            opening = ReplicationLink.connect(self._dsn, application_name=_ORIGIN_SESSION, connect_timeout_s=_TIMEOUT_S)
+            async with await opening as link:
+                self._server = replace(self._server, origin=(await identify_server(link)).origin)
 
     async def _rows(self, query: str) -> list[dict[str, Any]]:
         """Run a query with a time limit, and return its rows.

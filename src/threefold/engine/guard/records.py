@@ -9,10 +9,11 @@ from typing import Any, Final
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.engine.guard.folder import Period
+from threefold.engine.guard.knowledge import Knowledge
 from threefold.engine.guard.policy import Reading
-from threefold.engine.guard.standing import Standing
 from threefold.engine.health.active_site import ActiveSite
 from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.production.succession import Chain
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.features import Feature, FeatureGate
@@ -97,7 +98,8 @@ class GuardRecords:
         """
         first = await read()
         places = {key: place for key in keys if (place := place_of(key))}
-        own = [key for key, at in places.items() if (at.system, at.timeline) == (first.system, first.timeline)]
+        server = first.server
+        own = [key for key, at in places.items() if (at.system, at.timeline) == (server.system, server.timeline)]
         if not own or not await catches_up(first, read, self.clock):
             return set()
         return {key for key in own if await self._write(self._declaration(key, end=Lsn(first.wal_end)))}
@@ -132,16 +134,16 @@ def is_stored(declared: Declared, key: str) -> bool:
     return len(declared.holders.get(key, ())) >= QUORUM
 
 
-def standing_of(active: ActiveSite, leader: LeaderStatus | None) -> Standing:
-    """Derive from the active site and the leader's beacon which primary the guard may stand in for."""
+def knowledge_of(active: ActiveSite, leader: LeaderStatus | None, chain: Chain) -> Knowledge:
+    """Derive from the active site, the leader's beacon and the chain which primary the guard may stand in for."""
     address: dict[str, Any] = conninfo_to_dict(active.primary.dsn) if active.switch and active.primary else {}
     dsn = make_conninfo("", **{name: value for name, value in address.items() if name != "password"})
-    sites = Standing(site=active.site, dsn=dsn, switch=active.switch, under_way=active.under_way)
+    sites = Knowledge(site=active.site, dsn=dsn, switch=active.switch, under_way=active.under_way, chain=chain)
     if leader is None:
         return sites
     # Each switch promotes a server to a new timeline, also before a leader has reported on it.
     timeline = leader.timeline + (1 if leader.switch < active.switch else 0)
-    return replace(sites, system=leader.system_identifier, timeline=timeline, epoch=leader.epoch)
+    return replace(sites, system=leader.system_identifier, part=leader.part, timeline=timeline, epoch=leader.epoch)
 
 
 def _too_few() -> Unavailable:

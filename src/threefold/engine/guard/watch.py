@@ -2,7 +2,7 @@
 
 The order of the steps keeps a recovery truthful:
 
-1. The stores have recorded that the wait has a limit, and the primary is not known to be deposed (standing.py).
+1. The stores have recorded that the wait has a limit, and the primary is not known to be deposed (knowledge.py).
 2. The guard connects as a standby, and waits until the primary shows that connection. It confirms nothing yet.
 3. It stores the period in its folder, and hands it to the recorder, which declares it and sends the alert.
 4. It confirms.
@@ -21,9 +21,10 @@ from math import inf
 from typing import Final, Protocol
 
 from threefold.engine.guard.folder import GoingOn, GuardFolder, Period
+from threefold.engine.guard.knowledge import Knowledge
 from threefold.engine.guard.policy import RESUME_S, Policy, Reading, StandIn
-from threefold.engine.guard.standing import Standing
 from threefold.engine.health.active_site import APPLICATION_NAME, GUARD_SESSION, HELD_GUARD_SESSION
+from threefold.engine.production.standing import Role
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.report import Level, Report
@@ -34,6 +35,7 @@ _BUSY_POLL_S: Final = 0.25
 _VISIBLE_POLL_S: Final = 0.02
 _VISIBLE_POLLS: Final = 100
 _NEWS_WAIT_S: Final = 2.5  # extends the limit until the recorder has tried to read the stores once
+_FIRST_NEWS_WAIT_S: Final = 20.0  # the same for a new session on the primary
 _LOOK_AGAIN_S: Final = 10.0
 _UNREACHABLE_S: Final = 5.0  # a primary that is away for this long may have been replaced
 
@@ -79,19 +81,21 @@ class Order:
     """The guard's instruction to its recorder.
 
     The recorder declares the ``periods``, and later ends them. ``confirms`` says whether the guard stands in now.
-    ``refusal`` says why commits keep waiting beyond the limit.
+    ``refusal`` says why commits keep waiting beyond the limit. With ``is_copy``, the recorder only reads, because
+    the periods of a copy are not production's.
     """
 
     periods: tuple[Period, ...] = ()
     confirms: bool = False
     refusal: str = ""
+    is_copy: bool = False
 
 
 class Recorder(Protocol):
     """The guard's access to the stores and to the receivers of alerts. It works only while it has an order."""
 
     @property
-    def news(self) -> Standing | None:
+    def news(self) -> Knowledge | None:
         """Return what the stores have said since the recorder began its current work, or None if nothing yet."""
         ...
 
@@ -135,9 +139,10 @@ class Guard:
         self._address = ""  # the DSN with which that session was opened
         self._connected_at = 0.0
         self._deposed = ""  # why the server of that session must not confirm commits
+        self._is_copy = folder.role() is Role.COPY
         self._links: list[Link] = []
         self._policy = Policy()
-        self._standing = self._stored = folder.standing() or Standing()
+        self._knowledge = self._stored = folder.knowledge() or Knowledge()
         self._periods = folder.periods()
         self._going_on: GoingOn = ""
         self._verified = False  # the stores were read since that session began
@@ -164,9 +169,10 @@ class Guard:
             await self.disconnect()
             self._log_once("primary", "cannot watch the primary", error.message, error.hint)
             trouble = self._clock.monotonic() - self._answered_at > _UNREACHABLE_S
-        unrecorded = self.limit_s < inf and not (self._standing.allowed and self._verified)
+        unrecorded = self.limit_s < inf and not (self._knowledge.allowed and self._verified)
         needed = trouble or unrecorded or bool(self._periods)
-        self._recorder.set_order(Order(tuple(self._periods), bool(self._links), refusal) if needed else None)
+        order = Order(tuple(self._periods), bool(self._links), refusal, self._is_copy)
+        self._recorder.set_order(order if needed else None)
         self._folder.show_life(going_on=bool(self._going_on))
         is_busy = self._links or (self._primary and not refusal and self._policy.waited_s(self._clock.monotonic()))
         return _BUSY_POLL_S if is_busy else _CALM_POLL_S
@@ -183,13 +189,13 @@ class Guard:
 
     def _learn(self) -> None:
         """Take in what the recorder and the DRaaS server have read in the stores, and drop ended periods."""
-        if (stored := self._folder.standing()) is not None and stored != self._stored:
-            self._standing, self._stored = self._standing.updated(stored), stored
+        if (stored := self._folder.knowledge()) is not None and stored != self._stored:
+            self._knowledge, self._stored = self._knowledge.updated(stored), stored
         elif (news := self._recorder.news) is not None:
-            self._standing, self._verified = self._standing.updated(news), True
-        if self.limit_s == inf and self._standing.allowed:  # the DRaaS server withdraws the record of the limit
-            self._standing = replace(self._standing, allowed=False)
-            self._save(lambda: self._folder.learn(self._standing))
+            self._knowledge, self._verified = self._knowledge.updated(news), True
+        if self.limit_s == inf and self._knowledge.allowed:  # the DRaaS server withdraws the record of the limit
+            self._knowledge = replace(self._knowledge, allowed=False)
+            self._save(lambda: self._folder.learn(self._knowledge))
         if ended := [each for each in self._periods if each.key in self._recorder.ended]:
             self._periods = [each for each in self._periods if each not in ended]
             self._save(lambda: self._folder.keep_periods(self._periods))
@@ -202,18 +208,19 @@ class Guard:
         """
         primary = await self._session()
         reading, now = await primary.read(), self._clock.monotonic()
-        self._answered_at, self._deposed = now, self._standing.deposed(reading.system, reading.timeline)
+        self._answered_at, self._deposed = now, self._knowledge.deposed(reading.server)
+        self._is_copy = reading.server.met_production
         self._log_once("deposed", "the guard is held back", self._deposed, "threefold status")
         self._follow_decision(reading)
         self._policy.observe(reading, now, self.limit_s)
         if self._going_on and self._policy.is_protected_again(now):
             await self._return_to_protection()
         await self._drop_ended_links()
-        refusal = self._standing.refusal(reading.system, reading.timeline, asked=self._going_on == "asked")
+        refusal = self._knowledge.refusal(reading.server, asked=self._going_on == "asked")
         if refusal and self.limit_s == inf and not self._deposed:
             refusal = 'max_wait is now "forever"'
         limit_s = RESUME_S if self._going_on else self.limit_s
-        limit_s += 0.0 if self._links or self._recorder.has_tried else _NEWS_WAIT_S
+        limit_s += self._wait_for_news_s(now)
         wanted = self._policy.wanted(reading, now, limit_s, [each.pid for each in self._links])
         if wanted is None or refusal:
             await self._leave()
@@ -224,9 +231,19 @@ class Guard:
         self._log_once("refusal", "commits wait, and the guard does not end that", refusal, "threefold status", "error")
         return refusal
 
+    def _wait_for_news_s(self, now: float) -> float:
+        """Return how much longer commits wait because the recorder has not tried to read the stores yet.
+
+        A primary that has just booted may have been replaced meanwhile, and the recorder starts slowly then.
+        """
+        if self._links or self._recorder.has_tried:
+            return 0.0
+        is_new_session = not self._verified and now - self._connected_at < _FIRST_NEWS_WAIT_S
+        return _FIRST_NEWS_WAIT_S if is_new_session else _NEWS_WAIT_S
+
     async def _session(self) -> Primary:
         """Return the session on the primary, and connect again if there is none or the primary may have changed."""
-        address, now = self._standing.dsn or self.address, self._clock.monotonic()
+        address, now = self._knowledge.dsn or self.address, self._clock.monotonic()
         if self._address != address or (self._deposed and now - self._connected_at > _LOOK_AGAIN_S):
             await self.disconnect()  # another of the address's hosts may be the primary now
         if self._primary is None:
@@ -282,7 +299,7 @@ class Guard:
         if new := self._links[len(earlier) :]:
             shown = await self._until_shown(primary, new)
             self._learn()
-            if self._standing.deposed(reading.system, reading.timeline):
+            if self._knowledge.deposed(reading.server):
                 await self._leave()
                 return
             if not any(each.pid in shown for each in earlier):
@@ -317,7 +334,7 @@ class Guard:
         ``name`` is the standby for which the guard stands in.
         """
         start = min(position for position in (reading.stored, reading.released(name), reading.wal_end) if position)
-        key = period_key(reading.system, reading.timeline, start, self._clock.new_id()[:8])
+        key = period_key(reading.server.system, reading.server.timeline, start, self._clock.new_id()[:8])
         standby = "the DRaaS server" if name == APPLICATION_NAME else f"the files agent {name}"
         cause = f"{standby} {'did not confirm commits' if reading.real(name) else 'is not connected'}"
         self._periods.append(Period(key, self._clock.now().isoformat(timespec="seconds"), cause))
@@ -325,7 +342,7 @@ class Guard:
         self._save(lambda: self._folder.keep_periods(self._periods))
         if self._going_on == "limit" and not self._folder.going_on(self._clock.now()):
             self._save(lambda: self._folder.set_going_on("limit"))
-        self._recorder.set_order(Order(tuple(self._periods), confirms=True))
+        self._recorder.set_order(Order(tuple(self._periods), confirms=True, is_copy=self._is_copy))
         self._report("work goes on unprotected", level="error", cause=cause, hint="threefold status")
 
     async def _drop_ended_links(self) -> None:

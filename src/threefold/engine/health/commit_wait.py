@@ -80,6 +80,7 @@ class CommitReport:
     wal_end: int = 0
     agents: tuple[AgentLink, ...] | None = None  # the connected files agents; None: unknown
     guard: str | None = None  # see `PrimaryState`; None: not reported
+    started: str = ""  # the start of the primary's postmaster, which tells it from its clones; "": unknown
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,9 @@ from threefold.engine.health.manager import Manager
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.sql_text import identifier
 
+# Identifies a running postmaster: its start time in microseconds, whatever the session's time zone is.
+STARTED_SQL = "(extract(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1000000)::int8::text"
+
 SETTINGS = (
     "archive_mode",
     "data_checksums",

@@ -10,6 +10,9 @@ epoch after another. `primary_connector.py` connects to the primary, and `log_in
 runs and ends the epoch, `epoch.py` connects its components, `wal_receiver.py` keeps the stream alive, and `voters.py`
 looks after the stores. All of them get their settings and services from `deployment.py`.
 
+**A recovered, replaced or cloned primary.** `production_gate.py` judges it by the rules of `engine/production`, and
+stores its succession.
+
 **A commit.** `stream.py` receives the WAL, and `group_commit.py` says how long a commit waits for others.
 `storage/quorum/appender.py` decides which objects to create, and `storage/quorum/log_writer.py` creates them with
 `storage/stores/frame_stream.py` or `storage/stores/remote.py`. When they are on two stores, `stream.py` reports the new

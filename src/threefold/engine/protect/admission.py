@@ -12,9 +12,9 @@ from typing import Final
 
 from psycopg.conninfo import make_conninfo
 
+from threefold.engine.health.primary_facts import STARTED_SQL
 from threefold.engine.protect.continuity import Continuation, NewPart
 from threefold.engine.protect.deployment import Deployment
-from threefold.engine.protect.replica import STARTED_SQL
 from threefold.kernel.errors import Unavailable
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.sql import read_only_session
@@ -39,15 +39,15 @@ class Barred(Unavailable, kind="Unavailable"):
 class Admission:
     """Decides for each attempt to lead for one site whether the fence of a catch-up bars the primary.
 
-    ``switch`` is the number of the switch that made the site active; heirs of other switches are ignored. ``overrule``
-    means that an operator has decided for the primary. That ends only the fences that exist at the first check.
+    ``switch`` is the number of the switch that made the site active; heirs of other switches are ignored.
     """
 
-    def __init__(self, deps: Deployment, switch: int, *, overrule: bool = False) -> None:
+    def __init__(self, deps: Deployment, switch: int) -> None:
         self._deps = deps
         self._switch = switch
-        # Fences up to this epoch are overruled. It is None until the first check has found the existing fences.
-        self._overruled_epoch: int | None = None if overrule else 0
+        # Fences up to this epoch are overruled. It is None until the next check has found the existing fences.
+        self._overruled_epoch: int | None = 0
+        self._choice = ""
         self._wait: tuple[Heir, float] | None = None  # the heir that is not ready, and when the wait began
 
     async def check(self, found: LogState, link: ReplicationLink, decision: Continuation | NewPart) -> Heirs:
@@ -70,9 +70,15 @@ class Admission:
                 raise error
         return ready_heirs(heirs)
 
+    def overrule(self, choice: str) -> None:
+        """Apply an operator's ``choice`` of the primary. Each choice ends only the fences of the next check."""
+        if choice != self._choice:
+            self._choice, self._overruled_epoch = choice, None
+
     def began(self) -> None:
         """Record that an epoch is about to stream, which uses up the operator's permission to overrule a fence."""
         self._overruled_epoch = 0
+        self._choice = ""
 
     def _has_waited_for(self, heir: Heir) -> bool:
         """Decide whether the primary has waited `CATCH_UP_S` for an heir that is not ready, and may continue.

@@ -29,6 +29,9 @@ receives nothing from the primary, brings them to two stores first.
 
 **A catch-up** fences like a switch, but leaves its order in slot 0 (catch_up_fence.py). The check for it, in
 admission.py, follows the take-over for the same reason as the check of the site.
+
+**A recovered server** replaces production by a succession. production_gate.py reads the chain after the take-over, and
+extends it before slot 0.
 """
 
 from __future__ import annotations
@@ -41,11 +44,13 @@ from typing import Final
 
 from threefold.engine.health.active_site import ActiveSite, ReadActiveSite, SiteChangedError
 from threefold.engine.health.loss import reason_of_part
+from threefold.engine.production.standing import LogHead, Role, Standing
 from threefold.engine.protect.admission import Admission
 from threefold.engine.protect.comparison import Comparison, compare, history_file, same_lineage, wal_of_primary
 from threefold.engine.protect.continuity import Continuation, NewPart
 from threefold.engine.protect.deployment import Deployment
 from threefold.engine.protect.log_init import Log
+from threefold.engine.protect.production_gate import ComparedLog, ProductionGate
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.connection import ReplicationLink
@@ -54,6 +59,7 @@ from threefold.postgres.wal.timeline import begins_at, fork_point, parse_history
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.constants import QUORUM, WIDE_WINDOW
 from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.heirs import Heirs
 from threefold.storage.quorum.history import EarlierPart, systems_of
 from threefold.storage.quorum.history import History as Spans
 from threefold.storage.quorum.kept_data import checked_fence
@@ -118,7 +124,7 @@ class Candidate:
     silent then may be needed for the quorum by now.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - each check of an attempt has its own object
         self,
         deps: Deployment,
         log: Log,
@@ -127,6 +133,7 @@ class Candidate:
         active: ActiveSite,
         read_active_site: ReadActiveSite,
         *,
+        gate: ProductionGate,
         own_end: tuple[int, int] | None = None,
         admission: Admission | None = None,
     ) -> None:
@@ -143,6 +150,7 @@ class Candidate:
         self._comparison = comparison
         self._driver = Driver(deps.stores, deps.clock)
         self._cache = deps.cache
+        self._gate = gate
         self._admission = admission or Admission(deps, active.switch)
         self._scope = Scope(
             log.members,
@@ -164,12 +172,13 @@ class Candidate:
     async def compare_with_log(self) -> NewPart | None:
         """Compare the primary with the log before any claim, and return why a new part has to begin, if one has to.
 
-        Changes nothing. Returns None if the primary continues the log, or the log has not begun. Raises Refused for
-        another database system, and Barred for a deposed primary.
+        Changes nothing in the stores. Returns None if the primary continues the log, or the log has not begun. Raises
+        Refused for another database system, Barred for a deposed primary, and NotProduction
+        for a replaced one or a copy.
         """
         decision = await compare(self._driver, self._scope, self._comparison)
         if decision is not None and self._comparison.found is not None:
-            await self._admission.check(self._comparison.found, self._link, decision)
+            await self._admit(self._comparison.found, decision, after_fence=False)
         return decision if isinstance(decision, NewPart) else None
 
     async def lead(
@@ -193,9 +202,13 @@ class Candidate:
         decision = None
         if found is not None:
             decision = await self._comparison.decide(found)
-            found = replace(found, heirs=await self._admission.check(found, self._link, decision))
+            found = replace(found, heirs=await self._admit(found, decision, after_fence=True))
+        else:
+            await self._comparison.check_first_system()
+            await self._gate.begin_log(self._link, self._log)
         if isinstance(decision, NewPart) and not may_begin_part:
             raise Unavailable(f"a new part of the log has to begin: {decision.reason}", hint="it is tried again")
+        await self._gate.store_succession(self._link, self._log, epoch)
         # All checks have passed. Up to `start`, which creates slot 0, the rest only chooses that slot's content.
         spool = self._comparison.spool
         settles_only = False
@@ -228,9 +241,33 @@ class Candidate:
             scope, epoch, first, begin.history, resumed, fits, begin.earlier, settles_only, why, self._link.dsn
         )
 
+    async def _admit(self, found: LogState, decision: Continuation | NewPart, *, after_fence: bool) -> Heirs:
+        """Check that the primary is production and that no catch-up bars it. Returns the heirs for slot 0."""
+        gate = self._gate
+        await gate.judge(self._link, self._log, self._compared(found, decision), after_fence=after_fence)
+        if gate.standing != Standing(Role.REPLACED):  # after a promotion, the heir says more precisely what happened
+            gate.require_production()
+        if gate.is_chosen:
+            self._admission.overrule(gate.mark_of_choice)
+        heirs = await self._admission.check(found, self._link, decision)
+        gate.require_production()
+        return heirs
+
+    def _compared(self, found: LogState, decision: Continuation | NewPart) -> ComparedLog:
+        """Describe the log ``found`` for the judgement of the primary's standing."""
+        head = LogHead(
+            system=systems_of(self._log.format.log, found.earlier)[-1],
+            part=part_of(found.timeline),
+            timeline=timeline_of(found.timeline),
+            epoch=found.epoch,
+            end=found.placed,
+            server=self._comparison.log_server,
+            continued=isinstance(decision, Continuation),
+        )
+        return ComparedLog(head, found.end, lacks=isinstance(decision, NewPart) and decision.lacks)
+
     async def _opening_of_log(self, restart: Lsn) -> EpochOpening:
         """Prepare the very first slot 0 of a log, which begins in the WAL segment that holds ``restart``."""
-        await self._comparison.check_first_system()
         timeline, at = await self._segment_start_near(restart)
         return opening(None, await self._free_line(timeline, 0), at)
 

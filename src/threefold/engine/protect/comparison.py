@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 
+from threefold.engine.production.origin import FIRST_SERVER, server_of
 from threefold.engine.protect.continuity import (
     Continuation,
     NewPart,
@@ -91,6 +92,7 @@ class Comparison:
         self._spooling = spooling
         self._gate = gate
         self.found: LogState | None = None  # the log of the last decision
+        self.log_server = FIRST_SERVER  # the id of the server that has written the end of that log
         self.spool: SpoolFile | None = None  # the spool that continues the log, according to the last decision
 
     async def decide(self, found: LogState) -> Continuation | NewPart:
@@ -129,6 +131,9 @@ class Comparison:
         """
         identity = await self._link.identify()
         self.spool = await self._spool(found)
+        timeline = timeline_of(found.timeline)
+        stored = await self._stored_history(found.timeline) if timeline > 1 else None
+        self.log_server = server_of(stored)
         protected = systems_of(self._log.format.log, found.earlier)[-1]
         if identity.system_id != protected:
             return await part_for_successor(
@@ -140,15 +145,16 @@ class Comparison:
             )
         content = await self._link.timeline_history(identity.timeline)
         history = parse_history(identity.timeline, content)
-        timeline = timeline_of(found.timeline)
         # If the primary is on another timeline, it has left the timeline of the spool.
         spool = self.spool if identity.timeline == timeline else None
         end = max(found.end, spool.end) if spool is not None else found.end
 
-        if timeline > 1:
-            kept = parse_history(timeline, await self._stored_history(found.timeline))
-            if differs := history_mismatch(timeline, kept, history):
-                return differs
+        if differs := history_mismatch(timeline, parse_history(timeline, stored), history):
+            return differs
+        if identity.timeline == timeline and server_of(content) != self.log_server:
+            return NewPart(
+                f"the primary's timeline {timeline} is not the log's: two servers were recovered", lacks=True
+            )
         try:
             after_fork = await self._after_fork(found, history)
         except OtherHistory as error:
@@ -294,7 +300,9 @@ async def stored_histories(
 
 
 def same_lineage(timeline: int, one: bytes, other: bytes | None) -> bool:
-    """Decide whether two history files of a timeline name the same ancestors, with the same switch points."""
+    """Decide whether two history files of a timeline name the same server, ancestors and switch points."""
+    if server_of(one) != server_of(other):
+        return False
     first, second = (parse_history(timeline, content).switches for content in (one, other))
     return [(each.timeline, each.at) for each in first] == [(each.timeline, each.at) for each in second]
 

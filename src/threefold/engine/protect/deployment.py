@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 
 from threefold.engine.health.leader_feed import LeaderFeed
+from threefold.engine.production.judgement import Judgement
 from threefold.engine.protect.primary_watch import CommitLog
 from threefold.engine.protect.spool_manager import SpoolLocation
 from threefold.engine.protect.stream import Durability
@@ -44,3 +45,4 @@ class Deployment:
     gate: FeatureGate = allow_all
     may_idle: Callable[[], Awaitable[bool]] | None = None  # whether no process needs frequent beacons
     cache: EntryCache = field(default_factory=EntryCache)  # the entries that this process has read
+    on_judgement: Callable[[Judgement], None] = lambda _: None  # receives each judgement of the primary's standing

@@ -9,13 +9,13 @@ other's epochs:
   streams. This timer restarts when the leader reports that it is between two epochs, and when another epoch is claimed.
 - A server that was fenced before it could stream doubles its timeouts for the next attempt.
 
-A candidate whose primary does not continue the log would begin a new part of the log. Two DRaaS servers with different
-primaries could then end each other's epochs for ever. Such a candidate therefore never takes over from a living leader,
-not even from one that is cut off from its primary. If it has seen the leader stream from another server, it also waits
-`RESTART_S` so that the leader can be restarted.
+The leader may also stream from another server, of which our primary is a clone or a recovery. While its beacon allows
+that, only its silence counts. An idle leader is then woken through the stores first, because it does not see our
+connection. If new beacons keep showing the other server alive, our primary has met production, and becomes a copy
+(engine/production). A promoted node of the leader's own cluster does not: the leader is about to follow it.
 
-An idle leader sees a candidate's connection to its primary within a second. A candidate with another primary wakes it
-through the stores, and allows for that time.
+A primary that does not continue the log would begin a new part of it. Two DRaaS servers with different primaries could
+then end each other's epochs for ever. So only a recovered one takes over from a leader that lives without its primary.
 """
 
 from __future__ import annotations
@@ -24,11 +24,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from threefold.engine.health.beacon import WAKE_S, LeaderStatus
+from threefold.engine.production.life import shows_life, start_of_primary
 
-# How long a leader that protects another server may be silent. It allows for an update or a restart of its machine.
-RESTART_S: Final = 120.0
-# The leader protects another server if so many beacons in a row report "streaming" while our primary has no stream.
-# A single such beacon may only be late.
+# So many new beacons must show another living primary. The first ones may describe ours before its restart.
 _BEATS_ELSEWHERE: Final = 3
 # The largest factor for the timeouts of a server that was fenced several times in a row.
 _MAX_FACTOR: Final = 16
@@ -64,19 +62,37 @@ class TakeoverObservation:
     production: bool = False  # the primary answered and takes writes
     streams: bool = False  # a standby streams from the primary's replication slot
     beacon_unknown: bool = False  # too few stores answered to know whether a beacon exists
+    started: str = ""  # the start of the primary's postmaster, if it answered
+    wake_up_overdue: bool = False  # an idle leader has had the time to answer this machine's request
+
+
+@dataclass(frozen=True, slots=True)
+class Contender:
+    """The primary for which a DRaaS server waits.
+
+    ``new_part`` means that it does not continue the log, ``is_recovered`` that it is a candidate for a succession, and
+    ``in_cluster`` that its address has several hosts.
+    """
+
+    timeline: int = 0
+    new_part: bool = False
+    is_recovered: bool = False
+    in_cluster: bool = False
 
 
 class Election:
     """Decides during one wait for leadership when the waiting DRaaS server takes over.
 
-    ``switch`` is the number of the switch that made our site active. ``new_part`` means that our primary does not
-    continue the log.
+    ``switch`` is the number of the switch that made our site active.
     """
 
-    def __init__(self, timeouts: TakeoverTimeouts, switch: int, now: float, *, new_part: bool = False) -> None:
+    def __init__(self, timeouts: TakeoverTimeouts, switch: int, now: float, contender: Contender) -> None:
         """Begin the wait for leadership at the time ``now``, with no beacon of a leader seen yet."""
-        self._timeouts = TakeoverTimeouts(timeouts.silence) if new_part else timeouts
-        self._new_part = new_part
+        self._silence = timeouts.silence
+        self._cut_off = None if contender.new_part else timeouts.cut_off
+        if contender.is_recovered:
+            self._cut_off = timeouts.silence
+        self._contender = contender
         self._beats_elsewhere = 0
         self._switch = switch
         self._beat: tuple[int, int] | None = None
@@ -85,42 +101,79 @@ class Election:
         self._idle: float | None = None  # since when the primary has had no stream
 
     @property
-    def protects_another(self) -> bool:
-        """Return whether the leader streams from another server than our primary.
-
-        This is detected only while our primary does not continue the log.
-        """
+    def met_production(self) -> bool:
+        """Return whether the leader has proved that it streams from a living primary other than ours."""
         return self._beats_elsewhere >= _BEATS_ELSEWHERE
 
-    def takeover_reason(self, seen: TakeoverObservation, now: float) -> str:  # noqa: C901, PLR0911, PLR0912 - the rules of the election, in their order
+    def takeover_reason(self, seen: TakeoverObservation, now: float) -> str:
         """Take in one observation, and return the reason to take over now, or "" while this server has to wait."""
         leader = seen.leader
         if leader is None:
-            if self._beat:
-                return ""
-            if not seen.beacon_unknown:
-                return "no leader has been seen yet"
-            silent = now - self._changed >= self._timeouts.silence
-            return f"no store has given a leader's beacon for {self._timeouts.silence:g} s" if silent else ""
-        if (leader.epoch, leader.beat) != self._beat:
-            self._beat, self._changed = (leader.epoch, leader.beat), now
-            if self._new_part and seen.production and leader.state == "streaming":
-                self._beats_elsewhere = 0 if seen.streams else self._beats_elsewhere + 1
+            return self._reason_without_beacon(seen, now)
+        self._note_beacon(leader, seen, now)
         if leader.switch < self._switch:
             return "the leader led for a site that is no longer active"
-        if self.protects_another and now - self._changed < RESTART_S:
-            return ""
         if leader.state == "stopped":
             return "the leader stopped cleanly"
         if seen.gone:
             return "the leader's process has ended"
-        silence = self._timeouts.silence + (WAKE_S if leader.idle_s and self._new_part else 0)
+        awaits_wake_up = leader.idle_s and self._may_be_elsewhere(leader, seen) and not seen.wake_up_overdue
+        silence = self._silence + (WAKE_S if awaits_wake_up else 0)
         if now - self._changed >= silence:
             return f"the leader has been silent for {silence:g} s"
-        if seen.claimed != self._claimed or leader.state == "between-epochs" or not seen.production or seen.streams:
+        return self._reason_without_stream(leader, seen, now)
+
+    def _reason_without_beacon(self, seen: TakeoverObservation, now: float) -> str:
+        """Return the reason to take over when no store has shown a beacon in this poll, or ""."""
+        if self._beat:
+            return ""
+        if not seen.beacon_unknown:
+            return "no leader has been seen yet"
+        is_silent = now - self._changed >= self._silence
+        return f"no store has given a leader's beacon for {self._silence:g} s" if is_silent else ""
+
+    def _reason_without_stream(self, leader: LeaderStatus, seen: TakeoverObservation, now: float) -> str:
+        """Return the reason to take over from a leader that reports, but does not stream from the primary, or ""."""
+        is_changing = seen.claimed != self._claimed or leader.state == "between-epochs"
+        if is_changing or not seen.production or seen.streams or self._may_be_elsewhere(leader, seen):
             self._claimed, self._idle = seen.claimed, None
         elif self._idle is None:
             self._idle = now
-        elif self._timeouts.cut_off is not None and now - self._idle >= self._timeouts.cut_off:
-            return f"the primary is reachable and has had no stream for {self._timeouts.cut_off:g} s"
+        elif self._cut_off is not None and now - self._idle >= self._cut_off:
+            return f"the primary is reachable and has had no stream for {self._cut_off:g} s"
         return ""
+
+    def _note_beacon(self, leader: LeaderStatus, seen: TakeoverObservation, now: float) -> None:
+        """Record when the beacon changes, and count the new ones that show another living primary."""
+        if seen.streams:
+            self._beats_elsewhere = 0
+        beat = leader.epoch, leader.beat
+        if beat == self._beat:
+            return
+        if self._beat is not None and beat > self._beat and self._shows_another(leader, seen):
+            self._beats_elsewhere += 1
+        self._beat, self._changed = beat, now
+
+    def _may_be_elsewhere(self, leader: LeaderStatus, seen: TakeoverObservation) -> bool:
+        """Decide whether the beacon leaves open that the leader streams from production, and ours is another server."""
+        if seen.streams or leader.state == "waiting-for-primary":
+            return False
+        if self._has_another_history:
+            return True
+        is_promoted = self._contender.timeline > leader.timeline
+        return not is_promoted and start_of_primary(leader) != seen.started
+
+    def _shows_another(self, leader: LeaderStatus, seen: TakeoverObservation) -> bool:
+        """Decide whether the beacon shows production alive on another server, while ours takes writes."""
+        ours = self._contender
+        is_new_leader_of_cluster = ours.in_cluster and not ours.is_recovered and ours.timeline > leader.timeline
+        if is_new_leader_of_cluster or not (seen.production and shows_life(leader)):
+            return False
+        theirs = start_of_primary(leader)  # an earlier build does not report it
+        differs = theirs != seen.started if theirs else self._has_another_history
+        return differs and self._may_be_elsewhere(leader, seen)
+
+    @property
+    def _has_another_history(self) -> bool:
+        """Return whether the WAL shows that our primary is not the server that the log has followed."""
+        return self._contender.new_part or self._contender.is_recovered

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import os
 from contextlib import AsyncExitStack
-from typing import Self
+from enum import Enum, auto
+from typing import NamedTuple, Self
 
 import psutil
 
 from threefold.engine.health import beacon
 from threefold.engine.health.active_site import ActiveSite, PrimaryAddress
 from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.primary_facts import STARTED_SQL
 from threefold.engine.health.wake_up import request_wake_up
 from threefold.engine.protect.deployment import Deployment
-from threefold.engine.protect.election import Election, TakeoverObservation, TakeoverTimeouts
+from threefold.engine.protect.election import Contender, Election, TakeoverObservation, TakeoverTimeouts
 from threefold.kernel.errors import ThreefoldError
 from threefold.postgres.hosts import has_several
 from threefold.postgres.sql import SqlLink, read_only_session
@@ -26,10 +28,29 @@ _POLL_S = 0.5
 _RESTART_POLL_S = 0.1
 _RESTART_S = 60.0
 _SQL_TIMEOUT_S = 2.0
-_PRIMARY_STATE_SQL = """
-SELECT NOT pg_is_in_recovery() AS production,
-       EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = %s AND active) AS streams
-"""
+_PRIMARY_STATE_SQL = f"""
+SELECT NOT pg_is_in_recovery() AS production, {STARTED_SQL} AS started,
+       EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = %s AND active) AS streams,
+       EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = %s) AS chosen
+"""  # noqa: S608 - only constants
+
+
+class Outcome(Enum):
+    """How a wait for leadership has ended. Only the first two allow a take-over."""
+
+    AT_ONCE = auto()
+    AFTER_WAIT = auto()
+    MET_PRODUCTION = auto()  # the leader protects another living server
+    CHANGED = auto()  # a person has chosen the primary, or another server has its address
+
+
+class _PrimaryState(NamedTuple):
+    """The primary's answer to one poll. The defaults stand for a primary that does not answer."""
+
+    production: bool = False
+    started: str = ""
+    streams: bool = False
+    chosen: bool = False
 
 
 async def wait_for_leadership(
@@ -37,54 +58,67 @@ async def wait_for_leadership(
     active: ActiveSite,
     primary: PrimaryAddress,
     timeouts: TakeoverTimeouts,
+    contender: Contender,
     *,
     fenced: bool,
-    new_part: bool = False,
-) -> bool:
-    """Wait until this DRaaS server should take over the log, and return whether it had to wait at all.
+    choice: str,
+) -> Outcome:
+    """Wait until this DRaaS server should take over the log, or has to judge its primary again.
 
     ``fenced`` means that another DRaaS server ended our epoch. If the newest beacon is still ours then, that server is
-    about to lead. ``new_part`` means that our primary does not continue the log.
+    about to lead. ``choice`` names the replication slot that appears when a person chooses the primary.
     """
     clock = deps.clock
-    election = Election(timeouts, active.switch, clock.monotonic(), new_part=new_part)
-    waited = warned = False
-    began = clock.monotonic()
-    async with _PrimaryView(primary) as view:
+    election = Election(timeouts, active.switch, clock.monotonic(), contender)
+    elected, began, wake_up_overdue = Outcome.AT_ONCE, clock.monotonic(), False
+    async with _PrimaryView(primary, choice) as view:
         while True:
             leader, known = await beacon.find_leader(
                 deps.stores, deps.keyring, lambda copies: deps.feed.read_all(copies, clock.monotonic())
             )
-            ours = leader is not None and leader.machine == deps.machine and leader.pid == os.getpid()
-            if ours and not fenced:
-                return waited
-            production, streams = await view.poll() if new_part or timeouts.cut_off is not None else (False, False)
-            gone = leader is not None and leader.machine == deps.machine and not psutil.pid_exists(leader.pid)
-            claimed = await _highest_claim(deps, leader) if production and not streams else 0
-            seen = TakeoverObservation(leader, gone, claimed, production, streams, beacon_unknown=not known)
-            why = election.takeover_reason(seen, clock.monotonic())
-            if why:
-                if waited:
+            local_pid = leader.pid if leader is not None and leader.machine == deps.machine else None
+            if local_pid == os.getpid() and not fenced:
+                return elected
+            state = await view.poll()
+            if state.chosen or view.has_other_server:
+                return Outcome.CHANGED
+            seen = TakeoverObservation(
+                leader,
+                gone=local_pid is not None and not psutil.pid_exists(local_pid),
+                claimed=await _highest_claim(deps, leader) if state.production and not state.streams else 0,
+                production=state.production,
+                streams=state.streams,
+                beacon_unknown=not known,
+                started=state.started,
+                wake_up_overdue=wake_up_overdue,
+            )
+            if why := election.takeover_reason(seen, clock.monotonic()):
+                if elected is Outcome.AFTER_WAIT:
                     deps.report("taking over", reason=why)
-                return waited
-            if leader is not None and leader.idle_s:
-                await request_wake_up(deps.stores, deps.keyring, clock, leader)
-            if not waited and leader is not None:
-                deps.report("waiting: a leader may be alive", epoch=leader.epoch, host=leader.host, pid=leader.pid)
-            elif not waited:
-                deps.report("waiting: too few stores answer to know whether a leader is alive", level="warning")
-            waited = True
-            if election.protects_another and not warned and leader is not None:
-                warned = True
-                deps.report(
-                    "this primary is not protected: another DRaaS server protects another server of this database",
-                    level="error",
-                    host=leader.host,
-                    pid=leader.pid,
-                    hint="to protect this one instead, stop that DRaaS server, then: threefold protect --take-over",
-                )
-            is_here = leader is not None and leader.machine == deps.machine
-            await clock.sleep(_RESTART_POLL_S if is_here and clock.monotonic() - began < _RESTART_S else _POLL_S)
+                return elected
+            if election.met_production:
+                return Outcome.MET_PRODUCTION
+            wake_up_overdue = await _wake(deps, leader)
+            if elected is Outcome.AT_ONCE:
+                _report_wait(deps, leader)
+            elected = Outcome.AFTER_WAIT
+            restarts = local_pid is not None and clock.monotonic() - began < _RESTART_S
+            await clock.sleep(_RESTART_POLL_S if restarts else _POLL_S)
+
+
+async def _wake(deps: Deployment, leader: LeaderStatus | None) -> bool:
+    """Ask an idle leader for a beacon, and return whether its answer is overdue, as after a recovery's request."""
+    if leader is None or not leader.idle_s:
+        return False
+    return await request_wake_up(deps.stores, deps.keyring, deps.clock, leader) <= 0
+
+
+def _report_wait(deps: Deployment, leader: LeaderStatus | None) -> None:
+    """Log why this DRaaS server does not take over at once."""
+    if leader is None:
+        deps.report("waiting: too few stores answer to know whether a leader is alive", level="warning")
+    else:
+        deps.report("waiting: a leader may be alive", epoch=leader.epoch, host=leader.host, pid=leader.pid)
 
 
 async def _highest_claim(deps: Deployment, leader: LeaderStatus | None) -> int:
@@ -103,9 +137,11 @@ async def _highest_claim(deps: Deployment, leader: LeaderStatus | None) -> int:
 class _PrimaryView:
     """The session from which a waiting DRaaS server observes the primary. It is opened again after an error."""
 
-    def __init__(self, primary: PrimaryAddress) -> None:
+    def __init__(self, primary: PrimaryAddress, choice: str) -> None:
         """Remember the primary's address, without opening the session yet."""
         self._primary = primary
+        self._choice = choice
+        self._starts: set[str] = set()  # of the postmasters that have answered as a primary
         self._stack = AsyncExitStack()
         self._link: SqlLink | None = None
 
@@ -116,24 +152,28 @@ class _PrimaryView:
         """Close the session on the primary, if one is open."""
         await self._stack.aclose()
 
-    async def poll(self) -> tuple[bool, bool]:
-        """Ask the primary whether it takes writes, and whether a standby streams from our replication slot.
+    @property
+    def has_other_server(self) -> bool:
+        """Return whether another postmaster has answered than at first, after a restart or a promotion."""
+        return len(self._starts) > 1
 
-        Returns (False, False) if the primary does not answer.
-        """
+    async def poll(self) -> _PrimaryState:
+        """Ask the primary whether it takes writes, streams from our replication slot, and was chosen by a person."""
         try:
             if self._link is None:
                 opening = read_only_session(
                     self._primary.dsn, application_name="threefold wait", timeout_s=_SQL_TIMEOUT_S
                 )
                 self._link = await self._stack.enter_async_context(opening)
-            (row,) = await self._link.rows(_PRIMARY_STATE_SQL, self._primary.slot)
+            (row,) = await self._link.rows(_PRIMARY_STATE_SQL, self._primary.slot, self._choice)
         except ThreefoldError:
             await self._close()
-            return False, False
+            return _PrimaryState()
+        if row["production"]:
+            self._starts.add(row["started"])
         if not row["streams"] and has_several(self._primary.dsn):
             await self._close()  # the leader may have left this server for a promoted one
-        return bool(row["production"]), bool(row["streams"])
+        return _PrimaryState(**row)
 
     async def _close(self) -> None:
         """Close the session, so that the next `poll` connects again."""

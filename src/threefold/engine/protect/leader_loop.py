@@ -12,12 +12,13 @@ from contextlib import nullcontext, suppress
 from typing import Final
 
 from threefold.engine.health.active_site import ActiveSite, PrimaryAddress, ReadActiveSite
+from threefold.engine.production.standing import Role
 from threefold.engine.protect.admission import Admission, Barred
 from threefold.engine.protect.candidacy import Candidate, Leadership
 from threefold.engine.protect.comparison import Comparison
 from threefold.engine.protect.deployment import Deployment
-from threefold.engine.protect.election import TakeoverTimeouts
-from threefold.engine.protect.election_poll import wait_for_leadership
+from threefold.engine.protect.election import Contender, TakeoverTimeouts
+from threefold.engine.protect.election_poll import Outcome, wait_for_leadership
 from threefold.engine.protect.epoch import Epoch, MembershipChangeError, NewEpochError
 from threefold.engine.protect.epoch_leader import Leader
 from threefold.engine.protect.fenced_wait import BarredBeacon, wait_for_catch_up
@@ -25,6 +26,7 @@ from threefold.engine.protect.log_init import Log, NewLog, open_or_create_log
 from threefold.engine.protect.part_report import report_new_part
 from threefold.engine.protect.part_snapshot import PartSnapshot
 from threefold.engine.protect.primary_connector import PrimaryConnector
+from threefold.engine.protect.production_gate import NotProduction, ProductionGate
 from threefold.engine.protect.spool_manager import SpoolManager
 from threefold.engine.protect.store_replacement import change_membership
 from threefold.engine.protect.stream import Stream
@@ -34,6 +36,7 @@ from threefold.kernel.errors import Fenced, Unavailable
 from threefold.kernel.start_order import start_turn
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.postgres.host_choice import Superseded
+from threefold.postgres.hosts import has_several
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.wal.layout import parse_size
 from threefold.storage.quorum.announcements import put_announcement
@@ -60,13 +63,14 @@ class LeaderLoop:
         *,
         overrule: bool = False,
     ) -> None:
-        """Prepare to lead for the site ``active``. With ``overrule``, an operator ends the fence of a catch-up."""
+        """Prepare to lead for the site ``active``. With ``overrule``, an operator has chosen its primary."""
         self._deps = deps
         self._active = active
         self._primary = primary
         self._read_active_site = read_active_site
         self._wrapped_key = wrapped_key
-        self._admission = Admission(deps, active.switch, overrule=overrule)
+        self._admission = Admission(deps, active.switch)
+        self._gate = ProductionGate(deps, primary, chosen=overrule)
         self._barred = BarredBeacon(deps)
         self._log_id = 0
         self._last_epoch = 0  # the newest epoch that this server has claimed
@@ -133,18 +137,20 @@ class LeaderLoop:
                 log, candidate, new_part = await self._connector.while_primary(self._look(link, compare=not switched))
                 switched = False
                 await self._barred.stop()
+                if self._gate.is_chosen or (self._gate.is_owed_the_log and not fenced):
+                    may_claim = may_begin_part = True
                 if not may_claim or (new_part and not may_begin_part):
-                    may_claim, may_begin_part = True, new_part
-                    if await wait_for_leadership(
-                        self._deps, self._active, self._primary, timeouts, fenced=fenced, new_part=new_part
-                    ):
+                    outcome = await self._elect(link, timeouts, fenced=fenced, new_part=new_part)
+                    may_claim = outcome in {Outcome.AT_ONCE, Outcome.AFTER_WAIT}
+                    may_begin_part = may_claim and new_part
+                    if outcome is not Outcome.AT_ONCE:
                         continue  # stores may have lost their data during the wait: read again which of them vote
                 leadership = await self._connector.while_primary(self._begin(candidate, link, may_begin_part))
                 fenced, may_begin_part = False, take_over
             except (Unavailable, MembershipChangedError) as error:
                 may_claim = may_begin_part = take_over
                 fenced = fenced and not isinstance(error, Barred)
-                await self._before_next_attempt(error)
+                await self._before_next_attempt(error, link)
                 continue
             finally:
                 await link.close()
@@ -162,6 +168,25 @@ class LeaderLoop:
                     self._own_end = leader.epoch.appender.end
             finally:
                 self._epoch = None
+
+    async def _elect(
+        self, link: ReplicationLink, timeouts: TakeoverTimeouts, *, fenced: bool, new_part: bool
+    ) -> Outcome:
+        """Wait for the election. If it finds production alive on another server, the primary becomes a copy."""
+        gate = self._gate
+        contender = Contender(
+            timeline=gate.server.timeline,
+            new_part=new_part,
+            is_recovered=gate.standing.role is Role.CANDIDATE,
+            in_cluster=has_several(self._primary.dsn),
+        )
+        outcome = await wait_for_leadership(
+            self._deps, self._active, self._primary, timeouts, contender, fenced=fenced, choice=gate.mark_of_choice
+        )
+        if outcome is Outcome.MET_PRODUCTION:
+            await link.identify()  # fails if the judged server has ended during the wait
+            await gate.remember_meeting(link)
+        return outcome
 
     async def _look(self, link: ReplicationLink, *, compare: bool) -> tuple[Log, Candidate, bool]:
         """Open the log and prepare one attempt to lead it. With ``compare``, also compare the primary with the log.
@@ -190,7 +215,7 @@ class LeaderLoop:
         else:
             self._epoch.reason = f"{error.message}; {error.hint}"
 
-    async def _before_next_attempt(self, error: Unavailable | MembershipChangedError) -> None:
+    async def _before_next_attempt(self, error: Unavailable | MembershipChangedError, link: ReplicationLink) -> None:
         """Handle the error of a failed attempt to lead, and pause before the next attempt.
 
         There is no pause after another host was promoted, because commits wait for this server then. A changed
@@ -198,6 +223,10 @@ class LeaderLoop:
         """
         if isinstance(error, MembershipChangedError):
             await self._adopt_membership(error.membership)
+        elif isinstance(error, NotProduction):
+            await self._barred.stop()
+            with suppress(Superseded):
+                await self._connector.while_primary(self._gate.wait_for_choice(link, error))
         elif isinstance(error, Barred):
             self._barred.show(error)
             with suppress(Superseded):
@@ -218,6 +247,7 @@ class LeaderLoop:
             comparison,
             self._active,
             self._read_active_site,
+            gate=self._gate,
             own_end=self._own_end,
             admission=self._admission,
         )

@@ -24,7 +24,7 @@ from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem,
 from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.health.manager import SIGNS_QUERY, Manager, recognise
 from threefold.engine.health.manager_advice import is_verbatim
-from threefold.engine.health.primary_facts import Override
+from threefold.engine.health.primary_facts import STARTED_SQL, Override
 from threefold.engine.health.wake_up import SESSIONS
 from threefold.engine.protect.settings_recorder import SettingsRecorder
 from threefold.kernel.clock import Clock
@@ -51,9 +51,10 @@ _WAL_ENDS: Final = 60
 _PREPARE_AFTER: Final = 2  # executions; it is prepared because planning takes the primary longer than running it
 # Settings of these sources (ALTER ROLE, ALTER DATABASE, PGOPTIONS) hide the server's own value from our session.
 _HIDING: Final = frozenset({"global", "user", "database", "database user", "client"})
-_QUERY: Final = """
+_QUERY: Final = f"""
 SELECT clock_timestamp() AS clock, pg_is_in_recovery() AS in_recovery, current_user AS role,
        extract(epoch FROM pg_conf_load_time())::float8 AS loaded,
+       CASE WHEN pg_is_in_recovery() THEN '' ELSE {STARTED_SQL} END AS started,
        current_setting('synchronous_standby_names') AS standby_names,
        current_setting('synchronous_commit') AS setting,
        CASE WHEN current_setting('archive_mode') = 'off' THEN 'off'
@@ -81,7 +82,7 @@ SELECT clock_timestamp() AS clock, pg_is_in_recovery() AS in_recovery, current_u
                extract(epoch FROM clock_timestamp() - min(query_start) FILTER (WHERE wait_event = 'SyncRep'))::float8
                AS waiting_s
           FROM pg_stat_get_activity(NULL)) a
-"""
+"""  # noqa: S608 - only constants
 # This runs once for each session, because pg_settings is slow, and a hiding source applies until the session ends.
 _SOURCE_QUERY: Final = "SELECT source FROM pg_settings WHERE name = 'synchronous_commit'"
 
@@ -103,6 +104,7 @@ class PrimaryAnswer:
     loaded: float = 0.0  # changes with each reload and restart
     archiver: str = "off"  # or "on", or "failed" after a failed attempt
     asked: bool = False  # a connected process needs the leader's beacon
+    started: str = ""  # see `CommitReport`
 
 
 class PrimaryLink:
@@ -165,7 +167,14 @@ class PrimaryLink:
             each.state == "startup" and each.name.startswith(APPLICATION_NAME) for each in state.senders
         )
         return PrimaryAnswer(
-            state, row["clock"], row["slot_bytes"], row["wal_end"], row["loaded"], row["archiver"], asked
+            state,
+            row["clock"],
+            row["slot_bytes"],
+            row["wal_end"],
+            row["loaded"],
+            row["archiver"],
+            asked,
+            row["started"],
         )
 
     def close(self) -> None:
@@ -343,6 +352,7 @@ class PrimaryWatch:
         self._since: float | None = None  # since when the problems are the same
         self._clock_ahead_s = 0.0
         self._error = ""
+        self._started = ""
         # Pairs of the primary's time and its WAL's end, which our slot has not passed yet.
         self._wal_ends: deque[tuple[datetime, int]] = deque(maxlen=_WAL_ENDS)
         self._passed = ("", 0)  # the newest such pair that the slot has passed
@@ -387,6 +397,7 @@ class PrimaryWatch:
         state = replace(answer.state, lags_s=self._lags.observe(answer.state.senders, now))
         found = problems(state, sync=self._sync, us=self._us, expected=self._system_identifier)
         self._agents, self._guard = state.agent_links, state.guard
+        self._started = answer.started
         if self._since is None or found != self._problems:
             self._since = now
         self._problems, self._answered_at, self._error = found, now, ""
@@ -430,4 +441,5 @@ class PrimaryWatch:
             wal_end=self._passed[1],
             agents=self._agents,
             guard=self._guard,
+            started=self._started,
         )

@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
 
 from threefold.engine.protect.continuity import history_mismatch
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.timeline import History, fork_point, parse_history
-
-# Identifies a running postmaster: its start time in microseconds, whatever the session's time zone is.
-STARTED_SQL: Final = "(extract(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1000000)::int8::text"
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from threefold.engine.health.beacon import SILENCE_S, LeaderStatus, read_leader
+from threefold.engine.production.life import Postmaster, leads_for
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.keys import Keyring
@@ -26,11 +27,12 @@ async def until_settled(
     lsn: Lsn,
     *,
     before: LeaderStatus | None = None,
+    postmaster: Callable[[], Awaitable[Postmaster | None]] | None = None,
 ) -> int:
     """Wait until the leader's beacon reports ``lsn`` as settled, and return the part of the log that holds it.
 
     ``before`` is the beacon when the base backup began. Only a later beacon counts, and it must name the same part
-    (quorum/parts.py).
+    (quorum/parts.py). ``postmaster`` asks the primary of the snapshot, which must be the leader's, and no clone of it.
 
     Raises Unavailable if the beacon stops changing or a new part has begun. Raises Refused if the beacon belongs to
     another cluster or timeline: the same LSN there is different WAL.
@@ -55,6 +57,7 @@ async def until_settled(
             )
         newer = leader is not None and (before is None or (leader.epoch, leader.beat) != (before.epoch, before.beat))
         if leader is not None and newer and leader.settled >= lsn:
+            _require_leaders_primary(leader, await postmaster() if postmaster else None)
             return leader.part
         if leader is not None and (leader.epoch, leader.beat) != beat:
             beat, since = (leader.epoch, leader.beat), clock.monotonic()
@@ -70,3 +73,15 @@ async def until_settled(
             )
         await clock.sleep(pause)
         pause = min(pause * _POLL_GROWTH, _MAX_POLL_S)
+
+
+def _require_leaders_primary(leader: LeaderStatus, postmaster: Postmaster | None) -> None:
+    """Raise Unavailable if nothing shows that the settled WAL is this server's: a clone reaches the same LSNs."""
+    if postmaster is None:
+        return
+    started = leader.commits.started if leader.commits else ""
+    if started != postmaster.started and not leads_for(leader, postmaster):
+        raise Unavailable(
+            "the DRaaS server does not stream from this PostgreSQL: the snapshot would have no log",
+            hint="`threefold status` shows whether this server is production",
+        )

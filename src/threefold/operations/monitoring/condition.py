@@ -65,6 +65,8 @@ def condition_of(
     reason and never changes the state, because another DRaaS server may lead.
     """
     around, status = around or Surroundings(), feed.current(now)
+    if feed.not_production is not None:  # the leader's status is that of another server
+        return Condition(judge(Core(Commits(None), only=feed.not_production), Surroundings(around.setup)))
     if (only := _without_leader(feed, now, failure)) is not None or status is None:
         last = commits_of(feed.status) if feed.status else Commits(None)
         return Condition(judge(Core(replace(last, guard=None), only=only), replace(around, files=())))

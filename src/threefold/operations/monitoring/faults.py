@@ -68,6 +68,14 @@ def of_protection(condition: Condition, *, after_guard: bool = False) -> Finding
     return Finding("protection", True, text, hint, measured)
 
 
+def of_standing(reason: Reason | None, host: str) -> Finding:
+    """Return the finding that the primary of ``host`` is a copy or replaced, or without a ``reason`` that it is not."""
+    fault = f"not-production/{host}"
+    if reason is None:
+        return Finding(fault, False, f"the database at {host} is production now")
+    return Finding(fault, True, f"the database at {host} is not production: {reason.text}", reason.hint, at_once=True)
+
+
 def of_ended_standby(standby: str, primary: PrimaryState, setup: Setup) -> Finding:
     """The last message of a DRaaS server or a files agent. It has the name under which the leader ends that fault."""
     is_server = standby == APPLICATION_NAME

@@ -11,7 +11,17 @@ from threefold.engine.undo.alerts.beacon import Alert
 from threefold.operations.monitoring.fault_log import FaultEntry
 
 _CRITICAL: Final = frozenset(
-    {"protection", "source", "files-agent", "loss", "loss-unknown", "writable-servers", "guard", "guard-not-acting"}
+    {
+        "protection",
+        "source",
+        "files-agent",
+        "loss",
+        "loss-unknown",
+        "writable-servers",
+        "guard",
+        "guard-not-acting",
+        "not-production",
+    }
 )
 
 

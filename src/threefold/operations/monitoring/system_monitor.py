@@ -6,6 +6,7 @@ error.
 
 from __future__ import annotations
 
+import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
@@ -78,6 +79,7 @@ class SystemMonitor:
         self._servers = WritableServers()
         self._debouncer = faults.Debouncer()
         self._evaluated_at = clock.monotonic()
+        self._was_not_production = False
         self._went_on = False  # the guard has confirmed commits during the open fault of the protection
         self._unprotected_s = self._unprotected_for_s = 0.0
 
@@ -193,6 +195,11 @@ class SystemMonitor:
         return self._leads() and self._evaluate().assessment.holds and (snapshots is None or bool(snapshots.times))
 
     def _findings(self, condition: Condition) -> Iterator[faults.Finding]:
+        self._was_not_production |= self.feed.not_production is not None
+        if self._was_not_production:  # production can have a clone's host name, and must not end the clone's fault
+            yield faults.of_standing(self.feed.not_production, socket.gethostname())
+        if self.feed.not_production is not None:  # the other faults are production's, whose processes report them
+            return
         self._went_on = condition.health.commits.goes_on or (
             self._went_on and "protection" in self.notifier.log.open_faults()
         )
@@ -239,6 +246,8 @@ class SystemMonitor:
     async def _wake_leader(self) -> None:
         """A leader is idle only until it knows of this process."""
         access, status = self._access, self.feed.status
+        if self.feed.not_production is not None:
+            return
         if access is not None and status is not None and not self._leads() and may_wake(status, self._clock):
             await request_wake_up(access.stores, access.keyring, self._clock, status)
 

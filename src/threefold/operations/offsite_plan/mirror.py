@@ -92,6 +92,8 @@ class Mirror:
         plan = self._site.plan
         if plan.current is not None and copies.is_outdated(reading.before, plan.current.position):
             raise outdated_error()
+        if check := self._site.deps.before_saving:
+            await check()
         saved = await plan.save(reading)
         if saved is Saved.OUTDATED:
             raise outdated_error()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
@@ -49,6 +49,7 @@ class SiteDeps:
     has_crm: bool = False
     crm: CrmSource | None = None
     calls: CallSwitch | None = None
+    before_saving: Callable[[], Awaitable[None]] | None = None  # raises an error if the CRM is not production's
 
 
 class PlanSite:

@@ -19,6 +19,7 @@ from threefold.operations.status.drills import DrillStatus
 from threefold.operations.status.files_form import left_out_json, set_json
 from threefold.operations.status.loss_form import loss_json
 from threefold.operations.status.recovery_points import RecoveryPoints, points_json
+from threefold.operations.status.standing import standing_json
 from threefold.operations.status.system_status import ProtectionStatus, Sites, SystemStatus
 from threefold.storage.vault.chunk_store import Catalogue
 
@@ -70,6 +71,7 @@ def _protection_facts(status: ProtectionStatus) -> dict[str, Any]:
     return {
         "protected": assessment.protected,
         "protection": assessment.protection.value,
+        "standing": standing_json(status.standing),
         "nobody_can_save": assessment.nobody_can_save,
         "guard_stands_in": assessment.goes_on,
         "way_out": assessment.way_out,

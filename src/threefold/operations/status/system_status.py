@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
@@ -22,6 +22,7 @@ from threefold.operations.monitoring.faults import Finding
 from threefold.operations.recovery_time.outlook import NO_FILES, Outlook, StoredFiles
 from threefold.operations.status.drills import DrillStatus
 from threefold.operations.status.recovery_points import RecoveryPoints
+from threefold.operations.status.standing import StandingSeen
 from threefold.operations.status.watcher import Watcher
 from threefold.postgres.host_choice import HostState
 
@@ -80,6 +81,7 @@ class ProtectionStatus:
     stored_sets: tuple[str, ...] | None = None
     files_notes: tuple[str, ...] = ()
     stored_files: StoredFiles = NO_FILES
+    standing: StandingSeen = field(default_factory=StandingSeen)
 
     @property
     def leaves_out_files(self) -> bool:

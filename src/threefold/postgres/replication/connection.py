@@ -203,14 +203,14 @@ class ReplicationLink:
 
         A new slot keeps WAL from the last checkpoint on.
         """
-        state = await self._slot(name)
+        state = await self.read_slot(name)
         if state is not None:
             return state
         command = f'CREATE_REPLICATION_SLOT "{name}" PHYSICAL (RESERVE_WAL)'
         results = await self._wire.run(command)
         if results[-1].status == pq.ExecStatus.FATAL_ERROR and sqlstate(results[-1]) != "42710":  # it already exists
             raise refusal("creating the replication slot", results[-1])
-        created = await self._slot(name)
+        created = await self.read_slot(name)
         if created is None:
             raise Unavailable(f"the replication slot {name} was dropped while it was created")
         return SlotState(name, created.restart, created.timeline, created.lost, created=True)
@@ -222,13 +222,19 @@ class ReplicationLink:
             raise refusal("creating a temporary replication slot", results[-1])
         return results[-1].status != pq.ExecStatus.FATAL_ERROR
 
+    async def create_empty_slot(self, name: str) -> None:
+        """Create a lasting slot that keeps no WAL, unless it exists."""
+        results = await self._wire.run(f'CREATE_REPLICATION_SLOT "{_slot_name(name)}" PHYSICAL')
+        if results[-1].status == pq.ExecStatus.FATAL_ERROR and sqlstate(results[-1]) != "42710":
+            raise refusal("creating a replication slot", results[-1])
+
     async def drop_slot(self, name: str) -> None:
         """Drop the slot if it exists. Waits while another connection streams from it."""
         (result, *_) = await self._wire.run(f'DROP_REPLICATION_SLOT "{_slot_name(name)}" WAIT', Work.LONG)
         if result.status == pq.ExecStatus.FATAL_ERROR and sqlstate(result) != "42704":
             raise refusal("dropping the replication slot", result)
 
-    async def _slot(self, name: str) -> SlotState | None:
+    async def read_slot(self, name: str) -> SlotState | None:
         """Read the state of the replication slot ``name``, or return None if it does not exist."""
         (row,) = await self._wire.rows(f'READ_REPLICATION_SLOT "{_slot_name(name)}"', "reading the replication slot")
         if row[0] is None:

@@ -97,6 +97,11 @@ class LogState:
         """Return the LSN at the end of the log, including the tail, which is not known to be on two stores."""
         return self.tail[-1].header.end if self.tail else self.placed
 
+    @property
+    def epoch(self) -> int:
+        """Return the newest epoch that has started in this part of the log."""
+        return self.recent[-1].header.epoch if self.recent else self.spans[-1].epoch
+
     def tail_bytes(self) -> bytes:
         """Return the WAL at the end of the log that is not known to be on two stores: the bytes [placed, end)."""
         return b"".join(wal_of(entry) for entry in self.tail)

@@ -101,7 +101,7 @@ class Extent:
     @property
     def epoch(self) -> int:
         """Return the newest epoch that has started in this part of the log."""
-        return self.found.recent[-1].header.epoch if self.found.recent else self.found.spans[-1].epoch
+        return self.found.epoch
 
     def pieces(self) -> list[Piece]:
         """Return the range of WAL of each timeline in this part of the log, in order, including the unsettled tail."""

@@ -17,14 +17,18 @@ from threefold.assembly.bootstrap.components import Components, active_site_read
 from threefold.assembly.bootstrap.guard import guard_files
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.guard.folder import Period
+from threefold.engine.guard.knowledge import Knowledge
 from threefold.engine.guard.primary import Session
 from threefold.engine.guard.process_lock import is_running
-from threefold.engine.guard.records import GuardRecords, is_stored, standing_of
-from threefold.engine.guard.standing import Standing
+from threefold.engine.guard.records import GuardRecords, is_stored, knowledge_of
 from threefold.engine.guard.watch import Order
-from threefold.engine.health.beacon import find_leader
+from threefold.engine.health.beacon import find_leader, read_leader
 from threefold.engine.health.forecast import room_text
 from threefold.engine.health.forecast_facts import read_primary_outlook
+from threefold.engine.production.judgement import read_postmaster
+from threefold.engine.production.life import seems_elsewhere
+from threefold.engine.production.stored_chain import StoredChain
+from threefold.engine.production.succession import Chain
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
@@ -51,7 +55,7 @@ class GuardRecorder:
     ``tell`` receives what the stores have said (None if they did not answer), and the keys of ended periods.
     """
 
-    def __init__(self, settings: Settings, clock: Clock, tell: Callable[[Standing | None, set[str]], None]) -> None:
+    def __init__(self, settings: Settings, clock: Clock, tell: Callable[[Knowledge | None, set[str]], None]) -> None:
         self._settings = settings
         self._clock = clock
         self._tell = tell
@@ -59,7 +63,7 @@ class GuardRecorder:
         self._ordered = asyncio.Event()
         self._has_confirmed = False  # otherwise the periods are those of an earlier guard, and may have ended
         self._changed_at = clock.monotonic()
-        self._standing = guard_files(settings).standing() or Standing()
+        self._knowledge = guard_files(settings).knowledge() or Knowledge()
         self._ended: set[str] = set()
         self._failure = ""
         self._alerting = asyncio.Lock()
@@ -110,18 +114,20 @@ class GuardRecorder:
     async def _round(self, parts: Components, records: GuardRecords) -> None:
         declaring = asyncio.create_task(self._declare(records))
         try:
-            news, has_snapshot = await read_standing(parts)
-            self._learn(replace(news, allowed=self._standing.allowed, obstacle=self._standing.obstacle))  # the fence
+            news, has_snapshot = await read_knowledge(parts, self._knowledge.chain)
+            self._learn(replace(news, allowed=self._knowledge.allowed, obstacle=self._knowledge.obstacle))  # the fence
         except Unavailable as error:
             self._failed(error)
             raise
         finally:
             declared = await declaring
-        if self._settings.system.max_wait is not None:
+        if self._settings.system.max_wait is not None and not self._order.is_copy:
             obstacle = await records.allow_limit(declared, parts.registry.gate)
             news = replace(news, allowed=not obstacle, obstacle=obstacle)
         self._learn(news)
-        self._tell(self._standing, self._ended)
+        self._tell(self._knowledge, self._ended)
+        if self._order.is_copy:
+            return
         periods = [each for each in self._order.periods if each.key not in self._ended]
         ended = {each.key for each in periods if is_stored(declared, each.key) and self._is_superseded(each.key)}
         if periods and has_snapshot and not ended:
@@ -129,16 +135,28 @@ class GuardRecorder:
         if ended:
             await self._announce(self._ended | ended)
             self._ended |= ended
-            self._tell(self._standing, self._ended)
+            self._tell(self._knowledge, self._ended)
 
     async def _declare(self, records: GuardRecords) -> Declared:
         """One store that has a period is enough for a warning, so this does not wait for a quorum."""
         declared = await records.listed()
-        await asyncio.gather(*(records.declare(each, declared) for each in self._order.periods))
+        due = [each for each in self._order.periods if not is_stored(declared, each.key)]
+        if due and not self._order.is_copy and not await self._may_be_clone(records, due[-1]):
+            await asyncio.gather(*(records.declare(each, declared) for each in due))
         return declared
 
+    async def _may_be_clone(self, records: GuardRecords, period: Period) -> bool:
+        """Decide whether production seems to run elsewhere on the period's timeline, so that it would be blamed."""
+        place = place_of(period.key)
+        with suppress(ThreefoldError):
+            leader = await read_leader(records.stores, records.keyring)
+            if leader is not None and place is not None and leader.timeline == place.timeline:
+                postmaster = await read_postmaster(primary_of(self._settings, self._knowledge.dsn).dsn)
+                return postmaster is not None and seems_elsewhere(leader, postmaster, self._clock.now())
+        return False
+
     async def _settle(self, records: GuardRecords, periods: list[Period], declared: Declared) -> set[str]:
-        primary = primary_of(self._settings, self._standing.dsn)
+        primary = primary_of(self._settings, self._knowledge.dsn)
         with suppress(ThreefoldError):  # the guard logs that the primary does not answer
             async with aclosing(await Session.open(primary.dsn, primary.slot, _SESSION)) as session:
                 return await records.settle(periods, declared, session.read)
@@ -146,13 +164,13 @@ class GuardRecorder:
 
     def _is_superseded(self, key: str) -> bool:
         """Whether the log has left the period's timeline. Its declaration then stays without an end."""
-        place, log = place_of(key), self._standing
+        place, log = place_of(key), self._knowledge
         return place is None or log.system not in {0, place.system} or log.timeline > place.timeline
 
-    def _learn(self, news: Standing) -> None:
-        self._standing = self._standing.updated(news)
+    def _learn(self, news: Knowledge) -> None:
+        self._knowledge = self._knowledge.updated(news)
         with suppress(OSError):  # the guard logs it
-            guard_files(self._settings).learn(self._standing)
+            guard_files(self._settings).learn(self._knowledge)
 
     def _failed(self, error: ThreefoldError) -> None:
         if error.message != self._failure:
@@ -170,6 +188,8 @@ class GuardRecorder:
             self._ordered.clear()
 
     async def _announce(self, ended: set[str]) -> None:
+        if self._order.is_copy:  # its DRaaS server sends the one alert about a copy
+            return
         async with self._alerting:
             order, notifier = self._order, self._notifier
             unended = [each for each in order.periods if each.key not in ended]
@@ -186,7 +206,7 @@ class GuardRecorder:
 
     async def _last_alert(self) -> None:
         await self._announce(self._ended)
-        if self._order.confirms:
+        if self._order.confirms and not self._order.is_copy:
             await self._clock.sleep(_SUCCESSOR_WAIT_S)
             if not is_running(guard_files(self._settings)):
                 self._order = replace(self._order, confirms=False)
@@ -198,19 +218,21 @@ class GuardRecorder:
 
     async def _room(self) -> str:
         with suppress(ThreefoldError):
-            primary = primary_of(self._settings, self._standing.dsn)
+            primary = primary_of(self._settings, self._knowledge.dsn)
             return room_text(await read_primary_outlook(primary.dsn, _READ_TIMEOUT_S), primary.slot)
         return ""
 
 
-async def read_standing(parts: Components) -> tuple[Standing, bool]:
+async def read_knowledge(parts: Components, known: Chain) -> tuple[Knowledge, bool]:
     """What the stores say, and whether the newest part of the log has its snapshot. Raises Unavailable."""
     try:
         async with asyncio.timeout(_READ_TIMEOUT_S):
             active = await active_site_reader(parts)()
             leader, certain = await find_leader(parts.stores, parts.keyring)
+        async with asyncio.timeout(_READ_TIMEOUT_S):
+            chain = await StoredChain(parts.stores, parts.keyring, parts.clock).read(known)
     except TimeoutError:
         certain = False
     if not certain:
         raise Unavailable("too few stores answer")
-    return standing_of(active, leader), leader is not None and not leader.snapshot_pending
+    return knowledge_of(active, leader, chain), leader is not None and not leader.snapshot_pending

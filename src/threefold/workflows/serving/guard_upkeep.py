@@ -15,19 +15,22 @@ from typing import Final
 
 from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.bootstrap.guard import guard_files
+from threefold.engine.guard.knowledge import Knowledge
 from threefold.engine.guard.primary import Session
 from threefold.engine.guard.process_lock import is_running
-from threefold.engine.guard.records import GuardRecords, standing_of
-from threefold.engine.guard.standing import Standing
+from threefold.engine.guard.records import GuardRecords, knowledge_of
 from threefold.engine.health.active_site import ActiveSite, PrimaryAddress, ReadActiveSite
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.commit_wait import guard_stands_in
 from threefold.engine.health.leader_feed import LeaderFeed
+from threefold.engine.production.judgement import Judgement
+from threefold.engine.production.succession import Chain
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import log_event
 from threefold.storage.quorum.declarations import Declared
 from threefold.storage.quorum.degraded import concerns
 from threefold.storage.quorum.period_keys import PERIODS
+from threefold.workflows.production import standing_reason
 
 _POLL_S: Final = 1.0  # of the leader's status in memory
 _WITHDRAW_AFTER_S: Final = 60.0  # without a guard; one with other settings may only be connecting again
@@ -46,12 +49,23 @@ class GuardUpkeep:
         self._limited = parts.settings.system.max_wait is not None
         self._obstacle: str | None = None  # why the stores lack the record of the limit; None: not tried yet
         self._guard_seen_at = parts.clock.monotonic()  # or when that was last unknown
-        self._told: tuple[Standing, str | None] | None = None
+        self._told: tuple[Knowledge, str | None] | None = None
+        self._chain: Chain = ()
 
     async def read_active_site(self) -> ActiveSite:
         """A `ReadActiveSite` that remembers its answer."""
         self._active = await self._read()
         return self._active
+
+    def judged(self, judgement: Judgement) -> None:
+        """Pass the DRaaS server's judgement of its primary on to the guard's folder and to the monitoring."""
+        settings, standing = self._parts.settings, judgement.standing
+        self._chain = judgement.chain
+        self._feed.not_production = (
+            standing_reason(standing, judgement.leader, settings) if standing.needs_person else None
+        )
+        with suppress(OSError):  # the primary has the mark that counts
+            guard_files(settings).keep_role(standing.role if standing.needs_person else None)
 
     async def run(self) -> None:
         clock, due, pause_s = self._parts.clock, 0.0, _RETRY_S[0]
@@ -92,7 +106,7 @@ class GuardUpkeep:
         if not declared.limited:
             return True
         files = guard_files(self._parts.settings)
-        is_used = is_running(files) and (files.standing() or Standing()).allowed  # its settings may be newer
+        is_used = is_running(files) and (files.knowledge() or Knowledge()).allowed  # its settings may be newer
         if is_used or self._parts.clock.monotonic() - self._guard_seen_at < _WITHDRAW_AFTER_S:
             return False
         self._obstacle = "the settings of the DRaaS server have no max_wait"
@@ -107,15 +121,15 @@ class GuardUpkeep:
     async def _tell_guard(self) -> None:
         if (
             self._active is not None
-            and (told := (standing_of(self._active, self._feed.status), self._obstacle)) != self._told
+            and (told := (knowledge_of(self._active, self._feed.status, self._chain), self._obstacle)) != self._told
         ):
             self._told = told
             with suppress(OSError):  # the guard then reads the stores itself
-                await asyncio.to_thread(self._write_standing, *told)
+                await asyncio.to_thread(self._write_knowledge, *told)
 
-    def _write_standing(self, news: Standing, obstacle: str | None) -> None:
+    def _write_knowledge(self, news: Knowledge, obstacle: str | None) -> None:
         files = guard_files(self._parts.settings)
         if self._limited or files.path.is_dir():
-            known = files.standing() or Standing()
+            known = files.knowledge() or Knowledge()
             allowed = known.allowed if obstacle is None else not obstacle
             files.learn(replace(news, allowed=allowed, obstacle=known.obstacle if obstacle is None else obstacle))

@@ -10,6 +10,7 @@ from typing import Final, Self
 
 from threefold.assembly.bootstrap.alerts import channels_of
 from threefold.assembly.bootstrap.components import open_parts, primary_of
+from threefold.assembly.bootstrap.guard import guard_files
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.health.active_site import APPLICATION_NAME, ActiveSite, PrimaryAddress, ReadActiveSite
 from threefold.engine.health.commit_rules import our_standbys
@@ -59,6 +60,8 @@ class LastAlert:
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        if guard_files(self._settings).role() is not None:  # the end of this process means nothing to production
+            return
         channels = channels_of(self._settings) if self._settings.alerts.faults else {}
         if channels and (self._was_stopped() or self._clock.monotonic() - self._began > _MIN_RUN_S):
             verb = "protect" if self._standby == APPLICATION_NAME else "files"

@@ -10,7 +10,6 @@ from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from operator import methodcaller
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from threefold.assembly.bootstrap.components import (
@@ -24,7 +23,6 @@ from threefold.assembly.bootstrap.files_rows import coverage_of
 from threefold.assembly.bootstrap.keys import load_keyring
 from threefold.assembly.bootstrap.reports import schedule_of
 from threefold.assembly.settings.sections import Settings
-from threefold.assembly.settings.system_files import load_system
 from threefold.engine.failover.switching.steps import Switches
 from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.health.applications import lacking_files
@@ -34,12 +32,11 @@ from threefold.engine.health.files_condition import BeaconSeen, SetCondition, as
 from threefold.engine.health.forecast import Forecast, for_observer
 from threefold.engine.health.judgement import Core, Surroundings, judge
 from threefold.engine.health.loss import Loss
-from threefold.engine.health.protection import GRAVEST, Assessment, Commits, Protection, Reason
+from threefold.engine.health.protection import Commits, LeaderSeen, Protection, Reason
 from threefold.engine.health.stored_losses import StoredLosses
 from threefold.engine.protect.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.engine.snapshot.damaged_pages import read_damage
 from threefold.engine.undo.alerts.beacon import read_state
-from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.kernel.run_queue import run_queue_wait_s
 from threefold.kernel.wrapped_keys import Opener
@@ -55,6 +52,7 @@ from threefold.operations.status.recent import RecentAnswers
 from threefold.operations.status.recovery_outlook import outlook_by_log
 from threefold.operations.status.recovery_points import RecoveryPoints, read_recovery_points
 from threefold.operations.status.seen import commits_seen, leader_seen, stores_seen
+from threefold.operations.status.standing import StandingSeen
 from threefold.operations.status.system_status import ProtectionStatus, Sites, SystemStatus
 from threefold.operations.status.watcher import WatchSeen, watcher_of
 from threefold.postgres.host_choice import HostState
@@ -64,7 +62,6 @@ from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
 from threefold.storage.quorum.upgrade_notice import find_notice
-from threefold.storage.stores.clients import shared_clients
 from threefold.storage.stores.store import Page, Unknown
 from threefold.storage.vault.manifest import PREFIX as SNAPSHOTS
 from threefold.workflows.idle_leader import wake_for_status
@@ -73,6 +70,7 @@ from threefold.workflows.status.health import forecast_of, setup_of
 from threefold.workflows.status.left_out import ApplicationsSeen, read_applications, read_stored_sets
 from threefold.workflows.status.memory import StatusMemory
 from threefold.workflows.status.sites import read_sites
+from threefold.workflows.status.standing import read_standing, with_only_here, with_standing
 
 if TYPE_CHECKING:
     from threefold.engine.source.assessment import CopyCondition
@@ -87,7 +85,6 @@ _LOG_TIMEOUT_S: Final = 10.0  # for a long log, if all stores answer
 _NO_BEACONS: Final[Mapping[str, BeaconSeen]] = {}
 _NO_FORECAST: Final[Forecast] = {}
 _UNKNOWN_SITES: Final = Sites(None, Switches(), {}, {}, "too few stores answer")
-_AT_ONCE: Final = 20  # systems; more would use up each other's time limits
 
 T = TypeVar("T")
 U = TypeVar("U")
@@ -130,30 +127,6 @@ async def read_again(parts: Components, memory: StatusMemory) -> ProtectionStatu
     return await _Queries(parts, 0.0, memory).run(recognises=True)
 
 
-async def read_systems(files: Mapping[str, Path], opener: Opener | None) -> list[ProtectionStatus]:
-    """The protection of each system, the worst first. After any error, that of the system is unknown."""
-    places = asyncio.Semaphore(_AT_ONCE)
-
-    async def read(name: str, file: Path) -> ProtectionStatus:
-        try:
-            async with places, open_for_status(load_system(name, file), opener) as parts:
-                return await read_protection(parts)
-        except ThreefoldError as error:
-            return unknown_status(name, error)
-        except Exception as error:  # noqa: BLE001 - one system must not hide the others
-            return unknown_status(name, ThreefoldError(f"{type(error).__name__}: {error}"))
-
-    with shared_clients():
-        systems = await asyncio.gather(*(read(name, file) for name, file in files.items()))
-    return sorted(systems, key=lambda each: GRAVEST.index(each.assessment.protection))
-
-
-def unknown_status(name: str, error: ThreefoldError) -> ProtectionStatus:
-    """The status of a system that cannot be measured."""
-    unknown = Assessment(Protection.UNKNOWN, False, (Reason(Protection.UNKNOWN, error.message, error.hint),))
-    return ProtectionStatus(name, "", SystemClock().now(), unknown, Sites(None, Switches(), {}, {}, error.message))
-
-
 @asynccontextmanager
 async def open_for_status(
     settings: Settings, opener: Opener | None, ask: Callable[[], Opener | None] = lambda: None
@@ -193,8 +166,7 @@ class _Queries:
         has_quorum = len(voters) - len(self._silent) >= QUORUM
         await self._drop_outdated_answers(leader, has_quorum)
         if note is not None and has_quorum:
-            self._points_task = asyncio.create_task(self._read_points(note))
-            self._watcher_task = asyncio.create_task(self._read_watcher())
+            self._start_long_reads(note)
         snapshots = asyncio.create_task(
             self._before_deadline(recent.get("snapshots", self._count_snapshots, bool), None)
         )
@@ -215,6 +187,7 @@ class _Queries:
             source.cancel()
             query, source, hosts = self._ask_site(dsn)
         primary = await query
+        standing = asyncio.create_task(self._read_standing(dsn, primary, leader)) if has_quorum else None
         forecast = asyncio.create_task(self._read_forecast(dsn, primary, leader))
         applications = asyncio.create_task(self._recognise(dsn, searches and isinstance(primary, PrimaryAnswer)))
         archiver = await self._before_deadline(self._query_archiver(dsn, primary), list[Finding]())
@@ -223,8 +196,7 @@ class _Queries:
         commits = commits_seen(primary, leader, seen, sync=self._settings.system.durability == "sync")
         upgrading, pending = await self._before_deadline(upgrade, None), leader is not None and leader.snapshot_pending
         core, copy = Core(commits, seen, stores, await snapshots, pending, upgrading or ""), await source
-        leaderless = seen is not None and (not seen.lives or seen.state == "between-epochs")
-        if leaderless and sites.active is not None and isinstance(primary, PrimaryAnswer):
+        if _has_no_epoch(seen) and sites.active is not None and isinstance(primary, PrimaryAnswer):
             core = replace(core, held_back=await self._before_deadline(self._held_back(dsn), None))
         drilled = await self._before_deadline(drills, None) if drills else None
         damaged, now = await self._before_deadline(damage, None), self._clock.now()
@@ -242,7 +214,8 @@ class _Queries:
         status = replace(status, damage=damaged, files=files, database=health.database, stored_files=sizes)
         known = lacking_files(found.applications, self._coverage.sets) if recognises else ()
         status = replace(status, left_out=left_out, stored_sets=stored, applications=known, files_notes=found.notes)
-        return replace(status, commits=commits, losses=lost, hosts=await hosts, manager=commits.manager)
+        status = replace(status, commits=commits, losses=lost, hosts=await hosts, manager=commits.manager)
+        return with_standing(status, await standing) if standing else status
 
     async def recovery_points(self, *, extend_deadline: bool) -> RecoveryPoints | ThreefoldError:
         """Await the recovery points, or return the error. ``extend_deadline`` allows more time for a long log."""
@@ -371,6 +344,16 @@ class _Queries:
             self._coverage, lambda: self._primary(dsn)[0].dsn, self._memory.recent, self._clock
         )
 
+    def _start_long_reads(self, note: Callable[[str], None]) -> None:
+        self._points_task = asyncio.create_task(self._read_points(note))
+        self._watcher_task = asyncio.create_task(self._read_watcher())
+
+    async def _read_standing(
+        self, dsn: str, primary: PrimaryAnswer | ThreefoldError, leader: LeaderStatus | None
+    ) -> StandingSeen:
+        seen = await self._before_deadline(read_standing(self._parts, dsn, primary, leader), StandingSeen())
+        return await with_only_here(seen, self._parts, dsn)
+
     async def _read_losses(self, leader: LeaderStatus | None) -> tuple[Loss, ...] | None:
         stored = StoredLosses(self._parts.stores, self._parts.keyring, self._clock)
         try:
@@ -483,6 +466,10 @@ class _Queries:
             return task.result()
         task.cancel()
         return default
+
+
+def _has_no_epoch(leader: LeaderSeen | None) -> bool:
+    return leader is not None and (not leader.lives or leader.state == "between-epochs")
 
 
 def _is_known(answer: object) -> bool:

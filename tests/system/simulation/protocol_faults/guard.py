@@ -8,17 +8,17 @@ from unittest.mock import patch
 
 from tests.system.simulation.protocol_faults.patching import patched
 from threefold.engine.guard import policy
+from threefold.engine.guard.knowledge import Knowledge
 from threefold.engine.guard.policy import Policy, Reading
-from threefold.engine.guard.standing import Standing
 from threefold.engine.guard.watch import Guard
 
 
 def ignores_the_fence() -> Any:
-    return patch.object(Standing, "deposed", lambda *_: "")
+    return patch.object(Knowledge, "deposed", lambda *_: "")
 
 
 def needs_no_record_of_the_limit() -> Any:
-    return patched(Standing, "refusal", lambda refusal: lambda *given, asked: refusal(*given, asked=True))
+    return patched(Knowledge, "refusal", lambda refusal: lambda *given, asked: refusal(*given, asked=True))
 
 
 def ends_a_period_without_the_files() -> Any:

@@ -60,7 +60,7 @@ class LossCounter:
             return LossCount(str(fork.at), deliberate=True)
         with suppress(NotFound):  # pruned
             fork = await self._compare(old, new, fork, grows=len(later) == 1)
-        names, scanner = await _read_names(conninfo), LogScanner(self._open(old), NoProgress())
+        names, scanner = await read_names(conninfo), LogScanner(self._open(old), NoProgress())
         while True:
             start = scanner.start
             try:
@@ -107,7 +107,7 @@ async def _read(log: OpenLog, start: Lsn, end: Lsn) -> bytes:
     return b"".join([data async for _, _, data in log.read(start, end)])
 
 
-async def _read_names(conninfo: Callable[[], str]) -> ServerNames:
+async def read_names(conninfo: Callable[[], str]) -> ServerNames:
     """Read the names of the tables from the primary's catalogs, as far as it answers in time.
 
     Without an answer, tables have the names that the log gives them, or their numbers.

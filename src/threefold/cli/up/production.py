@@ -1,0 +1,122 @@
+"""Keeps `threefold up` from replacing production unasked: it asks, refuses or warns, and applies --take-over."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+from collections.abc import Coroutine
+from contextlib import suppress
+from typing import Any, Final
+
+from rich.markup import escape
+
+from threefold.assembly.bootstrap.components import open_parts, primary_of
+from threefold.cli.shared.output import Output
+from threefold.cli.up.question import answer_to, may_ask
+from threefold.engine.health.active_site import PrimaryAddress
+from threefold.engine.production.judgement import Judgement, judge_primary
+from threefold.engine.production.standing import is_chosen
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.kernel.tasks import cancel_and_wait
+from threefold.setup.home import Home
+from threefold.workflows.production import choose_as_production, standing_reason
+
+_POLL_S: Final = 2.0
+_TIMEOUT_S: Final = 15.0
+_QUESTION: Final = "Type 'take over' to make this database production, or press Enter to leave it: "
+_CONSEQUENCE: Final = (
+    "If this database takes over, the other one stops confirming commits, and its newer changes are not brought here."
+)
+
+
+class ProductionCheck:
+    """Judges the primary at ``dsn`` while `up` waits for its protection.
+
+    With ``take_over``, the person has decided already. With ``stays``, `up` is a boot: it only warns, and keeps its
+    servers running for a later decision.
+    """
+
+    def __init__(self, home: Home, dsn: str, output: Output, *, take_over: bool, stays: bool) -> None:
+        self._home = home
+        self._primary = PrimaryAddress(dsn, primary_of(home.settings).slot)
+        self._output = output
+        self._take_over = take_over
+        self._stays = stays
+        self._is_decided = False
+        self._has_warned = False
+
+    async def look(self) -> None:
+        """Judge the primary once, and get a decision if it needs one. Raises Refused if that is against it."""
+        judgement = None if self._is_decided else await self._judge()
+        if judgement is None or is_chosen(judgement.server, judgement.chain):
+            return
+        if self._take_over:
+            await self._choose(judgement)
+        elif judgement.standing.needs_person:
+            await self._ask(judgement)
+
+    async def during(self, start: Coroutine[Any, Any, object]) -> None:
+        """Wait for the ``start`` of the protection, during which the DRaaS server may find production alive."""
+        starting = asyncio.create_task(start)
+        looking = asyncio.create_task(self._until_decided())
+        try:
+            await asyncio.wait({starting, looking}, return_when=asyncio.FIRST_COMPLETED)
+            if looking.done():
+                await looking
+            await starting
+        finally:
+            await cancel_and_wait(starting, looking)
+
+    def note_wait(self, text: str) -> None:
+        """Say that `up` still waits for the protection, unless the person knows that it will not begin."""
+        if not self._has_warned:
+            self._output.note(text)
+
+    async def _until_decided(self) -> None:
+        """Judge the primary regularly, until a decision about it is made."""
+        while not self._is_decided:
+            await SystemClock().sleep(_POLL_S)
+            await self.look()
+
+    async def _judge(self) -> Judgement | None:
+        """Return the primary's standing, or None if that is unknown. The DRaaS server judges it in any case."""
+        with suppress(ThreefoldError, TimeoutError):
+            async with asyncio.timeout(_TIMEOUT_S), open_parts(self._home.settings) as parts:
+                return await judge_primary(self._primary, parts.stores, parts.keyring, parts.clock)
+        return None
+
+    async def _choose(self, judgement: Judgement) -> None:
+        """Let the primary take over, unless it is production beyond doubt."""
+        if judgement.is_led and not judgement.standing.needs_person:
+            self._output.note("this database is production already")
+        else:
+            self._output.note("making this database production")
+            await choose_as_production(self._primary, judgement)
+        self._is_decided = True
+
+    async def _ask(self, judgement: Judgement) -> None:
+        """Let the person decide about a copy or a replaced primary. Raises Refused unless it is to take over."""
+        reason = standing_reason(judgement.standing, judgement.leader, self._home.settings)
+        if self._stays:
+            self._output.warn(escape(f"{reason.text}\n{reason.hint}"))
+            self._is_decided = self._has_warned = True
+            return
+        hint = self._rehearsal_hint() if judgement.is_rehearsal else reason.hint
+        if may_ask(self._output):
+            rehearsal = "\nAs a rehearsal, it is complete: leave it." if judgement.is_rehearsal else ""
+            self._output.warn(escape(f"{reason.text}.\n{_CONSEQUENCE}{rehearsal}"))
+            if await answer_to(_QUESTION) == "take over":
+                await self._choose(await self._judge() or judgement)
+                return
+        raise Refused(f"{reason.text}; production is unchanged", hint=hint)
+
+    def _rehearsal_hint(self) -> str:
+        """Name the ways on for a recovered database whose production has lived since the recovery."""
+        config = shlex.quote(str(self._home.config))
+        return (
+            "as a rehearsal, this is complete: look at the data, then stop this PostgreSQL\n"
+            f"for a rehearsal with a report: threefold drill run --config {config}\n"
+            "if production is lost by now, recover again, to get its last changes\n"
+            "to replace production by this database: repeat the command with --take-over"
+        )

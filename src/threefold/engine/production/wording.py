@@ -1,0 +1,50 @@
+"""Explains to a person why a server is not production, and which command changes that. Pure."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING
+
+from threefold.engine.production.standing import Role, Standing
+from threefold.engine.production.succession import Cause
+
+if TYPE_CHECKING:  # the guard does not load the encryption
+    from threefold.engine.health.beacon import LeaderStatus
+
+
+def explanation(standing: Standing, leader: LeaderStatus | None = None) -> str:
+    """Say what the server is, and where production is instead. Returns "" for production."""
+    if standing.role is Role.PRODUCTION:
+        return ""
+    if standing.role is Role.CANDIDATE:
+        return "this recovered database has not taken over from production yet"
+    if standing.role is Role.COPY:
+        return f"this database is an unprotected copy: production is another server{_protected_from(leader)}"
+    if (by := standing.by) is None:
+        return f"this primary was replaced: a recovered or promoted server has taken over{_protected_from(leader)}"
+    successor = "a recovered server" if by.cause == Cause.RECOVERY else "a server that a person chose"
+    return f"this primary was replaced at {_moment(by.at)}: {successor} has taken over, protected from {by.host}"
+
+
+def advice(standing: Standing, *, take_over: str, detach: str) -> str:
+    """Name the ways on for a replaced server or a copy, one in each line. ``detach`` is "" if that is impossible."""
+    if standing.role is Role.REPLACED:
+        lines = ["let the application use the new production, and stop this PostgreSQL"]
+        lines.append(f"to go back to it, without the successor's changes: {take_over}")
+    else:
+        lines = [f"to keep it as a copy, without Threefold: {detach}"] if detach else []
+        lines.append(f"to make it production, which stops the other server: {take_over}")
+    return "\n".join(lines)
+
+
+def _protected_from(leader: LeaderStatus | None) -> str:
+    """Name the host of production's DRaaS server, and the last sign of life of its primary."""
+    if leader is None:
+        return ""
+    last = leader.commits.wal_end_at if leader.commits else ""
+    return f", protected from {leader.host} (last sign of life: {_moment(last or leader.at)})"
+
+
+def _moment(iso: str) -> str:
+    """Format an ISO 8601 time in UTC, to the second."""
+    return f"{datetime.fromisoformat(iso).astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"

@@ -1,0 +1,227 @@
+"""Lets a DRaaS server lead only for production, and stores the succession by which a server becomes production.
+
+engine/production/standing.py has the rules and the safety argument. The gate judges twice for each epoch: before the
+claim, so that production's leader is not fenced for nothing, and after the fence, where safety depends on it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+from threefold.engine.health.active_site import PrimaryAddress
+from threefold.engine.health.beacon import LeaderStatus, read_leader
+from threefold.engine.production.judgement import Judgement
+from threefold.engine.production.life import life_of
+from threefold.engine.production.server_marks import ServerMarks
+from threefold.engine.production.standing import (
+    LogHead,
+    Role,
+    Server,
+    Standing,
+    cause_of_succession,
+    is_chosen,
+    is_owed_the_log,
+    standing_of,
+)
+from threefold.engine.production.stored_chain import StoredChain
+from threefold.engine.production.succession import Cause, Chain, Succession
+from threefold.engine.production.wording import explanation
+from threefold.engine.protect.deployment import Deployment
+from threefold.engine.protect.log_init import Log
+from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.postgres.replication.connection import ReplicationLink
+
+_CHOICE_POLL_S = 1.0  # asks only the primary
+_JUDGE_AGAIN_S = 30.0  # asks the stores
+
+
+class NotProduction(Unavailable, kind="Unavailable"):
+    """The primary is replaced or a copy, so no epoch begins for it until a person chooses it."""
+
+
+@dataclass(frozen=True, slots=True)
+class ComparedLog:
+    """The log after its comparison with the primary: its ``head``, and its ``end`` with the unsettled tail.
+
+    ``lacks`` says that the primary lacks WAL of the log.
+    """
+
+    head: LogHead
+    end: int
+    lacks: bool
+
+
+class ProductionGate:
+    """Judges the primary of one site at each attempt to lead. ``chosen`` stands for `protect --take-over`."""
+
+    def __init__(self, deps: Deployment, primary: PrimaryAddress, *, chosen: bool) -> None:
+        self._deps = deps
+        self._marks = ServerMarks(primary.slot)
+        self._option_pending = chosen
+        self._unsaved: set[str] = set()  # the marks that only this process knows
+        self._chain: Chain = ()
+        self._leader: LeaderStatus | None = None
+        self._log = ComparedLog(LogHead(), 0, lacks=False)
+        self._reported: Standing | None = None
+        self.server = Server(0, 0)
+        self.standing = Standing(Role.PRODUCTION)
+
+    @property
+    def is_chosen(self) -> bool:
+        """Return whether a person has chosen the primary as the next production."""
+        return is_chosen(self.server, self._chain)
+
+    @property
+    def is_owed_the_log(self) -> bool:
+        """Return whether the chain names the primary, while the log follows a replaced server."""
+        return is_owed_the_log(self.server, self._chain, self._log.head)
+
+    @property
+    def mark_of_choice(self) -> str:
+        """Return the name of the replication slot that appears when a person chooses the primary."""
+        return self._marks.chosen(len(self._chain) + 1)
+
+    async def judge(self, link: ReplicationLink, log: Log, compared: ComparedLog, *, after_fence: bool) -> None:
+        """Find out the standing of the primary at ``link``. Raises Unavailable if it is unknown."""
+        before, self._log = self._log, compared
+        if after_fence:
+            self._chain = await self._stored(log).read(self._chain)
+        else:
+            reading = read_leader(self._deps.stores, self._deps.keyring)
+            self._leader, self._chain = await asyncio.gather(reading, self._stored(log).read(self._chain))
+        self.server = await self._read_server(link)
+        # A fence also settles entries that were never confirmed, and those are no sign of life.
+        has_grown = (compared.head.part, compared.end) > (before.head.part, before.end)
+        end = before.head.end if after_fence and not has_grown else compared.head.end
+        self._log = replace(compared, head=replace(compared.head, end=end, life=life_of(self._leader)))
+        self.standing = standing_of(self.server, self._chain, self._log.head)
+        if self.standing.role is Role.COPY and not self.is_chosen:
+            await self.remember_meeting(link)
+        self._publish()
+
+    def require_production(self) -> None:
+        """Raise NotProduction unless the primary may lead, by the last judgement."""
+        if self.standing.needs_person and not self.is_chosen:
+            raise NotProduction(explanation(self.standing, self._leader), hint="threefold status")
+
+    async def begin_log(self, link: ReplicationLink, log: Log) -> None:
+        """Make the primary of a log that has not begun production, whatever it was to other stores."""
+        self._chain = await self._stored(log).read()
+        self.server = await self._read_server(link)
+        await self._forget_meeting(link)
+        self._log = ComparedLog(LogHead(), 0, lacks=False)
+
+    async def store_succession(self, link: ReplicationLink, log: Log, epoch: int) -> None:
+        """Put the succession that the primary needs on two stores. Call this between the fence and slot 0.
+
+        Raises Unavailable if the outcome is unknown, or if another server has stored its succession first.
+        """
+        head, mark = self._log.head, self.mark_of_choice
+        cause = cause_of_succession(self.server, self._chain, head, chosen=self.is_chosen, lacks=self._log.lacks)
+        needs_mark = cause is Cause.TAKE_OVER
+        if needs_mark:
+            await self._mark(link, mark)
+        if cause is not None:
+            succession = self._succession(cause, epoch)
+            await self._put(log, succession)
+            self._chain += (succession,)
+            self._deps.report("succession stored", number=succession.number, cause=str(cause), server=self.server.id)
+        elif self._chain and self._chain[-1].system and not head.is_beyond(self._chain[-1].log_end):
+            await self._put(log, self._chain[-1])  # an interrupted attempt may have left it on one store
+        await self._forget_meeting(link)
+        await self._drop_used_choices(link)
+        self.standing, self._reported = Standing(Role.PRODUCTION), None
+        self._publish()
+
+    async def remember_meeting(self, link: ReplicationLink) -> None:
+        """Record on the primary that production lives on another server, so that it stays a copy after a restart."""
+        await self._mark(link, self._marks.copy(self.server.timeline))
+
+    async def wait_for_choice(self, link: ReplicationLink, error: NotProduction) -> None:
+        """Log why the primary is not led, and wait until a person chooses it, it restarts, or a new look is due."""
+        if self.standing != self._reported:
+            self._reported = self.standing
+            self._deps.report("this primary is not protected", level="error", reason=error.message, hint=error.hint)
+        clock = self._deps.clock
+        until = clock.monotonic() + _JUDGE_AGAIN_S
+        with suppress(Unavailable):
+            while clock.monotonic() < until:
+                await clock.sleep(_CHOICE_POLL_S)
+                if await link.read_slot(self.mark_of_choice):
+                    return
+
+    async def _read_server(self, link: ReplicationLink) -> Server:
+        """Ask the primary who it is, and add the marks that only this process knows."""
+        if self._option_pending:
+            self._option_pending = False
+            self._unsaved.add(self.mark_of_choice)
+        saved = await self._marks.read_server(link, self._chain)
+        own = self._marks.added_to(saved, self._unsaved)
+        met_production = saved.met_production or own.met_production
+        return replace(saved, met_production=met_production, chosen_for=saved.chosen_for | own.chosen_for)
+
+    async def _mark(self, link: ReplicationLink, name: str) -> None:
+        """Leave a mark on the primary. If that fails, the mark lasts as long as this process."""
+        try:
+            await link.create_empty_slot(name)
+            self._unsaved.discard(name)
+        except ThreefoldError as error:
+            if name not in self._unsaved:
+                self._deps.report(
+                    f"cannot create the slot {name}", level="error", reason=error.message, hint=error.hint
+                )
+            self._unsaved.add(name)
+
+    async def _unmark(self, link: ReplicationLink, name: str) -> None:
+        """Remove a mark from the primary and from this process."""
+        self._unsaved.discard(name)
+        if await link.read_slot(name):
+            await link.drop_slot(name)
+
+    async def _forget_meeting(self, link: ReplicationLink) -> None:
+        """Remove the mark of a copy from a primary that becomes production."""
+        if self.server.met_production:
+            await self._unmark(link, self._marks.copy(self.server.timeline))
+            self.server = replace(self.server, met_production=False)
+
+    async def _drop_used_choices(self, link: ReplicationLink) -> None:
+        """Remove the marks of choices, except that of the last take-over, which tells the primary from its clones."""
+        kept = frozenset([each.number for each in self._chain if each.cause == Cause.TAKE_OVER][-1:])
+        for number in self.server.chosen_for - kept:
+            await self._unmark(link, self._marks.chosen(number))
+        self.server = replace(self.server, chosen_for=self.server.chosen_for & kept)
+
+    async def _put(self, log: Log, succession: Succession) -> None:
+        """Put a succession on two stores. Raises Unavailable if another one has its number."""
+        if not await self._stored(log).put(succession):
+            raise Unavailable("another server has just taken over", hint="this is retried")
+
+    def _succession(self, cause: Cause, epoch: int) -> Succession:
+        """Describe the primary's succession to the server that the log has followed up to the fence of ``epoch``."""
+        head = self._log.head
+        return Succession(
+            number=len(self._chain) + 1,
+            cause=cause,
+            system=self.server.system,
+            server=self.server.id,
+            timeline=self.server.timeline,
+            predecessor=head.server,
+            replaced_timeline=head.timeline,
+            epoch=epoch,
+            part=head.part,
+            end=int(self._log.end),
+            at=self._deps.clock.now().isoformat(timespec="seconds"),
+            host=self._deps.host,
+            replaced_host=self._leader.host if self._leader else "",
+        )
+
+    def _publish(self) -> None:
+        """Pass the judgement on to the monitoring and to the guard's upkeep."""
+        self._deps.on_judgement(Judgement(self.standing, self.server, self._chain, self._leader))
+
+    def _stored(self, log: Log) -> StoredChain:
+        """Return the chain in the voting stores. One that was emptied must not say that a record is absent."""
+        deps = self._deps
+        return StoredChain({name: deps.stores[name] for name in log.members}, deps.keyring, deps.clock)

@@ -1,0 +1,45 @@
+"""The standing of the primary in a system's status, and its JSON. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass
+from typing import Any
+
+from threefold.engine.health.loss import LossCount, amount, period, places
+from threefold.engine.health.protection import Protection, Reason
+from threefold.engine.production.standing import Standing
+
+
+@dataclass(frozen=True, slots=True)
+class StandingSeen:
+    """The primary's ``standing``, or None if it is unknown.
+
+    A copy and a replaced primary have ``reasons``. ``only_here`` counts the commits that only a replaced one has.
+    """
+
+    standing: Standing | None = None
+    reasons: tuple[Reason, ...] = ()
+    only_here: LossCount | None = None
+
+
+def only_here_reason(count: LossCount | None) -> Reason:
+    """Say which commits exist only on a replaced primary. ``count`` is None if they cannot be counted."""
+    hint = "copy what you need to production, for example with pg_dump, before you delete this database"
+    if count is None or not (count.transactions or count.exact):
+        return Reason(Protection.UNPROTECTED, "commits may exist only here: they cannot be counted from its WAL", hint)
+    if not count.transactions:
+        return Reason(Protection.UNPROTECTED, "the stores have every commit of this primary")
+    subject = f"{amount(count)} {'transaction exists' if count.transactions == 1 else 'transactions exist'}"
+    text = f"{subject} only here: written {period(count)}, in {places(count)}; this includes any that never returned"
+    return Reason(Protection.UNPROTECTED, text, hint)
+
+
+def standing_json(seen: StandingSeen) -> dict[str, Any]:
+    """Return the field ``standing`` of `threefold status`."""
+    by = seen.standing.by if seen.standing else None
+    count = asdict(seen.only_here) if seen.only_here else None
+    return {
+        "state": seen.standing.role.value if seen.standing else "unknown",
+        "replaced_by": by and {"server": by.server, "host": by.host, "at": by.at, "cause": str(by.cause)},
+        "only_here": count and {name: count[name] for name in ("transactions", "exact", "first", "last", "tables")},
+    }

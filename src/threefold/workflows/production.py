@@ -1,0 +1,74 @@
+"""Asks for the standing of a system's primary by its settings, and passes a person's choice of production on."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from contextlib import suppress
+from shlex import quote
+from typing import Final
+
+from threefold.assembly.bootstrap.components import Components, active_site_reader
+from threefold.assembly.bootstrap.guard import guard_files
+from threefold.assembly.settings.sections import Settings
+from threefold.engine.health.active_site import PrimaryAddress
+from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.protection import Protection, Reason
+from threefold.engine.production.judgement import SESSION, Judgement, judge_primary
+from threefold.engine.production.server_marks import ServerMarks
+from threefold.engine.production.standing import Standing
+from threefold.engine.production.wording import advice, explanation
+from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
+from threefold.postgres.replication.connection import ReplicationLink
+
+_TIMEOUT_S: Final = 15.0
+
+
+def standing_reason(standing: Standing, leader: LeaderStatus | None, settings: Settings) -> Reason:
+    """Explain why a copy or a replaced primary is not protected, with this user's commands."""
+    folder = quote(str(settings.folder))
+    if os.path.lexists(settings.folder / "up.lock"):
+        detach = f"threefold down {folder} --release --drop-slot"
+        hint = advice(standing, take_over=f"threefold up {folder} --take-over", detach=detach)
+    else:
+        detach = "stop Threefold here, and reset synchronous_standby_names"
+        hint = advice(standing, take_over="run once: threefold protect --take-over", detach=detach)
+    return Reason(Protection.UNPROTECTED, explanation(standing, leader), hint)
+
+
+async def judge_active_primary(parts: Components) -> Judgement | None:
+    """Judge the primary of the active site. Returns None if it or the stores do not answer in time."""
+    with suppress(ThreefoldError, TimeoutError):
+        async with asyncio.timeout(_TIMEOUT_S):
+            if primary := (await active_site_reader(parts)()).primary:
+                return await judge_primary(primary, parts.stores, parts.keyring, parts.clock)
+    return None
+
+
+async def require_production(parts: Components, action: str) -> None:
+    """Keep a copy or a replaced site from changing production's stores. ``action`` follows "cannot" in the error.
+
+    A host that cannot ask the primary, such as an administrator's, is refused only by what its folder remembers.
+    Raises Refused, or Unavailable while production seems to run on another server.
+    """
+    judgement = await judge_active_primary(parts)
+    if judgement is not None:
+        standing, leader = judgement.standing, judgement.leader
+    elif role := guard_files(parts.settings).role():
+        standing, leader = Standing(role), None
+    else:
+        return
+    if standing.needs_person:
+        reason = standing_reason(standing, leader, parts.settings)
+        raise Refused(f"cannot {action}: {reason.text}", hint=reason.hint)
+    if judgement is not None and judgement.contested:
+        raise Unavailable(
+            f"cannot {action}: the DRaaS server's last report is about another server, or an earlier start of this one",
+            hint="run this where production runs; `threefold status` shows the DRaaS server",
+        )
+
+
+async def choose_as_production(primary: PrimaryAddress, judgement: Judgement) -> None:
+    """Record on the primary that a person has chosen it. Its DRaaS server then takes over, on whichever host."""
+    async with await ReplicationLink.connect(primary.dsn, application_name=SESSION) as link:
+        await link.create_empty_slot(ServerMarks(primary.slot).chosen(len(judgement.chain) + 1))

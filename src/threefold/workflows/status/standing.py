@@ -1,0 +1,66 @@
+"""Measures for a status whether the primary is production. Otherwise the leader's reports are another server's."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+
+from threefold.assembly.bootstrap.components import Components, primary_of
+from threefold.engine.health.active_site import PrimaryAddress
+from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.loss import LossCount
+from threefold.engine.health.protection import Protection
+from threefold.engine.production.judgement import judge_primary
+from threefold.engine.production.life import Postmaster, leads_for
+from threefold.engine.production.standing import Role, Standing
+from threefold.engine.protect.primary_watch import PrimaryAnswer
+from threefold.kernel.errors import ThreefoldError
+from threefold.operations.status.standing import StandingSeen, only_here_reason
+from threefold.operations.status.system_status import ProtectionStatus
+from threefold.workflows.production import standing_reason
+
+
+async def read_standing(
+    parts: Components, dsn: str, answer: PrimaryAnswer | ThreefoldError, leader: LeaderStatus | None
+) -> StandingSeen:
+    """Judge the primary that has given ``answer``. One from which the leader streams needs no further request."""
+    if isinstance(answer, ThreefoldError) or answer.state.in_recovery:
+        return StandingSeen()
+    streams = any(each.ours for each in answer.state.senders)
+    if leader is not None and leads_for(leader, Postmaster(answer.started, streams)):
+        return StandingSeen(Standing(Role.PRODUCTION))
+    try:
+        judgement = await judge_primary(primary_of(parts.settings, dsn), parts.stores, parts.keyring, parts.clock)
+    except ThreefoldError:
+        return StandingSeen()
+    standing = judgement.standing
+    if standing.needs_person:
+        return StandingSeen(standing, (standing_reason(standing, judgement.leader, parts.settings),))
+    return StandingSeen(None if judgement.contested and standing.role is Role.PRODUCTION else standing)
+
+
+async def with_only_here(seen: StandingSeen, parts: Components, dsn: str) -> StandingSeen:
+    """Add to the standing of a replaced primary which commits exist only there."""
+    if seen.standing is None or seen.standing.role is not Role.REPLACED:
+        return seen
+    count = await _count(primary_of(parts.settings, dsn), seen.standing, parts)
+    return replace(seen, only_here=count, reasons=(*seen.reasons, only_here_reason(count)))
+
+
+def with_standing(status: ProtectionStatus, seen: StandingSeen) -> ProtectionStatus:
+    """Add the standing to a status. For a copy or a replaced primary, it takes the place of all other reasons."""
+    if not seen.reasons:
+        return replace(status, standing=seen)
+    alone = replace(
+        status.assessment, protection=Protection.UNPROTECTED, protected=False, reasons=seen.reasons, way_out=""
+    )
+    return replace(status, standing=seen, assessment=alone, database=alone, files=())
+
+
+async def _count(primary: PrimaryAddress, standing: Standing, parts: Components) -> LossCount | None:
+    """Count the commits that only this replaced primary has, or return None if that fails."""
+    from threefold.engine.undo.losses.on_primary import count_unstored  # noqa: PLC0415 - only on a replaced site
+
+    with suppress(ThreefoldError):
+        return await count_unstored(primary, standing.by, parts.clock)
+    return None
