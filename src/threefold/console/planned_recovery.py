@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import shutil
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta, tzinfo
 from pathlib import Path
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
 from threefold.assembly.bootstrap.components import Components
+from threefold.console.history_choice import HistoryField
 from threefold.engine.health.files_beacon import find_agent
 from threefold.engine.recover.folder.destination import Destination, existing_parent
 from threefold.engine.recover.plan.log_part import part_for
@@ -65,10 +66,11 @@ class PlannedRecovery:
         return _database_bytes(self.plan) + (self.files_bytes or 0)
 
     def steps(self, into: Path) -> list[str]:
-        snapshot = self.plan.snapshot
+        snapshot, history = self.plan.snapshot, self.plan.history
+        changes = f"changes of history {history.number}" if history else "changes"
         return [
             f"restore the snapshot of {iso(snapshot.stopped)} into `{into}`. {self._disk(into)}",
-            f"apply the later changes, up to {target_words(self.plan.target)}",
+            f"apply the later {changes}, up to {target_words(self.plan.target)}",
         ]
 
     def _disk(self, into: Path) -> str:
@@ -109,7 +111,7 @@ def target_words(target: Target) -> str:
     return "the last one in the stores" if isinstance(target, Latest) else f"`{target}`"
 
 
-async def plan_recovery(parts: Components, target: Target) -> PlannedRecovery:
+async def plan_recovery(parts: Components, target: Target, history: HistoryField) -> PlannedRecovery:
     """Plan a recovery to ``target`` for its preview, with its duration and its warnings.
 
     Raises NotRecoverable, and the errors of the command's first step.
@@ -117,9 +119,9 @@ async def plan_recovery(parts: Components, target: Target) -> PlannedRecovery:
     all_parts, files, (rates, last) = await asyncio.gather(
         points_of_all_parts(parts), _stored_files(parts), _measured(parts)
     )
-    points = _points_for(all_parts, target)
+    points = _points_for(await history.narrow(parts, all_parts, target), target)
     assert points.extent is not None  # noqa: S101 - `_points_for` raises otherwise
-    plan = choose(points.catalogue.summaries, points.extent, target)
+    plan = replace(choose(points.catalogue.summaries, points.extent, target), history=history.chosen)
     if why := points.unusable(plan.snapshot):
         raise NotFound(f"the snapshot for this moment is not usable: {why}", hint="`threefold verify` shows the damage")
     newest_major = max(points.catalogue.summaries, key=lambda each: each.part).major

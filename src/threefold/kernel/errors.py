@@ -6,7 +6,7 @@ Exit codes (docs/reference/cli.md): 0 done, 1 failed, 2 usage, 3 refused for saf
 
 from __future__ import annotations
 
-from typing import ClassVar
+from typing import Any, ClassVar
 
 
 class ThreefoldError(Exception):
@@ -27,6 +27,10 @@ class ThreefoldError(Exception):
         super().__init__(message)
         self.message = message
         self.hint = hint
+
+    def facts(self) -> dict[str, Any]:
+        """Return the further fields that this kind of error has in JSON output."""
+        return {}
 
 
 class BadInput(ThreefoldError):

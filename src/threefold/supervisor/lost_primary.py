@@ -16,6 +16,7 @@ from typing import Any
 from threefold.engine.recover.folder.destination import MARKER, read_marker
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.postgres.binaries import major_of
+from threefold.setup.home import Home
 
 _WHEN_KNOWN = "start again when they do; until then no new database is created"
 
@@ -106,6 +107,22 @@ def wants_recovery(
             f"threefold up {shlex.quote(str(folder.parent))} --recover",
         )
     return True
+
+
+def with_history_steps(error: Refused, home: Home) -> Refused:
+    """Add the commands that choose a history to a refusal of `threefold recover` that asks for one."""
+    if "--history" not in error.hint:
+        return error
+    up = shlex.join(["threefold", "up", str(home.folder)])
+    recover = shlex.join(["threefold", "recover", "--config", str(home.config), "--into", str(home.primary)])
+    steps = [
+        "choose the one with the real work:",
+        *error.hint.splitlines()[1:],
+        f"run: {up} --stores-only",
+        f"next to it: {recover} --production --history NUMBER",
+        f"stop the first command, and run: {up}",
+    ]
+    return Refused(error.message, hint="\n".join(steps))
 
 
 def _first_start(found: FolderContents, folder: Path, *, requested: bool) -> bool:

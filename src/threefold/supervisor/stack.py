@@ -37,7 +37,13 @@ from threefold.storage.server.serve import create_bucket
 from threefold.supervisor.command_output import CommandOutput
 from threefold.supervisor.file_agents import local_agents
 from threefold.supervisor.log_files import limit_logs
-from threefold.supervisor.lost_primary import FolderContents, check_primary_folder, is_active, wants_recovery
+from threefold.supervisor.lost_primary import (
+    FolderContents,
+    check_primary_folder,
+    is_active,
+    wants_recovery,
+    with_history_steps,
+)
 from threefold.supervisor.primary import LocalPrimary, Place, places_of
 from threefold.supervisor.processes import (
     Child,
@@ -199,6 +205,8 @@ class Stack:
         try:
             target = ["--into", str(self.home.primary), "--start", "--port", str(self.home.primary_port)]
             await self.run("recover", *target, "--production", *self._files_option(), note=note)
+        except Refused as error:
+            raise with_history_steps(error, self.home) from None
         finally:
             await self.primary.stop_recovered()
 

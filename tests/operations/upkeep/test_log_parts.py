@@ -59,6 +59,12 @@ def test_a_part_with_an_undecided_loss_is_kept():
         assert segments(deletable, 0) == set(range(6))
 
 
+def test_a_history_whose_last_part_has_no_snapshot_keeps_its_last_recoverable_state():
+    old = summary_of("a", 0, 6, 0), summary_of("b", 1, 7, 1)
+    found = survey(*old, summary_of("c", 3, 2, 20), summary_of("d", 3, 4, 40), newest=3)
+    assert set(decide_prune(replace(found, with_loss={2}), WEEK, T0 + timedelta(days=40)).kept) == {"b", "c", "d"}
+
+
 def test_a_snapshot_that_needs_wal_of_an_earlier_part_is_unusable():
     part = SimpleNamespace(timeline=1, history_files={}, system_identifier=7, start=Lsn(4 * SIZE), end=Lsn(9 * SIZE))
     assert _unusable(summary_of("a", 1, 4, 0), {1: part}) == ""

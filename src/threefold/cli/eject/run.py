@@ -34,7 +34,8 @@ async def eject(given: EjectOptions) -> None:
                 configured=[each.name for each in parts.settings.files],
             )
     output.result(asdict(result), *_human(result))
-    if incomplete := [each.name for each in result.files if each.problems]:
+    sets = [each for export in (result, *result.other_histories) for each in export.files]
+    if incomplete := list(dict.fromkeys(each.name for each in sets if each.problems)):
         raise Damaged(
             f"the database is exported, but not all files of {', '.join(incomplete)}",
             hint="run the command again with another --store and the same folder",
@@ -63,5 +64,9 @@ def _human(result: EjectResult) -> list[Table | str]:
     skipped = [f"[yellow]skipped:[/] {name}: {why}" for name, why in result.skipped.items()]
     skipped += [f"[red]incomplete:[/] {each.name}: {escape(line)}" for each in result.files for line in each.problems]
     skipped += [f"[yellow]{escape(each.retired)}[/]" for each in result.files if each.retired]
+    for other in result.other_histories:
+        folder = escape(str(other.to))
+        skipped.append(f"[yellow]Warning:[/] {folder} has another history, as after a clone or a rollback: check both.")
+        skipped += [f"[red]incomplete:[/] {folder}: {escape(line)}" for each in other.files for line in each.problems]
     single = f"Only {result.store} was read: it may lack the latest changes."
     return [rows, *skipped, single, f"To recover from it with PostgreSQL alone, see {result.to}/README.md"]

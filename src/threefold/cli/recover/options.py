@@ -25,6 +25,9 @@ class RecoverOptions(KeyOptions, work="run:recover"):
     While the protected server still works, the result is an isolated copy: its logical subscriptions, scheduled jobs
     and archiving are disabled, and listed.
 
+    After a clone or a rollback of the machine, the stores can have several histories. The command then asks which one
+    to recover. Without a terminal, it lists them and ends with exit code 3.
+
     If this machine sorts text differently than the old server, --start rebuilds the affected indexes before a client
     can connect.
 
@@ -94,6 +97,14 @@ class RecoverOptions(KeyOptions, work="run:recover"):
     ] = False
     from_store: Annotated[str | None, typer.Option("--from", help="Read this store only.", metavar="STORE")] = None
     snapshot: Annotated[str | None, typer.Option(help="Start from this snapshot instead of the best one.")] = None
+    history: Annotated[
+        int | None,
+        typer.Option(
+            help="If the stores have several undecided histories: recover this one. Without it, they are listed.",
+            metavar="NUMBER",
+            min=1,
+        ),
+    ] = None
     start: Annotated[bool, typer.Option("--start", help="Start PostgreSQL and promote it.")] = False
     port: Annotated[int, typer.Option(help="The port of the recovered server.")] = 5432
     production: Annotated[

@@ -30,6 +30,7 @@ def facts(done: RecoveryResult) -> dict[str, Any]:
     return {
         "into": done.into,
         "target": done.target,
+        "history": done.plan.history.number if done.plan and done.plan.history else None,
         "snapshot": done.snapshot,
         "postgresql": done.major,
         "wal": {"start": done.wal_start, "end": done.wal_end},

@@ -18,6 +18,7 @@ from threefold.cli.recover.boot import Boot, check_place, present_boot, start_at
 from threefold.cli.recover.bootstrap import private_server
 from threefold.cli.recover.early_start import EarlyStart, Report
 from threefold.cli.recover.files import FilesOutcome, files_recovery, hold_sets
+from threefold.cli.recover.histories import check_history, recover_chosen
 from threefold.cli.recover.later import check_later, continuing_command
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.protection_steps import protection_steps
@@ -28,6 +29,7 @@ from threefold.engine.recover.files.file_sets import FilesRequest, Reuse, only_f
 from threefold.engine.recover.folder.destination import read_marker
 from threefold.engine.recover.machine.first_checks import keep_used_database, sole_recovery
 from threefold.engine.recover.plan.targets import Latest, parse_target
+from threefold.engine.recover.point.kept_history import has_history
 from threefold.engine.recover.request import RecoveryRequest, RecoveryResult, ServerOptions
 from threefold.engine.recover.run import recover as recover_now
 from threefold.kernel.clock import SystemClock
@@ -93,6 +95,7 @@ async def recover(given: RecoverOptions) -> None:
     tablespace_folders = dict(_parse_tablespace(each) for each in given.tablespace or [])
     overrides = dict(_parse_setting(each) for each in given.setting or [])
     _check_exclusive_options(given)
+    check_history(given)
     no_files = given.no_files or (bool(as_method or given.only) and not given.files_into)
     reuse = Reuse({each.name: each.exclude for each in settings.files}, settings.folder) if given.reuse else None
     wanted = FilesRequest(folder, given.files_into, given.production, reuse=reuse, owners=given.owners)
@@ -101,7 +104,7 @@ async def recover(given: RecoverOptions) -> None:
     keep_large_blocks()
     if settings.files and not no_files:
         keep_used_database(folder, str(target), SystemClock().now())
-    if not no_files and only_files_remain(folder, target, reuse=given.reuse):
+    if not no_files and only_files_remain(folder, target, reuse=given.reuse) and has_history(folder, given.history):
         await _continue_files(given, wanted)
         return
     reused = given.reuse and _has_database(folder)
@@ -141,9 +144,8 @@ async def recover(given: RecoverOptions) -> None:
             )
             if request.files:
                 request = replace(request, before_successor=partial(hold_sets, settings, output.warn, folder))
-            recovery = await recover_now(
-                request, stores=parts.stores, keyring=parts.keyring, clock=parts.clock, progress=progress
-            )
+            run = partial(recover_now, stores=parts.stores, keyring=parts.keyring, clock=parts.clock, progress=progress)
+            recovery = await recover_chosen(run, request, given, progress)
             if recovery.promoted and not given.only:
                 parts.recorder.recovered(sum(recovery.seconds.values()), recovery.bytes_fetched)
             if recovery.server and not recovery.connections.isolated:

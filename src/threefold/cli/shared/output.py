@@ -118,7 +118,7 @@ class Output:
         hint = error.hint and for_user(error.hint)
         if self.as_json:
             facts = {"error": error.message, "hint": hint, "exit_code": error.exit_code}
-            self.line("error", {"kind": error.kind, **facts})
+            self.line("error", {"kind": error.kind, **facts, **error.facts()})
             return
         if self.as_log:
             log_event(error.message, level="error", hint=hint, kind=error.kind, exit_code=error.exit_code)

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from threefold.console.actions.action import Action, Fields, Preview
 from threefold.console.copies import HOST, Copy, copy_for, free_port
+from threefold.console.history_choice import HistoryField
 from threefold.console.jobs.record import Job
 from threefold.console.planned_recovery import plan_recovery, read_target, refusal_facts, target_text
 from threefold.console.visit import Visit
@@ -25,19 +26,20 @@ _SNAPSHOT_BYTES_PER_S = 50e6
 
 async def _prepare_copy(visit: Visit, fields: Fields) -> Preview:
     copy, sets = copy_for(visit, fields["job"]), visit.system.settings.files
+    history = HistoryField(fields.get("history", ""))
     try:
         target = read_target(fields.get("to", ""), fields.get("zone", ""), visit.console.clock.now())
         async with visit.system.parts() as parts:
-            planned = await plan_recovery(parts, target)
+            planned = await plan_recovery(parts, target, history)
         _check_folder(copy)
         planned.check_room(copy.data)
     except ThreefoldError as error:
-        return Preview(_TITLE, "", [], [], "", refusal=error, facts=refusal_facts(error))
+        return Preview(_TITLE, "", [], [], "", refusal=error, facts=refusal_facts(error) | history.facts)
     port, to = await asyncio.to_thread(free_port, visit, copy), target_text(target)
     return Preview(
         _TITLE,
         "Recover the copy",
-        ["recover", f"--to={to}", f"--into={copy.data}", "--start", f"--port={port}", "--isolated"],
+        ["recover", f"--to={to}", f"--into={copy.data}", "--start", f"--port={port}", "--isolated", *history.arguments],
         happens=[
             *planned.steps(copy.data),
             f"start it on `{HOST}:{port}`, with its subscriptions, scheduled jobs and archiving disabled",
@@ -47,7 +49,8 @@ async def _prepare_copy(visit: Visit, fields: Fields) -> Preview:
         loses="Nothing. Production and the stores are not changed.",
         warnings=planned.warnings,
         fields={"to": to},
-        facts={"folder": str(copy.folder)},
+        facts={"folder": str(copy.folder), **history.facts},
+        agreed=history.chosen,
     )
 
 

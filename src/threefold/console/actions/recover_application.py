@@ -13,6 +13,7 @@ from threefold.assembly.bootstrap.crm_plugin import runs_crm
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.console.actions.action import Action, Fields, Preview
 from threefold.console.actions.production_folder import choose_folder, folder_warnings
+from threefold.console.history_choice import HistoryField
 from threefold.console.jobs.record import Job, command_text
 from threefold.console.planned_recovery import plan_recovery, read_target, refusal_facts, target_text, target_words
 from threefold.console.visit import Visit
@@ -23,6 +24,7 @@ from threefold.engine.recover.machine.addresses import check_addresses
 from threefold.engine.recover.machine.clusters import cluster_on
 from threefold.engine.recover.machine.first_checks import check_first, was_used
 from threefold.engine.recover.plan.targets import Latest, Target
+from threefold.engine.recover.point.kept_history import has_history
 from threefold.engine.recover.point.protected_server import FRESH
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.loopback import is_loopback
@@ -44,16 +46,17 @@ _LATER = (
 
 async def _prepare(visit: Visit, fields: Fields) -> Preview:
     settings, asked = visit.system.settings, {"asks_folder": False, "into": fields.get("into", "")}
+    history = HistoryField(fields.get("history", ""))
     try:
         if obstacle := why_no_primary_here():
             raise Refused(obstacle, hint="use `docker compose run --rm recover`, or a console outside a container")
         target = read_target(fields.get("to", ""), fields.get("zone", ""), visit.console.clock.now())
         async with visit.system.parts() as parts:
-            planned, active = await asyncio.gather(plan_recovery(parts, target), _active_site(parts))
+            planned, active = await asyncio.gather(plan_recovery(parts, target, history), _active_site(parts))
             site = active if is_loopback(active.listen) else settings.sites()[1]
             asked["asks_folder"] = True
             asked["into"] = str(into := choose_folder(visit, site, fields.get("into", ""), _NAME))
-            if not (files_only := only_files_remain(into, target)):
+            if not (files_only := only_files_remain(into, target) and has_history(into, history.number)):
                 _refuse_empty_cluster(site)
                 await _refuse_working_primary(parts)
                 await refuse_during_switch(parts, into)
@@ -61,7 +64,7 @@ async def _prepare(visit: Visit, fields: Fields) -> Preview:
             if read_marker(into) is None:
                 planned.check_room(into)
     except ThreefoldError as error:
-        return Preview(_TITLE, "", [], [], "", refusal=error, facts=refusal_facts(error) | asked)
+        return Preview(_TITLE, "", [], [], "", refusal=error, facts=refusal_facts(error) | asked | history.facts)
     (host, port), to = _address(site), target_text(target)
     arguments = [
         "recover",
@@ -71,6 +74,7 @@ async def _prepare(visit: Visit, fields: Fields) -> Preview:
         f"--port={port}",
         "--production",
         "--only-if-lost",
+        *history.arguments,
     ]
     may_follow = any(not each.is_bucket for each in settings.files)
     later = may_follow and fields.get("files") == "later"
@@ -87,16 +91,18 @@ async def _prepare(visit: Visit, fields: Fields) -> Preview:
             "tell you what starts PostgreSQL after a reboot, or the command that sets this up",
         ],
         takes=planned.takes,
-        loses=_loses(settings, target, may_lack_work=planned.may_lack_work),
+        loses=_loses(settings, target, history.number, may_lack_work=planned.may_lack_work),
         warnings=[
             *planned.warnings,
             *[warm] * (settings.recovery.standby == "warm"),
             *folder_warnings(settings, site, into),
         ],
         needs_name=True,
+        agreed=history.chosen,
         fields={"to": to, "into": str(into), "files": "later" * later},
         facts={
             **asked,
+            **history.facts,
             "address": site.listen,
             "moved": site != active,
             "to": to,
@@ -163,7 +169,9 @@ def _files_steps(settings: Settings, into: Path) -> list[str]:
     ]
 
 
-def _loses(settings: Settings, target: Target, *, may_lack_work: bool) -> str:
+def _loses(settings: Settings, target: Target, history: int | None, *, may_lack_work: bool) -> str:
+    if history:
+        return f"The application continues with only the changes of history {history}, up to {target_words(target)}."
     if not isinstance(target, Latest):
         return f"The application continues without the changes after {target_words(target)}."
     if may_lack_work:

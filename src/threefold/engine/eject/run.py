@@ -41,6 +41,7 @@ from threefold.engine.recover.plan.log import LogExtent, LogOpener, OpenLog, ope
 from threefold.engine.recover.plan.replay_plan import choose, segment_begin
 from threefold.engine.recover.plan.targets import Immediate, Latest
 from threefold.engine.recover.point.log_end import last_moment
+from threefold.engine.recover.point.stored_histories import StoredHistories
 from threefold.engine.recover.replay.replay_control import limits_of
 from threefold.engine.recover.settings import local_settings
 from threefold.engine.recover.settings.configure import write_files
@@ -99,6 +100,7 @@ class EjectResult:
     seconds: float
     documents: int = 0
     files: Sequence[ExportedSet] = ()
+    other_histories: Sequence[EjectResult] = ()  # the exports below earlier/ that may have the real work
 
 
 async def eject(
@@ -123,19 +125,24 @@ async def eject(
     Unavailable if it cannot be read.
     """
     sources = _Sources(store, keyring, clock, progress, open_log, programs, configured)
-    catalogue = await Vault({store.name: store}, keyring, clock, note=progress.note).catalogue()
+    vault = Vault({store.name: store}, keyring, clock, note=progress.note)
+    catalogue = await vault.catalogue()
     parts = sorted({summary.part for summary in catalogue.summaries} or {0}, reverse=True)
     done = await _export_part(sources, to, parts[0], with_files=True)
+    other_histories = await _other_histories(sources, vault, parts)
     for number in parts[1:]:
         progress.note(f"exporting part {number} of the log, an earlier one, too")
         try:
-            earlier = await _export_part(sources, to / "earlier" / str(number), number)
+            earlier = await _export_part(
+                sources, to / "earlier" / str(number), number, with_files=number in other_histories
+            )
         except (Damaged, NotFound) as error:
             done = replace(done, skipped={**done.skipped, f"part {number} of the log": error.message})
             continue
         done = replace(
             done,
             skipped={**done.skipped, **earlier.skipped},
+            other_histories=(*done.other_histories, *([earlier] if number in other_histories else [])),
             bytes_fetched=done.bytes_fetched + earlier.bytes_fetched,
             seconds=round(done.seconds + earlier.seconds, 3),
         )
@@ -154,6 +161,15 @@ class _Sources:
     open_log: LogOpener
     programs: Callable[[int], Path | None]
     configured: Sequence[str]
+
+
+async def _other_histories(sources: _Sources, vault: Vault, parts: Sequence[int]) -> set[int]:
+    """Return the last exported part of each undecided history but the newest. ``parts`` are newest first."""
+    if len(parts) == 1:
+        return set()
+    log = await sources.open_log(vault.stores, vault.keyring, vault.clock, lambda _: None, part=parts[0])
+    boundaries = (await StoredHistories.read(vault, log.extent)).boundaries
+    return {max(part for part in parts if part <= boundary) for boundary in boundaries if boundary >= parts[-1]}
 
 
 def _usable(catalogue: Catalogue, extent: LogExtent, part: int) -> tuple[list[Summary], dict[str, str]]:

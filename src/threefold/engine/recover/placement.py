@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -317,7 +317,8 @@ class Placement:
         """Write the comments that PostgreSQL appends to the new timeline's history file at its promotion."""
         now, report = self.vault.clock.now(), self.search.report
         confirmed_early = report is not None and (report.confirms_early or report.stopped)
-        marks = [] if isinstance(self.search.target, Latest) else [f"{CHOSEN_END}\n"]  # it has to be the first
+        is_newest_state = isinstance(self.search.target, Latest) and not plan.is_earlier_history
+        marks = [] if is_newest_state else [f"{CHOSEN_END}\n"]  # it has to be the first
         if self.origin:
             marks.append(f"{self.origin.result().line}\n")
             moment = self.moment(plan, replay.stop)
@@ -435,4 +436,5 @@ def marker_record(plan: Plan) -> dict[str, Any]:
         "target": str(plan.target),
         "timeline": plan.timeline,
         "wal_end": str(plan.end),
+        **({"history": asdict(plan.history)} if plan.history else {}),
     }

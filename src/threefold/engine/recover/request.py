@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from threefold.engine.health.manager import Tool
+from threefold.engine.recover.plan.histories import WantedHistory
 from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.plan.targets import Target
 from threefold.engine.recover.point.protected_server import ProtectedServer
@@ -56,6 +57,7 @@ class RecoveryRequest:
     only: str | None = None  # read only this store; a note says what that cannot prove
     databases: Sequence[str] = ()  # recover only these databases; requires ``start`` and ``isolated``
     snapshot: str | None = None
+    history: WantedHistory | None = None  # None: take the newest of several histories unasked, as a drill does
     lock_folder: Callable[[], None] = lambda: None  # the function that `sole_recovery` yields
     tablespaces: Mapping[int, Path] = field(default_factory=dict)
     wal_dir: Path | None = None

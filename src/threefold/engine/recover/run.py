@@ -59,7 +59,7 @@ async def recover(
     """
     progress_log = RecordingProgress(progress, clock)
     vault = Vault(only_store(stores, request.only), keyring, clock, note=progress_log.note)
-    search = PointSearch(vault, stores, progress_log, open_log, request.target, request.protected)
+    search = PointSearch(vault, stores, progress_log, open_log, request.target, request.protected, request.history)
     try:
         async with AsyncExitStack() as tasks:
             return await _recover(request, vault, search, progress_log, tasks, may_overlap=True)

@@ -22,7 +22,8 @@ Prune deletes:
 - *Objects of the application's files* that a newer manifest of their set replaces (file_sets.py).
 - *Documents with the primary's settings* that a later one had replaced before each stored snapshot (old_settings.py).
 
-A part of the log with an undecided loss (health/loss.py) keeps its snapshots, and so its log.
+A part of the log with an undecided loss (health/loss.py) keeps its snapshots, and so its log and its files. If it has
+no snapshot, the last part before it that has one stays: that is the last state of its history that can be recovered.
 
 A manifest that was written after another prune's survey may still lose packs to that prune. The process that takes the
 snapshot detects this and withdraws it (vault/delete_intents.py), unless it crashes first; a revision is never
@@ -103,8 +104,9 @@ def decide_prune(
     # An endangered snapshot is kept like any other, but makes no other snapshot redundant.
     sure = [each for each in usable if each.id not in survey.endangered]
     found = PruneDecision(kept(sure, policy, now) | kept(usable, policy, now))
+    held = _parts_for_losses(survey.with_loss, sure)
     for each in usable:
-        if each.part in survey.with_loss:
+        if each.part in held:
             found.kept[each.id] = _FOR_LOSS
     begin = window_begin(sure or usable, policy, now)
     found.heads = sorted(found.kept)
@@ -130,6 +132,15 @@ def decide_prune(
     documents = survey.listed.get(object_keys.DOCUMENTS, {})
     found.keys |= unneeded_settings(documents, survey.summaries.values(), survey.part)
     return found
+
+
+def _parts_for_losses(with_loss: Collection[int], sure: Collection[Summary]) -> set[int]:
+    """Return each part with an undecided loss, and the parts before it back to one with a ``sure`` snapshot."""
+    held: set[int] = set()
+    for part in with_loss:
+        first = max((each.part for each in sure if each.part <= part), default=0)
+        held.update(range(first, part + 1))
+    return held
 
 
 def _add_segments(found: PruneDecision, survey: Survey, fork_bytes: int) -> None:

@@ -21,6 +21,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 
+from threefold.engine.recover.plan.histories import HistoryChoice
 from threefold.engine.recover.plan.log import LogExtent
 from threefold.engine.recover.plan.targets import Immediate, Latest, Position, RestorePoint, Target, Time
 from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
@@ -46,6 +47,12 @@ class Plan:
     start: Lsn
     end: Lsn
     idle: bool = False
+    history: HistoryChoice | None = None  # None: no person had to choose
+
+    @property
+    def is_earlier_history(self) -> bool:
+        """Return whether a person has preferred a history that the log has left."""
+        return self.history is not None and not self.history.is_newest
 
     @property
     def wal_bytes(self) -> int:

@@ -33,9 +33,9 @@ async def note_guard(search: PointSearch, extent: LogExtent, stop: StopPoint) ->
     if not isinstance(search.target, Latest):
         doubt = await _within_period(extent.declared, extent.system_identifier, stop)
     elif search.protected is not None and (extent.declared.limited or not extent.declared.complete):
-        doubt = await limit_doubt(
-            extent, stop.last_commit, await search.protected.last_report(), search.vault.clock.now()
-        )
+        leads_another = search.chosen is not None and search.chosen.is_earlier_history
+        leader = None if leads_another else await search.protected.last_report()
+        doubt = await limit_doubt(extent, stop.last_commit, leader, search.vault.clock.now())
     else:
         doubt = ""
     if doubt:

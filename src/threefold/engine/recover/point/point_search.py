@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import Final
 
+from threefold.engine.recover.plan.histories import HistoryChoice, WantedHistory, is_after
 from threefold.engine.recover.plan.log import LogOpener, OpenLog, open_partial_log
 from threefold.engine.recover.plan.log_part import part_for
 from threefold.engine.recover.plan.replay_plan import Plan, choose
@@ -19,6 +20,7 @@ from threefold.engine.recover.point.log_end import check_end, needs_later_report
 from threefold.engine.recover.point.newest_point import find_newest_point, with_newest_point
 from threefold.engine.recover.point.protected_server import LeaderReport, ProtectedServer
 from threefold.engine.recover.point.restore_points import find_restore_point
+from threefold.engine.recover.point.stored_histories import StoredHistories
 from threefold.kernel.errors import BadInput, Damaged, NotFound, ThreefoldError, Unavailable
 from threefold.kernel.progress import Progress
 from threefold.storage.stores.store import ObjectStore
@@ -44,10 +46,12 @@ class PointSearch:
     open_log: LogOpener
     target: Target
     protected: ProtectedServer | None = None
+    wanted: WantedHistory | None = None  # None: never ask between histories
     log: OpenLog | None = None
     newest: OpenLog | None = None  # the newest part, whichever has the target
     snapshots: Sequence[Summary] = ()
     chosen: Plan | None = None
+    point_snapshot: Summary | None = None  # of the restore point, whose position can repeat in other parts
     point_at: datetime | None = None  # the time of the restore point
     report: LeaderReport | None = None  # the leader's beacon, if the search has read it
 
@@ -65,27 +69,55 @@ class PointSearch:
         for note in catalogue.notes:
             self.progress.note(note)
         self.newest = log = opened if not isinstance(opened, ThreefoldError) else await self._open_damaged(opened)
-        if isinstance(self.target, RestorePoint):
-            snapshot = await self._find_restore_point(self.target, log, snapshot)
-        self.log = log = await self._part(log, snapshot)
-        plan = self.chosen = choose(self.snapshots, log.extent, self.target, snapshot=snapshot)
+        plan, log = await self._choose(log, snapshot)
+        self.chosen = plan
         plan = await self._check_end(plan, log, report, now, newest=log is opened)
         if snapshot is None and isinstance(self.target, Latest | Immediate):
             await check_not_superseded(self.all_stores, self.vault.keyring, plan, self.progress.note)
         return plan, log
 
-    async def _find_restore_point(self, target: RestorePoint, newest: OpenLog, snapshot: str | None) -> str:
-        """Search the log for the named restore point, and make its position the target.
+    async def _choose(self, log: OpenLog, snapshot: str | None) -> tuple[Plan, OpenLog]:
+        """Choose the history, the part and the snapshot, beginning at the newest part, ``log``.
 
-        Returns the id of the snapshot to start from.
+        Raises UndecidedHistories if a person has to choose the history.
         """
+        stored, history, snapshots = StoredHistories(self.vault, log.extent), None, self.snapshots
+        if self.wanted and snapshot is None:
+            stored = await StoredHistories.read(self.vault, log.extent)
+            history = self.wanted.among(stored.boundaries)
+        if history:
+            snapshots, log = await self._enter(history, log)
+        if isinstance(self.target, RestorePoint):
+            await self._find_restore_point(self.target, log, snapshots, snapshot)
+        if self.point_snapshot:
+            snapshots, snapshot = [self.point_snapshot], self.point_snapshot.id
+        if stored.boundaries and not history and is_after(stored.boundaries[0], self.target, snapshots, log.extent):
+            raise await stored.question(self.snapshots)
+        self.log = log = await self._part(log, snapshots, snapshot)
+        return replace(choose(snapshots, log.extent, self.target, snapshot=snapshot), history=history), log
+
+    async def _enter(self, history: HistoryChoice, newest: OpenLog) -> tuple[Sequence[Summary], OpenLog]:
+        """Return the snapshots and the last part of the chosen history. Raises NotFound if it has no snapshot."""
+        snapshots = history.snapshots(self.snapshots)
+        if not snapshots:
+            hint = "choose another history"
+            if history.is_newest:
+                hint += ", or run `threefold snapshot` if its server still works"
+            raise NotFound(f"history {history.number} cannot be recovered: it has no snapshot", hint=hint)
+        self.progress.note(f"recovering history {history.number} of {len(history.boundaries) + 1}, as chosen")
+        return snapshots, await self.open_part(newest, history.last_part(newest.extent))
+
+    async def _find_restore_point(
+        self, target: RestorePoint, newest: OpenLog, snapshots: Sequence[Summary], snapshot: str | None
+    ) -> None:
+        """Search the log after the ``snapshots`` for the named restore point, and make its position the target."""
         open_part = partial(self.open_part, newest)
-        named = [each for each in self.snapshots if snapshot is None or original(each.id) == original(snapshot)]
+        named = [each for each in snapshots if snapshot is None or original(each.id) == original(snapshot)]
         if not named:
             choose(named, newest.extent, target, snapshot=snapshot)  # raises the error for a missing snapshot
         point = await find_restore_point(target, named, open_part, self.progress, first=snapshot is not None)
         self.target, self.point_at = Position(point.end), point.at
-        return point.snapshot.id
+        self.point_snapshot = point.snapshot
 
     async def open_part(self, opened: OpenLog, part: int) -> OpenLog:
         """Open the part of the log with the number ``part``, or return ``opened`` if that is this part already."""
@@ -135,9 +167,9 @@ class PointSearch:
         except (Damaged, NotFound, Unavailable) as error:
             return error
 
-    async def _part(self, newest: OpenLog, snapshot: str | None) -> OpenLog:
+    async def _part(self, newest: OpenLog, snapshots: Sequence[Summary], snapshot: str | None) -> OpenLog:
         """Open the part of the log that contains the target, which may be an earlier one than ``newest``."""
-        part, vault = part_for(self.snapshots, newest.extent, self.target, snapshot=snapshot), self.vault
+        part, vault = part_for(snapshots, newest.extent, self.target, snapshot=snapshot), self.vault
         if part == newest.extent.part:
             return newest
         self.progress.note(f"the recovery point is in an earlier part of the log: part {part}")

@@ -1,0 +1,69 @@
+"""Words the question which history to recover, for the command line and the console. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass
+from datetime import UTC, datetime
+from typing import Any
+
+from threefold.kernel.errors import Refused
+from threefold.kernel.words import plural, size
+
+
+@dataclass(frozen=True, slots=True)
+class HistoryFacts:
+    """What a person can recognise a history by. The fields appear in JSON, and None means "unknown".
+
+    ``host`` is that of its DRaaS server. The stores have it from ``first`` to ``last``. ``commits`` counts those that
+    the history ``compared_with`` lacks; unless ``exact``, there may be more. ``database_bytes`` is the size of the
+    snapshot for its latest state, and None if that state has no usable snapshot.
+    """
+
+    number: int
+    host: str | None
+    first: datetime
+    last: datetime
+    commits: int | None
+    exact: bool
+    compared_with: int
+    log_bytes: int
+    database_bytes: int | None
+
+    @property
+    def place(self) -> str:
+        """Return the words that name the host."""
+        return f"host {self.host}" if self.host else "an unknown host"
+
+    @property
+    def contents(self) -> str:
+        """Return the words for the history's size, such as "3 commits that history 2 lacks; a database of 40 MB"."""
+        changes = f"{size(self.log_bytes)} of log"
+        if self.commits is not None and (self.commits or self.exact):
+            bound = "" if self.exact else "at least "
+            changes = f"{bound}{plural(self.commits, 'commit')} that history {self.compared_with} lacks"
+        if self.database_bytes is None:
+            return f"{changes}; its latest state cannot be recovered: it has no usable snapshot"
+        return f"{changes}; a database of {size(self.database_bytes)}"
+
+    def __str__(self) -> str:
+        """Return the history's entry in a list, in two lines."""
+        first, last = (f"{each.astimezone(UTC):%Y-%m-%d %H:%M:%S}" for each in (self.first, self.last))
+        return f"  {self.number}: on {self.place}, from {first} to {last} UTC\n     {self.contents}"
+
+
+class UndecidedHistories(Refused, kind=Refused.kind):
+    """A person has to choose one of the ``histories``, which are oldest first (plan/histories.py)."""
+
+    def __init__(self, histories: Sequence[HistoryFacts], boundaries: tuple[int, ...]) -> None:
+        super().__init__(
+            f"the stores have {len(histories)} histories of this database, as after a clone or a rollback of its "
+            "machine",
+            hint="\n".join(["choose the one with the real work, and add --history NUMBER:", *map(str, histories)]),
+        )
+        self.histories = histories
+        self.boundaries = boundaries
+
+    def facts(self) -> dict[str, Any]:
+        """Return the histories, for the error's JSON."""
+        return {"histories": [asdict(each) for each in self.histories]}

@@ -1,0 +1,137 @@
+"""Reads the undecided histories from the stores (plan/histories.py). A log that has never diverged costs no request."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from datetime import datetime
+from typing import Final
+
+from threefold.engine.health.beacon import LeaderStatus, read_leader
+from threefold.engine.health.loss import Loss
+from threefold.engine.health.stored_losses import StoredLosses
+from threefold.engine.production.succession import Cause, Chain
+from threefold.engine.recover.plan.histories import HistoryChoice, diverged_parts, is_settled
+from threefold.engine.recover.plan.log import LogExtent, OpenLog, open_log_quickly
+from threefold.engine.recover.plan.replay_plan import usable_snapshots
+from threefold.engine.recover.point.history_question import HistoryFacts, UndecidedHistories
+from threefold.engine.recover.point.origin_reading import read_chain
+from threefold.kernel.errors import Damaged, NotFound, Unavailable
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.wal.timed_records import TimedKind, TimedRecord, timed_records
+from threefold.storage.quorum.parts import timeline_of
+from threefold.storage.quorum.recovery_reader import Extent
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.manifest import Summary
+
+_MAX_SCAN_BYTES: Final = 32 * 2**20  # at the end of each history: a person waits for the question
+_WINDOW_BYTES: Final = 2**20  # the smallest WAL segment: a search for records ends at a switch to the next one
+
+
+@dataclass(frozen=True, slots=True)
+class StoredHistories:
+    """The histories of a log whose newest part is ``newest``. Each of the ``losses`` ends one of them."""
+
+    vault: Vault
+    newest: LogExtent
+    losses: Sequence[Loss] = ()
+    chain: Chain = ()
+
+    @classmethod
+    async def read(cls, vault: Vault, newest: LogExtent) -> StoredHistories:
+        """Find the boundaries between the histories. A decision that cannot be read counts as not made."""
+        spans = newest.found.spans if isinstance(newest, Extent) else ()
+        parts = diverged_parts(newest.earlier, timeline_of(spans[0].timeline) if spans else newest.timeline)
+        if not parts:
+            return cls(vault, newest)
+        chain = await read_chain(vault) or ()
+        parts = [part for part in parts if not is_settled(part, chain, newest.system_identifier)]
+        losses = await StoredLosses(vault.stores, vault.keyring, vault.clock).read(parts)
+        return cls(vault, newest, [each for each in losses if each.undecided], chain)
+
+    @property
+    def boundaries(self) -> tuple[int, ...]:
+        """Return the number of the last part of each history but the newest."""
+        return tuple(each.part.number for each in self.losses)
+
+    async def question(self, snapshots: Sequence[Summary]) -> UndecidedHistories:
+        """Return the error that describes each history, and asks for a choice. Raises Unavailable."""
+        leader = await read_leader(self.vault.stores, self.vault.keyring)
+        choices = [HistoryChoice(number, self.boundaries) for number in range(1, len(self.losses) + 2)]
+        histories = [await self._describe(each, each.snapshots(snapshots), leader) for each in choices]
+        return UndecidedHistories(histories, self.boundaries)
+
+    async def _describe(
+        self, history: HistoryChoice, snapshots: Sequence[Summary], leader: LeaderStatus | None
+    ) -> HistoryFacts:
+        """Describe one history. Damage in it leaves facts unknown, so that another one can still be chosen."""
+        facts, vault = self._recorded(history, snapshots, leader), self.vault
+        with suppress(Damaged, NotFound):
+            part = history.last_part(self.newest)
+            log = await open_log_quickly(vault.stores, vault.keyring, vault.clock, lambda _: None, part=part)
+            if usable := usable_snapshots(snapshots, log.extent):
+                facts = replace(facts, database_bytes=usable[-1].size)
+            with suppress(Unavailable):
+                facts = await self._with_commits(facts, history, log)
+        return facts
+
+    def _recorded(
+        self, history: HistoryChoice, snapshots: Sequence[Summary], leader: LeaderStatus | None
+    ) -> HistoryFacts:
+        """Describe a history as far as that needs no WAL."""
+        number, newest = history.number, self.newest
+        times = [each.stopped for each in snapshots]
+        adjacent = self.losses[max(number - 2, 0) : number]
+        times += [datetime.fromisoformat(each.part.ended) for each in adjacent]
+        host = self._host(history)
+        if leader and leader.part in history.parts:
+            host = leader.host
+            times.append(datetime.fromisoformat(leader.at))
+        lengths = {part.number: part.end - part.start for part in newest.earlier}
+        lengths[newest.part] = newest.end - newest.start
+        count = None if history.is_newest else self.losses[number - 1].count
+        return HistoryFacts(
+            number,
+            host,
+            first=min(times),
+            last=max(times),
+            commits=count.transactions if count else None,
+            exact=bool(count and count.exact),
+            compared_with=number - 1 if history.is_newest else number + 1,
+            log_bytes=sum(length for part, length in lengths.items() if part in history.parts),
+            database_bytes=None,
+        )
+
+    def _host(self, history: HistoryChoice) -> str | None:
+        """Return the host that the succession at the end of a history names, or else the one at its beginning."""
+        divergences = [each for each in reversed(self.chain) if each.cause == Cause.DIVERGENCE]
+        hosts = [each.replaced_host for each in divergences if each.part == history.parts[-1]]
+        hosts += [each.host for each in divergences if each.part == history.parts[0] - 1]
+        return next(filter(None, hosts), None)
+
+    async def _with_commits(self, facts: HistoryFacts, history: HistoryChoice, log: OpenLog) -> HistoryFacts:
+        """End the period at the history's last commit, and count the newest history's commits after its fork."""
+        start = max(log.extent.start, (log.extent.end - _MAX_SCAN_BYTES) // _WINDOW_BYTES * _WINDOW_BYTES)
+        commits = await _commits_from(log, start)
+        if commits:
+            facts = replace(facts, last=max(facts.first, commits[-1].at))
+        count = self.losses[-1].count
+        if not (history.is_newest and count):
+            return facts
+        fork = Lsn.parse(count.fork)
+        own = sum(each.start >= fork for each in commits)
+        return replace(facts, commits=own, exact=count.exact and start <= fork)
+
+
+async def _commits_from(log: OpenLog, start: int) -> list[TimedRecord]:
+    """Read the commit records from the page at ``start`` to the end of the log."""
+    wal = b"".join([data async for _, _, data in log.read(Lsn(start), log.extent.end)])
+    size, commits = log.extent.segment_size, []
+    for offset in range(0, len(wal), _WINDOW_BYTES):
+        window = wal[offset : offset + 2 * _WINDOW_BYTES]  # a record may end in the next one
+        at = Lsn(start + offset)
+        found = timed_records(window, start=at, segment_size=size, until=Lsn(at + _WINDOW_BYTES))
+        commits += [each for each in await asyncio.to_thread(list, found) if each.kind is TimedKind.COMMIT]
+    return commits
