@@ -57,14 +57,14 @@ async def _on_terminal(here: Site, into: Path, typed: bytes | None) -> tuple[int
 async def test_a_person_chooses_between_histories_that_prune_has_kept() -> None:
     async with diverged() as (here, _):
         here.configure(more=FILES + _KEEP_NOTHING)
-        for verb in ("snapshot", "snapshot", "prune", "prune"):
+        for verb in ("snapshot", "prune", "prune"):
             await here.done(verb)
         error = await here.refused("recover", "--into", here.home / "asked")
         assert (error["exit_code"], list(here.home.glob("asked*"))) == (3, [])
         first, second = error["histories"]
         assert [(each["number"], each["commits"]) for each in (first, second)] == [(1, 2), (2, 1)]
         assert first["first"] < first["last"] <= second["last"]
-        assert second["host"] == socket.gethostname()
+        assert first["host"] == second["host"] == socket.gethostname()
         assert await _file_of(here, "second", "--history", "2") == "other"
 
         await stop_protection(here)
@@ -73,6 +73,10 @@ async def test_a_person_chooses_between_histories_that_prune_has_kept() -> None:
         assert (await here.recover("--history", "1"))["history"] == 1
         assert await here.primary.sql("SELECT text FROM notes") == [("night",), ("morning",), ("noon",)]
         assert (here.home / "docs/offer").read_text() == "noon"
+
+        protecting = await here.protect()  # its succession decides
+        await protecting.wait_for_output("snapshot taken")
+        assert await _file_of(here, "again") == "noon"
 
 
 @pytest.mark.extra
