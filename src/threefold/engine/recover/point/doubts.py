@@ -4,17 +4,20 @@ from __future__ import annotations
 
 from contextlib import suppress
 from datetime import datetime
+from itertools import pairwise
 from typing import Final
 
+from threefold.engine.health.recovery_marks import recoveries_in
 from threefold.engine.recover.plan.log import LogExtent
-from threefold.engine.recover.plan.targets import Latest
+from threefold.engine.recover.plan.targets import Latest, Time
 from threefold.engine.recover.point.point_search import PointSearch
 from threefold.engine.recover.point.protected_server import LeaderReport
 from threefold.engine.recover.wal.stop_point import StopPoint
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.lsn import Lsn
+from threefold.postgres.wal.timeline import parse_history
 from threefold.storage.quorum.declarations import Declared
-from threefold.storage.quorum.degraded import DRAINED
+from threefold.storage.quorum.degraded import DRAINED, concerns
 from threefold.storage.quorum.period_keys import place_of
 from threefold.storage.quorum.recovery_reader import Extent
 
@@ -26,12 +29,14 @@ async def note_guard(search: PointSearch, extent: LogExtent, stop: StopPoint) ->
     """Tell the user if the guard may have confirmed commits that this recovery lacks, or whose files it lacks.
 
     The guard confirms commits without the stores after they have waited for ``max_wait``. A period of the guard that is
-    still open needs no note here, because reading the log has noted it.
+    still open at the log's end needs no note here, because reading the log has noted it.
     """
     if not isinstance(extent, Extent) or extent.declared is None:
         return
     if not isinstance(search.target, Latest):
-        doubt = await _within_period(extent.declared, extent.system_identifier, stop)
+        declared = await extent.declared.completed()
+        lost = lost_period(extent, declared, stop, search.target.at) if isinstance(search.target, Time) else ""
+        doubt = lost or await _within_period(declared, extent, stop)
     elif search.protected is not None and (extent.declared.limited or not extent.declared.complete):
         leads_another = search.chosen is not None and search.chosen.is_earlier_history
         leader = None if leads_another else await search.protected.last_report()
@@ -53,7 +58,7 @@ async def limit_doubt(extent: Extent, last: datetime | None, leader: LeaderRepor
     if extent.declared is None or streams:
         return ""
     declared = await extent.declared.completed()
-    after = f"{last:%Y-%m-%d %H:%M:%S} UTC ({extent.end})" if last else str(extent.end)
+    after = _last_stored(last, extent.end)
     if declared.limited:
         return (
             f"commits after {after} may be missing: [system] max_wait lets work go on without the stores, and they "
@@ -64,15 +69,56 @@ async def limit_doubt(extent: Extent, last: datetime | None, leader: LeaderRepor
     )
 
 
-async def _within_period(declared: Declared, system: int, stop: StopPoint) -> str:
+def lost_period(extent: LogExtent, declared: Declared, stop: StopPoint, at: datetime) -> str:
+    """Return a warning if the time ``at`` is between a server's last stored commit and its replacement, or else "".
+
+    The successor's commits make the log seem complete for that time. But the old server may have worked on without the
+    stores, if its commits did not have to wait for them.
+    """
+    history_file = extent.history_files.get(extent.timeline)
+    history = parse_history(extent.timeline, history_file)
+    recoveries = {each.timeline: each for each in recoveries_in(extent.timeline, history_file)}
+    successors = dict(pairwise([*(each.timeline for each in history.switches), history.timeline]))
+    for switch in stop.passed(history):
+        recovery = recoveries.get(successors[switch.timeline])
+        if recovery and recovery.made_at <= at:
+            continue
+        if declared.had_guard:
+            reason = "[system] max_wait let its work go on without the stores, and they cannot show whether it did"
+        elif recovery and recovery.confirmed_early:
+            reason = "its commits did not wait for the stores, or its protection was stopped"
+        elif not declared.complete:
+            reason = "too few stores answer to show whether a guard confirmed its commits"
+        else:
+            continue
+        return (
+            f"commits after {_last_stored(stop.last_commit, switch.at)} may be missing at this moment: the log of the "
+            f"server of that time ends there, and {reason}"
+        )
+    return ""
+
+
+def _last_stored(last: datetime | None, end: Lsn) -> str:
+    """Describe the end of a server's log by its position, and by the time of its ``last`` commit if there is one."""
+    return f"{last:%Y-%m-%d %H:%M:%S} UTC ({end})" if last else str(end)
+
+
+async def _within_period(declared: Declared, extent: LogExtent, stop: StopPoint) -> str:
     """Return a warning if the recovery stops within a period in which the guard stood in, or else "".
 
     In such a period, a commit can be confirmed before its file is stored. So a database that is recovered to that
     moment can refer to missing files. Only the last few ended periods that began before ``stop`` are read.
     """
-    places = {key: place for key in declared.holders if key.endswith(DRAINED) and (place := place_of(key))}
+    system = extent.system_identifier
+    places = {key: place for key in declared.holders if (place := place_of(key))}
     earlier = [key for key, at in places.items() if at[:2] == (system, stop.timeline) and at.start < stop.end]
-    for key in sorted(earlier, reverse=True)[:_READ_PERIODS]:
+    for key in declared.active():
+        if key in earlier and not concerns(key, system, extent.timeline):
+            return (
+                f"this moment is in a period in which work went on unprotected, from {places[key].start} until the "
+                "server was replaced: files that were saved in it may be missing"
+            )
+    for key in sorted((each for each in earlier if each.endswith(DRAINED)), reverse=True)[:_READ_PERIODS]:
         with suppress(Damaged, Unavailable):
             if ((ended := await declared.read(key)).end or 0) > stop.end:
                 return (
