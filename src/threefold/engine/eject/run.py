@@ -37,6 +37,7 @@ from threefold.engine.recover.conf_files.settings_files import effective
 from threefold.engine.recover.files.files_moment import newest_moment
 from threefold.engine.recover.folder.destination import MARKER, Destination, disk_errors, write_durably
 from threefold.engine.recover.machine.needs import machine_needs
+from threefold.engine.recover.machine.sort_history import later_machines
 from threefold.engine.recover.plan.log import LogExtent, LogOpener, OpenLog, open_quorum_log
 from threefold.engine.recover.plan.replay_plan import choose, segment_begin
 from threefold.engine.recover.plan.targets import Immediate, Latest
@@ -58,7 +59,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
 from threefold.postgres.wal.layout import PAGE_BYTES, Record
 from threefold.postgres.wal.record_search import WholeRecord
-from threefold.postgres.wal.timeline import parse_history
+from threefold.postgres.wal.timeline import History, parse_history
 from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Catalogue, Vault
@@ -66,7 +67,7 @@ from threefold.storage.vault.chunker import CHUNK_BYTES
 from threefold.storage.vault.manifest import Manifest, Summary
 from threefold.storage.vault.postgres_manifest import postgres_manifest
 from threefold.storage.vault.revisions import original
-from threefold.storage.vault.server_record import ServerRecord
+from threefold.storage.vault.server_record import Collation, ServerRecord
 
 STATE: Final = "threefold-eject.json"
 
@@ -250,7 +251,7 @@ async def _export_part(sources: _Sources, to: Path, part: int, *, with_files: bo
             limits=_raised_limits(base, between(found, newest.start, extent.end)),
             needs=machine_needs(server or ServerRecord(), newest.major),
         )  # fmt: skip
-        recorded = [each for record in (manifest.server, server) if record for each in record.collations]
+        recorded = await _sort_orders(vault, done, server, history, extent.end)
         await asyncio.to_thread(write_durably, to / SCRIPT, sort_script(recorded))
         await asyncio.to_thread(write_durably, to / "README.md", readme(written))
     return EjectResult(
@@ -266,6 +267,19 @@ async def _export_part(sources: _Sources, to: Path, part: int, *, with_files: bo
         round(clock.monotonic() - started, 3),
         files=files,
     )
+
+
+async def _sort_orders(
+    vault: Vault, snapshots: Sequence[Summary], last: ServerRecord | None, history: History, end: int
+) -> list[Collation]:
+    """Return the collations of each machine since the oldest snapshot, because the script serves every target.
+
+    ``last`` is the record of the server at the log's ``end``.
+    """
+    by_age = sorted(snapshots, key=lambda each: each.stop)
+    oldest, newest = [await vault.restorable(each.id) for each in (by_age[0], by_age[-1])]
+    records = oldest.server, *await later_machines(vault, oldest, history, end), newest.server, last
+    return [each for record in records if record for each in record.collations]
 
 
 async def _export_files(sources: _Sources, log: OpenLog, snapshots: Sequence[Summary], to: Path) -> list[ExportedSet]:

@@ -19,6 +19,7 @@ from threefold.engine.recover.machine.check import MachineCheck
 from threefold.engine.recover.machine.first_checks import check_access
 from threefold.engine.recover.machine.for_recovery import RecoveryMachine
 from threefold.engine.recover.machine.offer import check_chosen
+from threefold.engine.recover.machine.sort_history import later_machines
 from threefold.engine.recover.plan.log import OpenLog
 from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.plan.targets import Immediate, Latest, Position, Time
@@ -398,7 +399,11 @@ class Placement:
         """
         if self.machine is None or (check := self.machine.check) is None:
             return None
-        # On a later timeline, another machine may have rebuilt the indexes before its settings were recorded.
+        log, manifest = self._planned()
+        history = parse_history(plan.timeline, log.extent.history_files.get(plan.timeline))
+        # A timeline without a replayed commit has rebuilt nothing.
+        await self.machine.admit_orders(await later_machines(self.vault, manifest, history, replay.stop.quiet_from))
+        # The machine of a later timeline may have left its own versions of the collations in the catalogs.
         other_timeline = bool(check.recorded) and replay.stop.timeline != plan.snapshot.timeline
         if not await self.machine.needs_inspection(log_adds_needs=replay.creates_database or other_timeline):
             return None

@@ -163,6 +163,7 @@ async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:
         destination.release()
         record |= {"notes": notes.texts, "recorded": server is not None, "settings": server.document if server else ""}
         record["machine"] = first_needs(manifest.server, server)
+        record["snapshot_timeline"] = snapshot.timeline
         destination.mark({**record, "finished": True, "adapted": False, "finished_at": deps.clock.now().isoformat()})
     return Prepared("rebuilt" if rebuild else "restored", snapshot.id, snapshot.size, fetched)
 

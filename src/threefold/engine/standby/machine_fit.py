@@ -20,6 +20,7 @@ from threefold.engine.recover.folder.reservation import is_reserved
 from threefold.engine.recover.machine.check import MachineCheck
 from threefold.engine.recover.machine.needs import locales_in_use
 from threefold.engine.recover.machine.requirements import Effect
+from threefold.engine.recover.machine.sort_history import with_unknown_order
 from threefold.engine.recover.replay.indexes import IndexRebuild, NotOpened
 from threefold.engine.recover.replay.opening import reserved
 from threefold.engine.recover.replay.private_replay import privately
@@ -28,7 +29,8 @@ from threefold.engine.standby.server import StandbyRunner
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.progress import NoProgress, Progress
 from threefold.postgres.conninfo import database_name
-from threefold.storage.vault.server_record import DatabaseNeeds, ServerRecord, from_json, to_json
+from threefold.storage.quorum.parts import timeline_of
+from threefold.storage.vault.server_record import DatabaseNeeds, DocumentName, ServerRecord, from_json, to_json
 
 # The checkpoints of the rebuild must not remove WAL that the log needs next: the DRaaS server has no slot yet.
 _KEEP_WAL: Final = {"wal_keep_size": "1000000GB"}
@@ -98,6 +100,19 @@ class MachineFit:
                 self._data_dir, machine={"records": [*map(to_json, records)], "faults": faults, "inspect": inspect}
             )
         self._assessed = records, unrecorded
+
+    def reached(self, timeline: int) -> None:
+        """Note the timeline at the end of the replay. If its machine has no record, the promotion rebuilds the indexes.
+
+        That machine may have rebuilt them for itself, and was lost before the leader had stored its settings.
+        """
+        marker, records = read_marker(self._data_dir) or {}, self._records()
+        document = DocumentName.parse(marker.get("settings", ""))
+        recorded = max(marker.get("snapshot_timeline", 0), timeline_of(document.line) if document else 0)
+        if records and 0 < recorded < timeline and (unknown := with_unknown_order(records[-1])) not in records:
+            entry = _entry(self._data_dir) | {"records": [*map(to_json, [*records, unknown])]}
+            with disk_errors(self._data_dir):
+                update_marker(self._data_dir, machine=entry)
 
     async def needs_inspection(self, runner: StandbyRunner) -> bool:
         """Decide whether the promotion has to check the indexes. True also if that is unknown."""

@@ -132,6 +132,7 @@ class Promotion:
             ((last_commit,),) = await self._runner.queries.rows(
                 "SELECT coalesce(pg_last_xact_replay_timestamp()::text, '')"
             )
+            machine.reached(max(self._replayed_timeline, position.timeline))
             if await machine.needs_inspection(self._runner):
                 rebuilt = await machine.promote(self._runner)
             else:

@@ -32,6 +32,7 @@ from threefold.engine.standby.copy import CopyDeps
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, NotFound, Refused
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.progress import NoProgress
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.server_errors import MissingFile
 from threefold.postgres.wal.layout import PAGE_BYTES, segment_no, segment_start
@@ -58,7 +59,9 @@ async def make_replica(deps: CopyDeps, into: Path, *, source: str, wal_dir: Path
     plan = choose((await vault.catalogue()).summaries, log.extent, Latest())
     snapshot = plan.snapshot
     manifest = await vault.restorable(snapshot.id)
-    await _check_machine(deps, snapshot.major, manifest.server)
+    # The replica gets the indexes of the present leader, which may have rebuilt them since the snapshot.
+    leader = await record_at(vault, manifest, NoProgress(), history=_history(log), target=Latest(), end=log.extent.end)
+    await _check_machine(deps, snapshot.major, leader)
     destination = Destination.of(into, snapshot.tablespaces, _same_paths(snapshot.tablespaces), wal_dir)
     record: dict[str, Any] = {
         "what": "a replica for Patroni, created by threefold standby",

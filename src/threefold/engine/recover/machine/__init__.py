@@ -8,4 +8,5 @@ compares that with this machine, and `for_recovery.py` applies the result to a r
 lists what the server needs, `offer.py` finds what is installed, `requirements.py` names what is missing, and
 `packages.py` builds the commands that install it. For the sort order, `sort_probe.py` measures this machine, and
 `sort_changes.py` decides which collations have changed. `replay/indexes.py` then rebuilds their indexes.
+`sort_history.py` adds the machines that have run the database since its snapshot.
 """

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 
 from threefold.engine.recover.machine.offer import has_same_libraries, inspect_offer, offers_all
 from threefold.engine.recover.machine.requirements import Effect, Lack, database_names, has_other_processor, lacks
-from threefold.engine.recover.machine.sort_changes import Change, change_of
+from threefold.engine.recover.machine.sort_changes import UNKNOWN_ORDER, Change, change_of
 from threefold.engine.recover.machine.sort_probe import measure_here
 from threefold.kernel.errors import BadInput
 from threefold.kernel.progress import Progress
@@ -61,6 +61,11 @@ class MachineCheck:
         return [each for record in self.records for each in record.collations]
 
     @property
+    def has_unknown_order(self) -> bool:
+        """Tell whether a machine whose sort order is not recorded may have built indexes."""
+        return any(each.sorting == UNKNOWN_ORDER for each in self.recorded)
+
+    @property
     def other_processor(self) -> bool:
         """Tell whether the old server ran on another kind of processor than this machine has."""
         return any(has_other_processor(each, platform.machine()) for each in self.records)
@@ -71,12 +76,14 @@ class MachineCheck:
         If ``only`` names databases, just these are restored, and the needs of the others are ignored. Raises BadInput
         for a lack that is not tolerated.
         """
-        record = record or ServerRecord()
-        if only:
-            record = replace(record, databases=[each for each in record.databases if each.name in {*only, "postgres"}])
+        record = _of_databases(record or ServerRecord(), only)
         if record not in self.records:
             self.records.append(record)
             await self.require(record)
+
+    def add_orders(self, records: Collection[ServerRecord], only: Collection[str] = ()) -> None:
+        """Add records of other machines that may have built indexes (sort_history.py), without checking their needs."""
+        self.records[:0] = (_of_databases(each, only) for each in records)
 
     async def require(self, record: ServerRecord) -> None:
         """Raise BadInput if this machine lacks something that the record needs, unless that lack is tolerated.
@@ -119,8 +126,8 @@ class MachineCheck:
         return [f"this machine {what} (for {database_names([*names])})" for what, names in users.items()]
 
     def differs_for(self, provider: str) -> bool:
-        """Tell whether `differences` has found a changed collation of this provider, such as the C library or ICU."""
-        return any(self._change(each) for each in self.recorded if each.provider == provider)
+        """Tell whether a provider, such as the C library or ICU, may behave differently here. Follows `differences`."""
+        return self.has_unknown_order or any(self._change(each) for each in self.recorded if each.provider == provider)
 
     async def may_sort_differently(self) -> bool:
         """Decide whether an index of the old server may be wrong on this machine.
@@ -128,7 +135,7 @@ class MachineCheck:
         The answer is also yes if that is unknown, or if the libraries have other versions, which may affect objects
         that are newer than the records.
         """
-        if await self.differences() or self.other_processor or not self.records:
+        if await self.differences() or self.other_processor or self.has_unknown_order or not self.records:
             return True
         if not all(each.sorting and self._here[each.definition] for each in self.recorded):
             return True
@@ -148,4 +155,11 @@ class MachineCheck:
     def _change(self, recorded: Collation) -> Change:
         """Return how a recorded collation behaves differently here; one that was not measured counts as unchanged."""
         here = self._here.get(recorded.definition)
-        return change_of(replace(here, version=recorded.version), self.recorded) if here else Change.NONE
+        measured = [each for each in self.recorded if each.sorting != UNKNOWN_ORDER]
+        return change_of(replace(here, version=recorded.version), measured) if here else Change.NONE
+
+
+def _of_databases(record: ServerRecord, only: Collection[str]) -> ServerRecord:
+    """Reduce a record to the databases that are restored. If ``only`` names none, all are."""
+    restored = [each for each in record.databases if each.name in {*only, "postgres"}]
+    return replace(record, databases=restored) if only else record

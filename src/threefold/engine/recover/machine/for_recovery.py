@@ -25,6 +25,10 @@ _UNCHECKED: Final = (
     "the indexes have the old server's sort order: run this folder only where text sorts alike, such as in the same "
     "container image. On any other machine, recover with --start, which checks that and runs REINDEX where needed"
 )
+_UNRECORDED: Final = (
+    "since the snapshot, the database has run on a machine whose sort order is not recorded: the indexes on text are "
+    "rebuilt before the database is opened"
+)
 
 
 @dataclass
@@ -59,6 +63,16 @@ class RecoveryMachine:
         if unsure and (record is None or record.installation is None or record.collations):
             self._note(_UNCHECKED)
 
+    async def admit_orders(self, records: Collection[ServerRecord]) -> None:
+        """Compare this machine with those that have run the database since its snapshot. Raises as `admit` does."""
+        if self.check is None or not records:
+            return
+        if self._measuring:
+            await self._measuring
+        self.check.add_orders(records, self.only)
+        if not self.starts and await self._check_unstarted(self.check, self.check.records[-1]) and self.check.recorded:
+            self._note(_UNCHECKED)
+
     async def needs_inspection(self, *, log_adds_needs: bool) -> bool:
         """Decide whether the replayed databases must be checked before they are opened (replay/indexes.py).
 
@@ -70,6 +84,8 @@ class RecoveryMachine:
         for difference in await self.check.differences():
             self._note(f"{difference}: the indexes that depend on it are rebuilt before the database is opened")
             self._note(_BOUND)
+        if self.check.has_unknown_order:
+            self._note(_UNRECORDED)
         return log_adds_needs or not await self.check.is_like_the_old()
 
     def end(self) -> None:

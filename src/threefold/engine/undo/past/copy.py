@@ -21,7 +21,9 @@ from threefold.engine.recover.folder.temporary_copy import TemporaryCopy
 from threefold.engine.recover.machine.check import MachineCheck
 from threefold.engine.recover.plan.log import OpenLog
 from threefold.engine.recover.plan.replay_plan import Plan
+from threefold.engine.recover.plan.targets import Latest
 from threefold.engine.recover.replay.invalid_pages import REPLAY_SETTINGS, InvalidPages
+from threefold.engine.recover.settings.recorded_settings import record_at
 from threefold.engine.recover.snapshot.restore import restore
 from threefold.engine.recover.snapshot.snapshot_part import SnapshotPart, number_of
 from threefold.engine.recover.wal.pg_wal import write_histories
@@ -146,7 +148,12 @@ class PastCopy:
         whole = await vault.restorable(self._plan.snapshot.id)
         machine = MachineCheck(self._server.binaries, progress, tolerates=True)
         await machine.add(whole.server and replace(whole.server, settings=()), only=[database])  # it preloads nothing
-        self._order = SortOrderGuard(machine, other_timeline=self.log.extent.timeline != self._plan.snapshot.timeline)
+        extent = self.log.extent
+        history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
+        # A restart can bring other libraries without a new timeline.
+        last = await record_at(vault, whole, NoProgress(), history=history, target=Latest(), end=extent.end)
+        machine.add_orders([last] if last else [], only=[database])
+        self._order = SortOrderGuard(machine, other_timeline=extent.timeline != self._plan.snapshot.timeline)
         self.wanted, self.left_out = wanted, await files_to_leave_out(vault, whole, wanted)
         part = SnapshotPart.without(whole, lambda file: number_of(file) in self.left_out)
         manifest = part.manifest
