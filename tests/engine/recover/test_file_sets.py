@@ -305,3 +305,15 @@ async def test_verify_names_the_files_of_a_lost_pack_without_reading_content(wri
         True,
         "no store has the content of a version of 2 files: a, b",
     )
+
+
+@pytest.mark.parametrize("is_unused", [False, True])
+async def test_newer_versions_replace_those_of_an_interrupted_run(written, tmp_path: Path, is_unused: bool) -> None:
+    await written.store({b"offer": b"first"})
+    (tmp_path / "data.files/a-key").mkdir(parents=True)
+    assert (await _recover(written, tmp_path))["a-key"].error
+    await written.store({b"offer": b"second"})
+    (tmp_path / "data.files/docs/own").write_bytes(b"own")
+    await _recover(written, tmp_path, is_unused=is_unused)
+    expected = DOCS | {b"own": b"own", b"offer": b"second" if is_unused else b"first"}
+    assert found_in(tmp_path / "data.files/docs") == expected

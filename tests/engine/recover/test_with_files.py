@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.ports import free_port
+from tests.support.postgres.cluster import Cluster
 from tests.support.sites.protect_process import Site, site, until
 from tests.support.storage.files import write_files
 from tests.support.storage.written_versions import found_in
@@ -138,3 +140,28 @@ async def test_a_return_to_an_earlier_time_abandons_the_later_files() -> None:
         assert not (here.home / "before.files/docs/second").exists()
         await here.done("eject", "--store", "S1", "--to", here.home / "ejected")
         assert found_in(here.home / "ejected/files/docs") == found_in(here.home / "latest.files/docs")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_used", [False, pytest.param(True, marks=pytest.mark.extra)])
+async def test_an_interrupted_recovery_notices_that_the_log_has_gone_on(is_used: bool) -> None:
+    async with site(settings=ON_COMMAND_LINE) as here:
+        home, data, port = here.home, here.home / "data", free_port()
+        write_files(home, {"docs/offer": b"old", "key": b"secret", "new/key": b"in the way"})
+        here.configure(more="".join(f'[[files]]\nname = "{name}"\npath = "{name}"\n' for name in ("docs", "key")))
+        recovered = Cluster(Server(here.primary.server.binaries, data, port), home)
+        here.servers.append(recovered.server)
+        places = "--into", data, "--files-into", home / "new", "--wal-dir", home / "wal"
+        command = "recover", *places, "--start", "--port", str(port), "--production"
+        async with _protected_until_disaster(here):
+            await here.primary.sql("CREATE TABLE uploads (n int)")
+            await here.done("snapshot")
+            await _printed(here, *command, code=1)
+            await _upload(here, {"offer": b"new"})
+        if is_used:
+            await recovered.sql("INSERT INTO uploads VALUES (2)")
+        (home / "new/key").unlink()
+        assert "the log has gone on" in await _printed(here, *command, code=3 if is_used else 0)
+        assert await recovered.sql("SELECT n FROM uploads") == [(2 if is_used else 1,)]
+        assert (home / "new/key").read_bytes() == b"secret"
+        assert is_used or (home / "new/docs/offer").read_bytes() == b"new"

@@ -16,6 +16,7 @@ from threefold.cli.recover import managed
 from threefold.cli.recover.admission import why_closed
 from threefold.cli.recover.boot import Boot, check_place, present_boot, start_at_boot, start_of_copy
 from threefold.cli.recover.bootstrap import private_server
+from threefold.cli.recover.continuation import choose_continuation
 from threefold.cli.recover.early_start import EarlyStart, Report
 from threefold.cli.recover.files import FilesOutcome, files_recovery, hold_sets
 from threefold.cli.recover.histories import check_history, recover_chosen
@@ -26,7 +27,7 @@ from threefold.cli.recover.result import facts, sentence, table
 from threefold.cli.shared.output import Terminal
 from threefold.engine.files.hold import on_lines
 from threefold.engine.recover.files.file_sets import FilesRequest, Reuse, only_files_remain
-from threefold.engine.recover.folder.destination import read_marker
+from threefold.engine.recover.folder.destination import disk_errors, read_marker
 from threefold.engine.recover.machine.first_checks import keep_used_database, sole_recovery
 from threefold.engine.recover.plan.targets import Latest, parse_target
 from threefold.engine.recover.point.kept_history import has_history
@@ -104,8 +105,8 @@ async def recover(given: RecoverOptions) -> None:
     keep_large_blocks()
     if settings.files and not no_files:
         keep_used_database(folder, str(target), SystemClock().now())
-    if not no_files and only_files_remain(folder, target, reuse=given.reuse) and has_history(folder, given.history):
-        await _continue_files(given, wanted)
+    files_remain = not no_files and only_files_remain(folder, target, reuse=given.reuse)
+    if files_remain and has_history(folder, given.history) and await _continue_files(given, wanted):
         return
     reused = given.reuse and _has_database(folder)
     check_place(given, folder)
@@ -263,22 +264,32 @@ def _server_options(
     return nullcontext(ServerOptions(parts.binaries, given.port, settings=overrides) if given.start else None)
 
 
-async def _continue_files(given: RecoverOptions, wanted: FilesRequest) -> None:
-    output, folder = given.output, wanted.data_dir.absolute()
+async def _continue_files(given: RecoverOptions, wanted: FilesRequest) -> bool:
+    """Finish the files of an earlier run. Returns False instead if its database has to be recovered again."""
+    folder = wanted.data_dir.absolute()
+    async with given.open("recover") as parts:
+        with sole_recovery(folder):
+            with disk_errors(folder):
+                continuation = await choose_continuation(given, parts, folder)
+            if continuation is None:
+                return False
+            files = await _restore_remaining(given, parts, replace(wanted, is_unused=continuation.is_unused))
+    files.raise_failure()
+    if continuation.outdated:
+        raise continuation.outdated
+    return True
+
+
+async def _restore_remaining(given: RecoverOptions, parts: Components, wanted: FilesRequest) -> FilesOutcome:
+    """Restore the files that an earlier run has left, and print the result."""
+    folder = wanted.data_dir.absolute()
     report = partial(_files_report, given, folder)
-    async with (
-        given.open("recover") as parts,
-        files_recovery(parts, wanted, given.from_store, later=given.files_later) as recover_files,
-    ):
-        with (
-            sole_recovery(folder),
-            output.progress() as progress,
-            EarlyStart(given, system_id(parts), progress) as early,
-        ):
+    async with files_recovery(parts, wanted, given.from_store, later=given.files_later) as recover_files:
+        with given.output.progress() as progress, EarlyStart(given, system_id(parts), progress) as early:
             progress.note(f"{folder} contains a recovery whose files are unfinished: continuing with them")
             files = await recover_files(progress, partial(early.announce, report))
     early.print_result(report, files)
-    files.raise_failure()
+    return files
 
 
 def _files_report(given: RecoverOptions, folder: Path, files: FilesOutcome) -> Report:

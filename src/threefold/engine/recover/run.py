@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from typing import Final
 
-from threefold.engine.recover.folder.destination import Destination, disk_errors
+from threefold.engine.recover.folder.destination import Destination, disk_errors, read_marker
 from threefold.engine.recover.machine.first_checks import check_first, inaccessible_parent
 from threefold.engine.recover.placement import Placement, marker_record
 from threefold.engine.recover.plan.log import LogOpener, open_quorum_log
@@ -140,7 +140,9 @@ async def _recover(
     stop, moment = replay.stop, work.moment(plan, replay.stop)
     pending = {"files": work.pending_files(request, plan, stop)} if request.files else {}
     finished = {"finished": True, "finished_at": clock.now().isoformat(), "isolated": connections.isolated}
-    destination.mark({**marker_record(plan), **finished, **pending})
+    marker = read_marker(destination.into) or {}
+    replayed = {name: marker[name] for name in ("replay_end", "segment_size") if pending}  # for reuse/outdated.py
+    destination.mark({**marker_record(plan), **replayed, **finished, **pending})
     return RecoveryResult(
         snapshot=plan.snapshot.id,
         target=str(target),

@@ -52,6 +52,7 @@ class FilesRequest:
     settings: Path | None = None  # the folder of Threefold's settings
     follow: Mapping[str, Sequence[str]] = field(default_factory=dict)  # each set's setting `follow`
     command: str = ""  # the command that continues the sets which follow the application's start
+    is_unused: bool = False  # the database has committed nothing, so newer versions may replace restored files
 
     @property
     def folder(self) -> Path:

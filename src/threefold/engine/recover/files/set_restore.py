@@ -6,7 +6,7 @@ folder's marker has that moment until all sets are complete, so the same command
 A set is written only to a path that was absent or empty when this recovery took it, and nothing there is overwritten or
 deleted: the application may have started to use it since an interruption. With `Reuse`, a path with files is taken too,
 and those that differ are set aside first, once. The same holds for a path that cannot be moved away, such as a mount
-point, but there only files with the set's names are set aside.
+point, but there only files with the set's names are set aside. So are the outdated files of an earlier run.
 """
 
 from __future__ import annotations
@@ -124,6 +124,8 @@ class _FilesRecovery:
     - ``merged`` has those that keep their other files.
     - ``later`` has those whose files follow the application's start.
     - ``done`` has those whose restore has ended.
+    - ``outdated`` has those with the files of an earlier moment, and ``superseded`` those for which the stores have
+      got newer versions. ``journals`` has the end of each path's journal at its last restore.
     """
 
     def __init__(
@@ -135,6 +137,7 @@ class _FilesRecovery:
         self._compared: set[str] = set()
         self._marker = read_marker(request.data_dir) or {}
         empty: dict[str, Any] = {"taken": {}, "done": [], "occupied": [], "merged": [], "later": []}
+        empty |= {"outdated": [], "superseded": [], "journals": {}}
         self._record: dict[str, Any] = empty | self._marker["files"]
         self._moment = parse_moment(self._record["moment"])
         self._catalogues: dict[str, Catalogue] = {}  # the whole lists of files, by set; outlines are not kept here
@@ -265,10 +268,29 @@ class _FilesRecovery:
             if found.resumed or not why:
                 found.into, found.notes = path, [f"{each}, so the files are in {path}" for each in obstacles]
                 taken[str(path)] = found.name
+                self._note_newer_versions(str(path), catalogue)
                 self._save(self._record)
                 return
             obstacles.append(f"{shown_path(str(path))} {why}")
         raise Refused(" and ".join(obstacles), hint="move it away, or name another folder with --files-into")
+
+    def _note_newer_versions(self, path: str, catalogue: Catalogue) -> None:
+        """Have a taken path compared again if an earlier run may have written versions that are no longer right."""
+        record, end = self._record, [catalogue.summary.run, catalogue.summary.count]
+        if self._request.is_unused and record["journals"].get(path, end) != end:
+            record["superseded"].append(path)
+        record["journals"][path] = end
+        if path in record["outdated"] + record["superseded"]:
+            self._unlist(path, "done", "later", "occupied")
+            if os.path.lexists(path):
+                record["occupied"].append(path)
+            else:
+                self._unlist(path, "outdated", "superseded")
+
+    def _unlist(self, path: str, *lists: str) -> None:
+        """Remove a path from these lists of the state."""
+        for name in lists:
+            self._record[name] = [each for each in self._record[name] if each != path]
 
     def _must_stay(self, path: Path) -> bool:
         """Decide whether a set is merged into its original path, whose content cannot be moved away.
@@ -312,7 +334,9 @@ class _FilesRecovery:
         if found.into is None or str(found.into) not in self._record["occupied"]:
             return
         reuse, merged = self._request.reuse, str(found.into) in self._record["merged"]
-        if reuse is None and not merged:
+        outdated, superseded = (str(found.into) in self._record[name] for name in ("outdated", "superseded"))
+        finished_at = datetime.fromisoformat(self._marker["finished_at"])
+        if reuse is None and not (merged or outdated or superseded):
             raise Refused(f"{shown_path(str(found.into))} {_NOT_EMPTY}", hint="run the same command with --reuse")
         root, aside = found.into.resolve(), self._aside / found.name
         if root.is_dir() and not self._can_keep_aside():
@@ -326,9 +350,9 @@ class _FilesRecovery:
                 catalogue,
                 self._moment,
                 excluded=lambda name: name in untouched or patterns(name),
-                keep_others=merged,
+                keep_others=merged or not (reuse or outdated),
                 aside=aside,
-                recovered=datetime.fromisoformat(self._marker["finished_at"]),
+                recovered=self._now if superseded and self._request.is_unused else finished_at,
                 progress=self._progress,
                 links=self._links(found, root, catalogue),
             )
@@ -336,7 +360,7 @@ class _FilesRecovery:
             kind = "different file" if merged else "later or different file"
             found.notes.append(f"moved {plural(moved, kind)} to {shown_path(str(aside))}")
         self._compared.add(found.name)
-        self._record["occupied"].remove(str(found.into))
+        self._unlist(str(found.into), "occupied", "outdated", "superseded")
         self._save(self._record)
 
     async def restore(self, found: RecoveredSet, catalogue: Catalogue) -> None:

@@ -12,8 +12,12 @@ from threefold.engine.recover.plan.histories import HistoryChoice
 
 def interrupted_choice(folder: Path) -> HistoryChoice | None:
     """Return the history that an interrupted recovery in this folder has chosen, or None."""
-    marker = _marker(folder)
-    if marker.get("finished") is False and (saved := marker.get("history")):
+    return saved_choice(folder) if _marker(folder).get("finished") is False else None
+
+
+def saved_choice(folder: Path) -> HistoryChoice | None:
+    """Return the history that the last recovery in this folder has chosen, or None."""
+    if saved := _marker(folder).get("history"):
         return HistoryChoice(saved["number"], tuple(saved["boundaries"]))
     return None
 

@@ -92,22 +92,27 @@ def needs_later_report(report: LeaderReport, target: datetime) -> bool:
 
 
 async def _newest_commit(plan: Plan, log: OpenLog) -> datetime | None:
-    """Find the time of the last commit in the plan's WAL, by reading backwards in growing windows.
+    """Find the time of the last commit in the plan's WAL, as `newest_commit_in` does."""
+    return await newest_commit_in(log, plan.start, plan.end, plan.snapshot.segment_size)
+
+
+async def newest_commit_in(log: OpenLog, first: Lsn, last: Lsn, segment_size: int) -> datetime | None:
+    """Find the time of the last commit in the WAL from ``first`` to ``last``, by reading backwards in growing windows.
 
     Returns None if that WAL has no commit. Raises Unavailable if the search would take too long.
 
     No window spans two WAL segments: after a switch record, the rest of a segment is zeros, and the search for records
     cannot continue there.
     """
-    end, size = plan.end, _FIRST_READ_BYTES
-    while end > plan.start:
-        if plan.end - end > _MAX_READ_BYTES:
+    end, size = last, _FIRST_READ_BYTES
+    while end > first:
+        if last - end > _MAX_READ_BYTES:
             raise Unavailable("the last commit is too far from the log's end")
-        start = Lsn(max(plan.start, (end - 1) // size * size))
-        until = Lsn(min(plan.end, end + _FIRST_READ_BYTES))  # a record may begin in one window and end in the next
+        start = Lsn(max(first, (end - 1) // size * size))
+        until = Lsn(min(last, end + _FIRST_READ_BYTES))  # a record may begin in one window and end in the next
         data = b"".join([part async for _, _, part in log.read(start, until)])
-        times = commit_times(data, start=start, segment_size=plan.snapshot.segment_size)
+        times = commit_times(data, start=start, segment_size=segment_size)
         if times:
             return max(times)
-        end, size = start, min(size * _GROWTH, _MAX_WINDOW_BYTES, plan.snapshot.segment_size)
+        end, size = start, min(size * _GROWTH, _MAX_WINDOW_BYTES, segment_size)
     return None

@@ -4,4 +4,6 @@
 stores have its commits. `replacement.py` then reads all that the recovery needs, and only after that replaces the
 database; `other_files.py` finds the files that it has to set aside first. `old_sets.py` does the same for the folders
 of the application's files.
+
+`outdated.py` decides whether the database of an interrupted recovery can be kept, or the log has gone on since.
 """
