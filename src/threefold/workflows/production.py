@@ -17,6 +17,7 @@ from threefold.engine.health.protection import Protection, Reason
 from threefold.engine.production.judgement import SESSION, Judgement, judge_primary
 from threefold.engine.production.server_marks import ServerMarks
 from threefold.engine.production.standing import Standing
+from threefold.engine.production.succession import next_choice
 from threefold.engine.production.wording import advice, explanation
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.postgres.replication.connection import ReplicationLink
@@ -70,5 +71,7 @@ async def require_production(parts: Components, action: str) -> None:
 
 async def choose_as_production(primary: PrimaryAddress, judgement: Judgement) -> None:
     """Record on the primary that a person has chosen it. Its DRaaS server then takes over, on whichever host."""
+    if judgement.is_led and not judgement.standing.needs_person:
+        return  # no epoch would use the mark up, and each later clone would have it
     async with await ReplicationLink.connect(primary.dsn, application_name=SESSION) as link:
-        await link.create_empty_slot(ServerMarks(primary.slot).chosen(len(judgement.chain) + 1))
+        await link.create_empty_slot(ServerMarks(primary.slot).chosen(next_choice(judgement.chain)))

@@ -11,6 +11,7 @@ from psycopg.conninfo import make_conninfo
 
 from threefold.engine.health.active_site import APPLICATION_NAME, PrimaryAddress
 from threefold.engine.health.beacon import LeaderStatus, find_leader
+from threefold.engine.health.manager import SIGNS_QUERY, recognise
 from threefold.engine.health.primary_facts import STARTED_SQL
 from threefold.engine.production.life import Postmaster, leads_for, life_of, seems_elsewhere
 from threefold.engine.production.server_marks import ServerMarks
@@ -18,7 +19,7 @@ from threefold.engine.production.standing import LogHead, Role, Server, Standing
 from threefold.engine.production.stored_chain import StoredChain
 from threefold.engine.production.succession import Chain
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.sql import read_only_session
@@ -83,6 +84,16 @@ async def read_postmaster(dsn: str) -> Postmaster | None:
             return await _ask_postmaster(make_conninfo(dsn, replication="database"))
     except BadInput:
         return None
+
+
+async def keeps_marks(dsn: str) -> bool:
+    """Decide whether a server is known to keep its marks. The manager of a cluster may drop unknown slots."""
+    try:
+        async with read_only_session(dsn, application_name=SESSION, timeout_s=_TIMEOUT_S) as session:
+            (signs,) = await session.rows(SIGNS_QUERY)
+    except ThreefoldError:
+        return False
+    return recognise(signs) is None
 
 
 async def _ask_postmaster(dsn: str) -> Postmaster:

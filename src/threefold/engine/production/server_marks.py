@@ -1,10 +1,10 @@
 """Reads what a server says about itself, and lets it remember two facts, as replication slots that keep no WAL.
 
     {slot}_copy_{timeline}    the primary has seen production alive on another server
-    {slot}_chosen_{number}    a person has chosen it as production, for the succession with this number
+    {slot}_chosen_{number}    a person has chosen it as production, in the choice with this number
 
 A slot survives a restart, and every process of Threefold sees it, on any host. Base backups and replicas lack it.
-Creating one needs no commit, so it also works while commits wait.
+Creating one needs no commit, so it also works while commits wait. Patroni drops slots that it does not know.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from zlib import crc32
 
 from threefold.engine.production.origin import origin_of
 from threefold.engine.production.standing import Server
-from threefold.engine.production.succession import Chain, replacements
+from threefold.engine.production.succession import Chain, choices_in_force, next_choice
 from threefold.postgres.replication.connection import ReplicationLink
 
 _MAX_PREFIX: Final = 48  # the name of a slot has at most 63 characters
@@ -33,7 +33,7 @@ class ServerMarks:
         return f"{self._prefix}_copy_{timeline}"
 
     def chosen(self, number: int) -> str:
-        """Return the name of the mark that allows the server to store the succession ``number``."""
+        """Return the name of the mark of a person's choice (`next_choice`)."""
         return f"{self._prefix}_chosen_{number}"
 
     def added_to(self, server: Server, slots: Collection[str]) -> Server:
@@ -45,7 +45,7 @@ class ServerMarks:
     async def read_server(self, link: ReplicationLink, chain: Chain) -> Server:
         """Ask the server at ``link`` who it is, and for the marks that matter with this chain."""
         server = await identify_server(link)
-        numbers = [len(chain) + 1, *(each.number for each in replacements(chain, server.system)[-1:])]
+        numbers = [next_choice(chain), *choices_in_force(chain, server.system)]
         names = [self.copy(server.timeline), *map(self.chosen, numbers)]
         return self.added_to(server, [name for name in names if await link.read_slot(name)])
 

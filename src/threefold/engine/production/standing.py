@@ -12,6 +12,10 @@ slot 0. Every DRaaS server reads the chain after its own fence and before its ow
 epoch has begun. A lower epoch is sealed by the successor's fence. The fence of a higher epoch has ended after that
 slot 0 existed, or it would have sealed the slot. So the owner of a higher epoch finds the succession. No clock is used.
 
+**Why a late succession replaces no production that has confirmed since.** A fence seals slots, but no record that is
+on its way. So a successor announces its succession in its claim. If that epoch has neither begun nor stored its record,
+the next one takes the record's number itself, before its slot 0. No epoch adds a record after that of a higher epoch.
+
 A clone has the id of its original, so the chain cannot tell the two apart until a person chooses one. Host names are
 cloned too, and decide nothing.
 """
@@ -23,7 +27,7 @@ from enum import StrEnum
 from typing import Final
 
 from threefold.engine.production.origin import FIRST_SERVER, Origin
-from threefold.engine.production.succession import Cause, Chain, Succession, replacements
+from threefold.engine.production.succession import Cause, Chain, Succession, next_choice, replacements
 
 # After a recovery has read a beacon, so many further ones may still describe the primary as it was before its loss.
 _LATE_BEATS: Final = 2
@@ -43,7 +47,7 @@ class Server:
     """What a PostgreSQL server says about itself.
 
     ``met_production`` means that it has seen production alive on another server. ``chosen_for`` has the numbers of the
-    successions for which a person has chosen it (server_marks.py).
+    choices in which a person has chosen it (`next_choice`).
     """
 
     system: int
@@ -122,8 +126,8 @@ def standing_of(server: Server, chain: Chain, log: LogHead) -> Standing:
 
 
 def is_chosen(server: Server, chain: Chain) -> bool:
-    """Decide whether a person has chosen this server as the next production. Any further succession ends the choice."""
-    return len(chain) + 1 in server.chosen_for
+    """Decide whether a person has chosen this server as the next production. Any replacement ends the choice."""
+    return next_choice(chain) in server.chosen_for
 
 
 def cause_of_succession(server: Server, chain: Chain, log: LogHead, *, chosen: bool, lacks: bool) -> Cause | None:
@@ -143,8 +147,14 @@ def cause_of_succession(server: Server, chain: Chain, log: LogHead, *, chosen: b
         return None
     if chosen:
         return Cause.TAKE_OVER
-    is_recorded = bool(chain) and not log.is_beyond(chain[-1].log_end)
+    is_recorded = any(not log.is_beyond(each.log_end) for each in chain if each.cause != Cause.CONTINUATION)
     return None if is_recorded else Cause.DIVERGENCE
+
+
+def unfinished_epochs(chain: Chain, log: LogHead, epoch: int) -> range:
+    """Return the epochs just below ``epoch`` that have neither begun nor stored a record. Theirs may still arrive."""
+    finished = max([log.epoch, *(each.epoch for each in chain)])
+    return range(finished + 1, epoch)
 
 
 def is_owed_the_log(server: Server, chain: Chain, log: LogHead) -> bool:
@@ -179,11 +189,14 @@ def _replacement_by_twin(server: Server, own: Chain, log: LogHead) -> Succession
 
     The chosen server has the mark of that choice. If it has lost the mark, the log's later WAL identifies it.
     """
-    contested = (each.replaced_timeline for each in own if each.predecessor == each.server == server.id)
-    if server.timeline not in contested:
+    if not own or own[-1].server != server.id or not own[-1].choice:
         return None
     last = own[-1]
-    is_successor = last.number in server.chosen_for or (log.continued and log.is_beyond(last.log_end))
+    contested = {each.timeline for each in own if each.server == server.id}
+    contested |= {each.replaced_timeline for each in own if each.predecessor == server.id}
+    if server.timeline not in contested:
+        return None
+    is_successor = last.choice in server.chosen_for or (log.continued and log.is_beyond(last.log_end))
     is_promoted_since = server.timeline == _production_timeline(server, own, log) != last.timeline
     return None if is_successor or is_promoted_since else last
 
@@ -204,5 +217,5 @@ def _has_production_lived(origin: Origin, chain: Chain, log: LogHead) -> bool:
     """Decide whether production has shown life, or has changed, since a recovery read the stores."""
     epoch, beat = origin.beacon
     has_reported = epoch > 0 and log.life > (epoch, beat + _LATE_BEATS)
-    has_changed = origin.successions is not None and len(chain) > origin.successions
+    has_changed = origin.successions is not None and any(each.replaces for each in chain[origin.successions :])
     return has_reported or has_changed or log.is_beyond(origin.log_end)

@@ -19,6 +19,8 @@ class Cause(StrEnum):
     TAKE_OVER = "take-over"  # a person has chosen it
     # It has production's id and another history: a clone, or a machine that was rolled back. This replaces no server.
     DIVERGENCE = "divergence"
+    # Production goes on after another server's interrupted attempt. The record takes the number of that succession.
+    CONTINUATION = "continuation"
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +30,7 @@ class Succession:
     The server with the id ``server`` on ``timeline`` has taken over from ``predecessor``, in the database system
     ``system``. The fence of ``epoch`` ended the predecessor's log at the LSN ``end`` of ``part`` and
     ``replaced_timeline``. The time and the hosts, which are those of the DRaaS servers, are only shown to people.
+    ``choice`` is the number of the mark that tells a chosen server from its clones, and 0 if it keeps no such mark.
 
     A record that no store can read has only its number, and applies to no system.
     """
@@ -45,11 +48,17 @@ class Succession:
     at: str = ""
     host: str = ""
     replaced_host: str = ""
+    choice: int = 0
 
     @property
     def log_end(self) -> tuple[int, int]:
         """Return the part and the LSN at which the predecessor's log ends, for comparisons."""
         return self.part, self.end
+
+    @property
+    def replaces(self) -> bool:
+        """Return whether the record ends its predecessor's right to lead."""
+        return self.cause not in {Cause.DIVERGENCE, Cause.CONTINUATION}
 
 
 Chain = tuple[Succession, ...]  # oldest first, without a gap
@@ -57,7 +66,17 @@ Chain = tuple[Succession, ...]  # oldest first, without a gap
 
 def replacements(chain: Chain, system: int) -> Chain:
     """Return the successions by which a server of this database system has replaced another."""
-    return tuple(each for each in chain if each.system == system and each.cause != Cause.DIVERGENCE)
+    return tuple(each for each in chain if each.system == system and each.replaces)
+
+
+def next_choice(chain: Chain) -> int:
+    """Return the number that a person's choice gets now. It stays the same until a server is replaced."""
+    return max((each.number for each in chain if each.replaces), default=0) + 1
+
+
+def choices_in_force(chain: Chain, system: int) -> frozenset[int]:
+    """Return the number of the mark that production has from its take-over, as a set of one or none."""
+    return frozenset(each.choice for each in replacements(chain, system)[-1:] if each.choice)
 
 
 def succession_from(record: Mapping[str, Any]) -> Succession:

@@ -196,7 +196,7 @@ class Candidate:
         cached = self._cache.count
         # The claim, and the take-over of all lower epochs.
         epoch, found = await checked_fence(
-            self._driver, self._scope, self._stores, self._log.incarnations, claimed=claimed
+            self._driver, self._scope, self._stores, self._log.incarnations, self._gate.announce(), claimed
         )
         await self._check_site_active(epoch)
         decision = None

@@ -6,13 +6,12 @@ claim, so that production's leader is not fenced for nothing, and after the fenc
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.health.beacon import LeaderStatus, read_leader
-from threefold.engine.production.judgement import Judgement
+from threefold.engine.production.judgement import Judgement, keeps_marks
 from threefold.engine.production.life import life_of
 from threefold.engine.production.server_marks import ServerMarks
 from threefold.engine.production.standing import (
@@ -24,15 +23,19 @@ from threefold.engine.production.standing import (
     is_chosen,
     is_owed_the_log,
     standing_of,
+    unfinished_epochs,
 )
 from threefold.engine.production.stored_chain import StoredChain
-from threefold.engine.production.succession import Cause, Chain, Succession
+from threefold.engine.production.succession import Cause, Chain, Succession, choices_in_force, next_choice
 from threefold.engine.production.wording import explanation
 from threefold.engine.protect.deployment import Deployment
 from threefold.engine.protect.log_init import Log
-from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.errors import Fenced, ThreefoldError, Unavailable
 from threefold.postgres.replication.connection import ReplicationLink
+from threefold.storage.quorum.claim import SUCCESSION, may_have_succession
+from threefold.storage.quorum.driver import Driver
 
+_REPLACING = frozenset({Cause.RECOVERY, Cause.TAKE_OVER})
 _CHOICE_POLL_S = 1.0  # asks only the primary
 _JUDGE_AGAIN_S = 30.0  # asks the stores
 
@@ -64,6 +67,7 @@ class ProductionGate:
         self._chain: Chain = ()
         self._leader: LeaderStatus | None = None
         self._log = ComparedLog(LogHead(), 0, lacks=False)
+        self._has_announced = False  # the last claim says that a succession may follow
         self._reported: Standing | None = None
         self.server = Server(0, 0)
         self.standing = Standing(Role.PRODUCTION)
@@ -81,16 +85,14 @@ class ProductionGate:
     @property
     def mark_of_choice(self) -> str:
         """Return the name of the replication slot that appears when a person chooses the primary."""
-        return self._marks.chosen(len(self._chain) + 1)
+        return self._marks.chosen(next_choice(self._chain))
 
     async def judge(self, link: ReplicationLink, log: Log, compared: ComparedLog, *, after_fence: bool) -> None:
         """Find out the standing of the primary at ``link``. Raises Unavailable if it is unknown."""
         before, self._log = self._log, compared
-        if after_fence:
-            self._chain = await self._stored(log).read(self._chain)
-        else:
-            reading = read_leader(self._deps.stores, self._deps.keyring)
-            self._leader, self._chain = await asyncio.gather(reading, self._stored(log).read(self._chain))
+        if not after_fence:  # before the chain, which then has the succession of the beacon's epoch
+            self._leader = await read_leader(self._deps.stores, self._deps.keyring)
+        self._chain = await self._stored(log).read(self._chain)
         self.server = await self._read_server(link)
         # A fence also settles entries that were never confirmed, and those are no sign of life.
         has_grown = (compared.head.part, compared.end) > (before.head.part, before.end)
@@ -106,32 +108,39 @@ class ProductionGate:
         if self.standing.needs_person and not self.is_chosen:
             raise NotProduction(explanation(self.standing, self._leader), hint="threefold status")
 
+    def announce(self) -> str:
+        """Return the purpose for the next claim, which says whether its epoch may replace a server."""
+        self._has_announced = self._cause() in _REPLACING
+        return SUCCESSION if self._has_announced else ""
+
     async def begin_log(self, link: ReplicationLink, log: Log) -> None:
         """Make the primary of a log that has not begun production, whatever it was to other stores."""
         self._chain = await self._stored(log).read()
         self.server = await self._read_server(link)
         await self._forget_meeting(link)
         self._log = ComparedLog(LogHead(), 0, lacks=False)
+        self._has_announced = True  # there is no production that a late record could replace
 
     async def store_succession(self, link: ReplicationLink, log: Log, epoch: int) -> None:
         """Put the succession that the primary needs on two stores. Call this between the fence and slot 0.
 
-        Raises Unavailable if the outcome is unknown, or if another server has stored its succession first.
+        Raises Unavailable if the outcome is unknown, or if another server has stored its succession first, and Fenced
+        if a higher epoch has.
         """
-        head, mark = self._log.head, self.mark_of_choice
-        cause = cause_of_succession(self.server, self._chain, head, chosen=self.is_chosen, lacks=self._log.lacks)
-        needs_mark = cause is Cause.TAKE_OVER
-        if needs_mark:
-            await self._mark(link, mark)
+        cause = self._cause()
+        if cause in _REPLACING and not self._has_announced:
+            raise Unavailable("the primary's standing has changed since the claim", hint="this is retried")
+        if cause is None and await self._may_be_overtaken(log, epoch):
+            cause = Cause.CONTINUATION
+        await self._settle_last_record(log, epoch, adds=cause is not None)
+        choice = await self._lasting_choice(link) if cause is Cause.TAKE_OVER else 0
+        await self._forget_meeting(link)  # before the succession uses the choice up, in case of a crash in between
         if cause is not None:
-            succession = self._succession(cause, epoch)
+            succession = replace(self._succession(cause, epoch), choice=choice)
             await self._put(log, succession)
             self._chain += (succession,)
             self._deps.report("succession stored", number=succession.number, cause=str(cause), server=self.server.id)
-        elif self._chain and self._chain[-1].system and not head.is_beyond(self._chain[-1].log_end):
-            await self._put(log, self._chain[-1])  # an interrupted attempt may have left it on one store
-        await self._forget_meeting(link)
-        await self._drop_used_choices(link)
+        await self._keep_last_choice(link)
         self.standing, self._reported = Standing(Role.PRODUCTION), None
         self._publish()
 
@@ -186,12 +195,45 @@ class ProductionGate:
             await self._unmark(link, self._marks.copy(self.server.timeline))
             self.server = replace(self.server, met_production=False)
 
-    async def _drop_used_choices(self, link: ReplicationLink) -> None:
-        """Remove the marks of choices, except that of the last take-over, which tells the primary from its clones."""
-        kept = frozenset([each.number for each in self._chain if each.cause == Cause.TAKE_OVER][-1:])
+    async def _lasting_choice(self, link: ReplicationLink) -> int:
+        """Leave the mark of the choice on the primary, and return its number, or 0 if the mark may not last."""
+        await self._mark(link, self.mark_of_choice)
+        lasts = await keeps_marks(link.dsn)
+        is_saved = await link.read_slot(self.mark_of_choice) is not None
+        return next_choice(self._chain) if lasts and is_saved else 0
+
+    async def _keep_last_choice(self, link: ReplicationLink) -> None:
+        """Leave the primary one mark of a choice at most: the one that tells it from its earlier clones."""
+        kept = choices_in_force(self._chain, self.server.system)
         for number in self.server.chosen_for - kept:
             await self._unmark(link, self._marks.chosen(number))
-        self.server = replace(self.server, chosen_for=self.server.chosen_for & kept)
+        if self.server.takes_writes:  # it may have lost the mark, and its guard cannot compare the WAL
+            for number in kept - self.server.chosen_for:
+                await self._mark(link, self._marks.chosen(number))
+        self.server = replace(self.server, chosen_for=kept)
+
+    def _cause(self) -> Cause | None:
+        """Return the cause of the succession that the primary needs, by the last judgement."""
+        compared = self._log
+        return cause_of_succession(self.server, self._chain, compared.head, chosen=self.is_chosen, lacks=compared.lacks)
+
+    async def _may_be_overtaken(self, log: Log, epoch: int) -> bool:
+        """Decide whether the succession of a lower epoch may still reach the stores."""
+        epochs = unfinished_epochs(self._chain, self._log.head, epoch)
+        return await Driver(self._deps.stores, self._deps.clock).run(may_have_succession(log.members, epochs))
+
+    async def _settle_last_record(self, log: Log, epoch: int, *, adds: bool) -> None:
+        """Bring the last record to two stores if the epoch relies on it: an interrupted attempt may have left one copy.
+
+        ``adds`` says that the epoch is about to add a record. Raises Fenced or Unavailable.
+        """
+        if not self._chain or not self._chain[-1].system:
+            return
+        last, head = self._chain[-1], self._log.head
+        if last.epoch > epoch:
+            raise Fenced(f"epoch {epoch} was ended by another DRaaS server before it started")
+        if adds or last.epoch > head.epoch or not head.is_beyond(last.log_end):
+            await self._put(log, last)
 
     async def _put(self, log: Log, succession: Succession) -> None:
         """Put a succession on two stores. Raises Unavailable if another one has its number."""

@@ -20,6 +20,7 @@ from threefold.storage.quorum.slot_view import GRACE_S, Scope
 from threefold.storage.stores.store import ABSENT, CreateResult, ListedObject
 
 CATCH_UP: Final = "catch-up"
+SUCCESSION: Final = "succession"
 _RETRY_PAUSE_S = 0.3
 _NEWEST_CLAIMS: Final = 8
 
@@ -27,8 +28,8 @@ _NEWEST_CLAIMS: Final = 8
 def claim(scope: Scope, purpose: str = "") -> Procedure[int]:
     """Claim the next epoch and return its number. Retries while fewer than two stores answer.
 
-    ``purpose`` is stored in the claim: `CATCH_UP` tells the leader that it is not being replaced. Safety does not
-    depend on the purpose.
+    ``purpose`` is stored in the claim: `CATCH_UP` tells the leader that it is not being replaced. `SUCCESSION`
+    tells later epochs that this one may replace production. The safety of the log does not depend on the purpose.
     """
     body = json.dumps({"writer": scope.writer} | ({"purpose": purpose} if purpose else {})).encode()
     beaten: set[int] = set()  # numbers to give up: another writer's claim is on a store
@@ -87,9 +88,24 @@ def claims_of_catch_ups(scope: Scope, after: int) -> Procedure[tuple[int, set[in
     for number in range(max(after, highest - _NEWEST_CLAIMS) + 1, highest + 1):
         reads = tuple(Read(store, object_keys.epoch_key(number)) for store in scope.stores)
         answers: Answers = yield FanOut(reads, _read_on_quorum)
-        if any(isinstance(answer, bytes) and CATCH_UP.encode() in answer for answer in answers.values()):
+        if _shows_purpose(answers, CATCH_UP):
             found.add(number)
     return highest, found
+
+
+def may_have_succession(stores: Sequence[str], epochs: range) -> Procedure[bool]:
+    """Decide whether one of these epochs was claimed for a succession. It may be, unless two stores show otherwise."""
+    for number in epochs:
+        reads = tuple(Read(store, object_keys.epoch_key(number)) for store in stores)
+        answers: Answers = yield FanOut(reads, _read_on_quorum)
+        if _shows_purpose(answers, SUCCESSION) or not _read_on_quorum(answers):
+            return True
+    return False
+
+
+def _shows_purpose(answers: Answers, purpose: str) -> bool:
+    """Decide whether a store has returned a claim with this purpose."""
+    return any(isinstance(answer, bytes) and purpose.encode() in answer for answer in answers.values())
 
 
 def _read_on_quorum(answers: Answers) -> bool:

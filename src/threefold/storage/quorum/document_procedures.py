@@ -122,16 +122,18 @@ def read_document(
 ) -> Procedure[bytes | None]:
     """Return the body of the document ``key``, or None if two stores report it absent and none shows a copy.
 
-    With ``hurried``, the third store gets only a short time after two have reported that. Raises Unavailable if the
-    answers do not decide, and Damaged if no copy is intact.
+    With ``hurried``, two stores must answer, and the third then gets only a short time. Such a read never returns a
+    body that has lost the name. Raises Unavailable if the answers do not decide, and Damaged if no copy is intact.
     """
     copies = Copies(decrypt)
 
     def is_decided() -> bool:
         """Decide whether the answers so far make a wait for the others needless."""
-        return bool(copies.bodies) or (hurried and len(copies.absent) >= QUORUM)
+        return len(copies.bodies) + len(copies.absent) >= QUORUM if hurried else bool(copies.bodies)
 
     yield from _read(stores, key, copies, is_decided, GRACE_S)
+    if hurried and len(copies.answered) < QUORUM:
+        raise _too_few(len(copies.answered), stores)
     silent = [store for store in stores if store not in copies.answered]
     if len(copies.holders()) < QUORUM and len(copies.sealed) > 1 and silent:
         yield from _read(silent, key, copies, lambda: False, 0)
