@@ -4,6 +4,7 @@ python -m tests.system.simulation.soak                      new seeds until stop
 python -m tests.system.simulation.soak --seed 2536 -v       one seed again, with all events
 python -m tests.system.simulation.soak --world contended    a world with a focus (focused_worlds.py)
 python -m tests.system.simulation.soak --world guard        the guard that limits the wait (guard_run.py)
+python -m tests.system.simulation.soak --world production   which machine is production (production/run.py)
 python -m tests.system.simulation.soak --variant NAME       with a deliberate fault in the protocol, to be detected
 """
 
@@ -23,6 +24,7 @@ from typing import Any
 from tests.system.simulation.checker import Violation
 from tests.system.simulation.focused_worlds import WORLDS
 from tests.system.simulation.guard_run import GuardRun
+from tests.system.simulation.production.run import ProductionRun
 from tests.system.simulation.run import Run
 from tests.system.simulation.variants import VARIANTS
 from threefold.kernel.errors import ThreefoldError
@@ -30,10 +32,12 @@ from threefold.kernel.errors import ThreefoldError
 BATCH = 100
 
 
-def run_seed(world: str, seed: int, *, verbose: bool = False) -> Run | GuardRun:
+def run_seed(world: str, seed: int, *, verbose: bool = False) -> Run | GuardRun | ProductionRun:
     """Runs one seed. Each world with a focus has seeds of its own. Raises Violation."""
     if world == "guard":
         return GuardRun(seed, verbose=verbose).execute()
+    if world == "production":
+        return ProductionRun(seed, verbose=verbose).execute()
     name: object = seed if world == "any" else f"{world}-{seed}"
     return Run(name, WORLDS[world], verbose=verbose).execute()
 
@@ -65,7 +69,7 @@ def main() -> int:
     options = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     options.add_argument("--seed", type=int, help="run only this seed")
     options.add_argument("-v", "--verbose", action="store_true", help="print all events (with --seed)")
-    options.add_argument("--world", choices=sorted([*WORLDS, "guard"]), default="any")
+    options.add_argument("--world", choices=sorted([*WORLDS, "guard", "production"]), default="any")
     options.add_argument("--variant", choices=sorted(VARIANTS), default="", metavar="NAME", help="inject this fault")
     options.add_argument("--from", dest="first", type=int, default=int(time.time()) % 1_000_000_000)
     options.add_argument("--jobs", type=int, default=multiprocessing.cpu_count())

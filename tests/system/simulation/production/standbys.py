@@ -1,0 +1,48 @@
+"""The two other processes that confirm commits, each reduced to the decision whether it may act for its server."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from tests.system.simulation.production.checker import Checker
+from tests.system.simulation.production.log import Log
+from tests.system.simulation.production.machine import SLOT, Link, Machine
+from tests.system.simulation.production.stores import KEYRING
+from threefold.engine.files import primary_link
+from threefold.engine.guard.records import knowledge_of
+from threefold.engine.health.active_site import ActiveSite
+from threefold.engine.health.beacon import find_leader, read_leader
+from threefold.engine.production.server_marks import ServerMarks, identify_server
+from threefold.engine.production.stored_chain import StoredChain
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Unavailable
+
+
+async def ask_guard(machine: Machine, log: Log, checker: Checker, clock: Clock) -> bool:
+    """Let the guard read the stores, check its decision, and return whether it would confirm. Raises Unavailable."""
+    link: Any = Link(machine)
+    title, disk, epochs = checker.title, link.disk, set(machine.streams)
+    was_replaced = checker.is_replaced(disk)
+    leader, is_certain = await find_leader(machine.line.stores, KEYRING)
+    if not is_certain:
+        raise Unavailable("too few stores answer")
+    chain = await StoredChain(machine.line.stores, KEYRING, clock).read(disk.knowledge.chain)
+    machine.change(knowledge=link.disk.knowledge.updated(knowledge_of(ActiveSite("", None), leader, chain)))
+    server = ServerMarks(SLOT).added_to(await identify_server(link), link.disk.slots)
+    refusal = link.disk.knowledge.deposed(server)
+    if was_replaced and title == checker.title and not checker.is_chosen(link.disk):
+        checker.require(refusal, f"replaced: the guard of {machine} confirms")
+    if any(map(log.is_open, epochs)):
+        checker.require(not refusal, f"stopped: the guard of {machine} refuses: {refusal}")
+    return not refusal
+
+
+async def ask_files_agent(machine: Machine, checker: Checker) -> bool:
+    """Let the files agent read the beacon, check its decision, and return whether it would write."""
+    link: Any = Link(machine)
+    leader = await read_leader(machine.line.stores, KEYRING)
+    if leader is None or not await primary_link._leads(leader, link):
+        return False
+    is_led = checker.postmasters.get(leader.epoch) == link.started
+    checker.require(is_led, f"files: {machine} writes into the history of {leader.host}")
+    return True
