@@ -1,14 +1,16 @@
-"""The bounds in which the model is checked, and the broken variants that it must reject."""
+"""The bounds in which the models are checked, and the broken variants that they must reject."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import ClassVar
 
 
 @dataclass(frozen=True)
 class Bounds:
     """The model's parameters; the head of quorum_log.pml explains them."""
 
+    model: ClassVar = "quorum_log.pml"
     leaders: int
     bytes: int
     window: int = 1
@@ -19,10 +21,20 @@ class Bounds:
 
 
 @dataclass(frozen=True)
+class SuccessionBounds:
+    """The parameters of successions.pml, whose head explains them."""
+
+    model: ClassVar = "successions.pml"
+    servers: int
+    epochs: int
+    clone: bool = False
+
+
+@dataclass(frozen=True)
 class Case:
     """An exhaustive search. It must reach the ``witnesses``, so that it cannot pass because nothing happens."""
 
-    bounds: Bounds
+    bounds: Bounds | SuccessionBounds
     witnesses: frozenset[str]
     extra: bool = False  # too long for every run of CI
 
@@ -31,7 +43,7 @@ class Case:
 class Variant:
     """A wrong protocol. It must violate ``guarantee`` within ``bounds``, which the correct protocol passes."""
 
-    bounds: Bounds
+    bounds: Bounds | SuccessionBounds
     guarantee: str
 
 
@@ -75,4 +87,31 @@ VARIANTS = {
     "timeout-is-absent": Variant(_ONE_LEADER_AND_A_READER, "durable"),
     "trim-after-one": Variant(_ONE_LEADER_AND_A_READER, "durable"),
     "no-segment-check": Variant(_ONE_LEADER_AND_A_READER, "durable"),
+}
+
+_SUCCESSIONS = frozenset(
+    {
+        "a recovered server confirms without a person",
+        "a person goes back to the replaced server",
+        "a continuation beats a late record",
+    }
+)
+_CLONE = SuccessionBounds(3, 2, clone=True)
+_THREE_ATTEMPTS = SuccessionBounds(2, 3)
+
+SUCCESSION_CASES = {
+    "clone": Case(_CLONE, _SUCCESSIONS),
+    "three-attempts": Case(_THREE_ATTEMPTS, _SUCCESSIONS),
+    "two-recoveries": Case(SuccessionBounds(3, 3), _SUCCESSIONS, extra=True),
+    "clone-and-three-attempts": Case(SuccessionBounds(3, 3, clone=True), _SUCCESSIONS, extra=True),
+}
+
+SUCCESSION_VARIANTS = {
+    "no-continuation": Variant(_CLONE, "asked"),
+    "record-after-higher": Variant(_CLONE, "asked"),
+    "record-on-one": Variant(_CLONE, "one_production"),
+    "last-record-not-copied": Variant(_CLONE, "one_production"),
+    "chain-before-fence": Variant(_CLONE, "one_production"),
+    "guard-reads-one": Variant(_CLONE, "guard_stops"),
+    "files-by-id": Variant(_CLONE, "own_files"),
 }

@@ -1,4 +1,4 @@
-"""Runs Spin on the model: python -m tests.system.model.search NAME
+"""Runs Spin on a model: python -m tests.system.model.search NAME
 
 For the name of a case, the command prints the result of the search. For the name of a broken variant, or if a case
 fails, it prints a counterexample.
@@ -15,9 +15,11 @@ import tempfile
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from tests.system.model.cases import CASES, VARIANTS, Bounds
+from tests.system.model.cases import CASES, SUCCESSION_CASES, SUCCESSION_VARIANTS, VARIANTS, Bounds, SuccessionBounds
 
-_MODEL = "quorum_log.pml"
+_CASES = CASES | SUCCESSION_CASES
+_VARIANTS = VARIANTS | SUCCESSION_VARIANTS
+_GUARANTEES = "|".join(sorted({each.guarantee for each in _VARIANTS.values()}))
 _MAX_DEPTH = 100_000
 _TIMEOUT_S = 1500
 
@@ -42,7 +44,7 @@ def tools_missing() -> bool:
 
 def search(
     folder: Path,
-    bounds: Bounds,
+    bounds: Bounds | SuccessionBounds,
     variant: str = "",
     *,
     trace: bool = False,
@@ -59,27 +61,27 @@ def search(
     defines = [f"-D{name.upper()}={int(value)}" for name, value in asdict(bounds).items()]
     defines.append(f"-DBROKEN={variant.upper().replace('-', '_') or 0}")
     if variant:
-        defines.append(f"-DONLY={VARIANTS[variant].guarantee}")
+        defines.append(f"-DONLY={_VARIANTS[variant].guarantee}")
     if trace:
         defines.append("-DTRACE")
     for source in Path(__file__).parent.glob("*.pml"):
         shutil.copy(source, folder)
-    _run(folder, "spin", *defines, "-a", _MODEL)
+    _run(folder, "spin", *defines, "-a", bounds.model)
     # Spin's partial-order reduction is off, because every step uses the stores.
     optimisation = "-O1" if optimise else "-O0"
     _run(folder, "gcc", optimisation, "-w", "-DSAFETY", "-DNOREDUCE", f"-DMEMLIM={memory_mb}", "-o", "pan", "pan.c")
     # -E: a process may wait for ever. -n: no list of unreached statements.
     result = _parse(_run(folder, "./pan", "-E", "-n", f"-m{depth}"))
     if trace and result.violated:
-        printed = _run(folder, "spin", *defines, "-T", "-B", "-t", _MODEL, check=False)
-        steps = [line for line in printed.splitlines() if line.startswith(("leader ", "the reader", "store "))]
+        printed = _run(folder, "spin", *defines, "-T", "-B", "-t", bounds.model, check=False)
+        steps = [line for line in printed.splitlines() if line.startswith(("leader ", "the ", "store "))]
         return Result(result.violated, result.states, result.witnesses, "\n".join(steps))
     return result
 
 
 def _parse(report: str) -> Result:
     """Read the report of Spin's verifier, which exits with 0 also after a violation or a truncated search."""
-    violation = re.search(r"assertion violated (durable|one_history|fenced) ", report)
+    violation = re.search(rf"assertion violated ({_GUARANTEES}) ", report)
     states = re.search(r"(\S+) states, stored", report)
     truncated = re.search(r"too small|not completed|out of memory|MEMLIM bound", report)
     exhaustive = "Full statespace search" in report and "errors: 0" in report and not truncated
@@ -98,12 +100,12 @@ def _run(folder: Path, *command: str, check: bool = True) -> str:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("name", choices=[*CASES, *VARIANTS])
+    parser.add_argument("name", choices=[*_CASES, *_VARIANTS])
     name = parser.parse_args().name
     if tools_missing():
         parser.error("needs spin and a C compiler")
-    variant = name if name in VARIANTS else ""
-    bounds = VARIANTS[name].bounds if variant else CASES[name].bounds
+    variant = name if name in _VARIANTS else ""
+    bounds = _VARIANTS[name].bounds if variant else _CASES[name].bounds
     with tempfile.TemporaryDirectory() as folder:
         result = search(Path(folder), bounds, variant, trace=bool(variant), optimise=not variant, memory_mb=6000)
         if result.violated and not variant:
