@@ -97,11 +97,10 @@ _SUCCESSIONS = frozenset(
     }
 )
 _CLONE = SuccessionBounds(3, 2, clone=True)
-_THREE_ATTEMPTS = SuccessionBounds(2, 3)
 
 SUCCESSION_CASES = {
     "clone": Case(_CLONE, _SUCCESSIONS),
-    "three-attempts": Case(_THREE_ATTEMPTS, _SUCCESSIONS),
+    "three-attempts": Case(SuccessionBounds(2, 3), _SUCCESSIONS),
     "two-recoveries": Case(SuccessionBounds(3, 3), _SUCCESSIONS, extra=True),
     "clone-and-three-attempts": Case(SuccessionBounds(3, 3, clone=True), _SUCCESSIONS, extra=True),
 }

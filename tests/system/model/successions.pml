@@ -143,7 +143,7 @@ inline create(e, s) {
         if
         :: replaces[e] && holders(place[e], e) == 2 ->
             require(asked, by_choice[e] || begun == 0);
-            require(one_production, begun < e);
+            require(one_production, begun < e || is_production(owner[begun], e));
             in_force = e
         :: else
         fi
