@@ -54,8 +54,8 @@ class ProductionRun:
             asyncio.run(self._run(patches, story or ProductionRun._random_life))
         return self
 
-    async def wait(self, seconds: float = _ELECTION_S) -> None:
-        """Let time pass, and raise the first error or violation."""
+    async def advance(self, seconds: float = _ELECTION_S) -> None:
+        """Let virtual time pass, and raise the first error or violation."""
         await delay(seconds)
         if self.sites.errors:
             raise self.sites.errors[0]
@@ -67,7 +67,7 @@ class ProductionRun:
         sites = self.sites
         for _ in range(_MAX_WAIT_S // 2):
             machine.write()
-            await self.wait(2.5)
+            await self.advance(2.5)
             if machine.disk.wal[-1] in self.checker.confirmed and await ask_files_agent(machine, self.checker):
                 await ask_guard(machine, sites.log, self.checker, sites.clock)
                 return
@@ -78,9 +78,9 @@ class ProductionRun:
         epoch = self.sites.log.newest.epoch
         for each in others:
             self.sites.boot(each)
-        await self.wait()
+        await self.advance()
         self.sites.switch_off(production)
-        await self.wait()
+        await self.advance()
         self.checker.require(self.sites.log.is_open(epoch), f"undisturbed: the epoch of {production} was ended")
         await self.expect_production(self.sites.boot(production), "resumes")
 
@@ -90,7 +90,7 @@ class ProductionRun:
         first = self.sites.boot(self.sites.add(Disk(frozenset({FIRST_TITLE})), "the first server"))
         await self.expect_production(first, "resumes")
         await story(self, first)
-        await self.wait(0)
+        await self.advance(0)
 
     async def _random_life(self, _first: Machine) -> None:
         sites, rng = self.sites, self._rng
@@ -103,7 +103,7 @@ class ProductionRun:
             for each in sites.running:
                 if rng.random() < 0.5:
                     each.write()
-            await self.wait(rng.choice([0.2, 3.0, 10.0, 20.0]) * rng.uniform(0.5, 1.5))
+            await self.advance(rng.choice([0.2, 3.0, 10.0, 20.0]) * rng.uniform(0.5, 1.5))
         sites.stores.is_rough = False
         sites.repair()
         await rng.choice([self._end_with_restart, self._end_with_take_over, self._end_with_disaster])()
@@ -162,15 +162,15 @@ class ProductionRun:
 
     async def _end_with_restart(self) -> None:
         self.sites.switch_off(*self.sites.machines.values())
-        await self.wait(LONGEST_DELAY_S)
+        await self.advance(LONGEST_DELAY_S)
         await self.expect_production(self.sites.boot(self.checker.production), "resumes")
 
     async def _end_with_take_over(self) -> None:
         sites = self.sites
         chosen = sites.boot(self._some_machine())
-        await self.wait(LONGEST_DELAY_S + _ELECTION_S)
+        await self.advance(LONGEST_DELAY_S + _ELECTION_S)
         await sites.choose(chosen)
-        await self.wait()
+        await self.advance()
         await self.expect_production(chosen, "take-over")
         await self.expect_undisturbed(chosen, sites.clone(chosen), await sites.recover())
 
@@ -179,7 +179,7 @@ class ProductionRun:
         lost = sites.running
         for each in lost:
             self._rng.choice([each.switch_off, each.stop_postgres])()
-        await self.wait(LONGEST_DELAY_S + _ELECTION_S)
+        await self.advance(LONGEST_DELAY_S + _ELECTION_S)
         recovered = await sites.recover(earlier=self._rng.choice([0, 2]), without=self._rng.choice(NAMES))
         await self.expect_production(sites.boot(recovered), "disaster")
         await self.expect_undisturbed(recovered, *lost)

@@ -31,11 +31,11 @@ async def late_record(run: ProductionRun, first: Machine) -> None:
     sites.switch_off(first)
     sites.stores.create_s = LONGEST_DELAY_S
     recovered = sites.boot(await sites.recover())
-    await run.wait()
+    await run.advance()
     sites.switch_off(recovered)
     sites.stores.create_s = 0
     await run.expect_production(sites.boot(first), "resumes")
-    await run.wait(LONGEST_DELAY_S)
+    await run.advance(LONGEST_DELAY_S)
 
 
 async def stalled_successor(run: ProductionRun, first: Machine) -> None:
@@ -46,11 +46,11 @@ async def stalled_successor(run: ProductionRun, first: Machine) -> None:
         recovered = await sites.recover(earlier=1)
         recovered.stalls_in = step
         sites.boot(recovered)
-        await run.wait(12)
+        await run.advance(12)
         if run.checker.production is recovered:
             return
         sites.boot(first)
-        await run.wait(LONGEST_DELAY_S)
+        await run.advance(LONGEST_DELAY_S)
         await run.expect_production(first, "resumes")
 
 
@@ -59,12 +59,12 @@ async def interrupted_take_over(run: ProductionRun, first: Machine) -> None:
     sites, production = run.sites, first
     for step in count():
         copy = sites.boot(sites.clone(production))
-        await run.wait(10)
+        await run.advance(10)
         production.write()
-        await run.wait(3)
+        await run.advance(3)
         copy.stalls_in = step
         await sites.choose(copy)
-        await run.wait(3)
+        await run.advance(3)
         if copy.streams:
             return
         sites.switch_off(copy, production)
