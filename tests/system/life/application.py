@@ -1,0 +1,138 @@
+"""The application of a site. It writes a document's file before the commit, and deletes it afterwards."""
+
+from __future__ import annotations
+
+import select
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+import psycopg
+
+from tests.support.postgres.cluster import PASSWORD, SUPERUSER
+from tests.support.postgres.other_locale import LOGINS
+from tests.support.waiting import Failed, Polls
+from tests.system.life.history import Content, History, Point
+from tests.system.life.machine import Machine
+
+_SCHEMA = f"""
+CREATE TABLE commits (number int PRIMARY KEY);
+CREATE TABLE documents (name text PRIMARY KEY, text text);
+CREATE TABLE users (login text PRIMARY KEY);
+INSERT INTO users {LOGINS} WHERE n <= 300
+"""
+_MISSED_LOGINS = """
+SELECT count(*) FROM (SELECT login || '' AS login FROM users OFFSET 0) a
+ WHERE (SELECT 1 FROM users b WHERE b.login = a.login LIMIT 1) IS NULL
+"""
+
+
+@dataclass
+class Commit:
+    """A commit that was sent. Its client waits for the answer until the machine goes off."""
+
+    number: int
+    point: Point
+    connection: psycopg.Connection[Any]
+    sent: float
+
+    def returns(self, within: float) -> bool:
+        """Waits until ``within`` seconds after the commit was sent."""
+        while not self.connection.closed:
+            link = self.connection.pgconn
+            if not select.select([link.socket], [], [], max(0, self.sent + within - time.monotonic()))[0]:
+                break
+            try:
+                link.consume_input()
+                if link.is_busy():
+                    continue
+                self.point.returned = link.get_result().status == psycopg.pq.ExecStatus.COMMAND_OK
+            except psycopg.OperationalError:
+                pass  # the server was stopped, so the outcome is unknown
+            self.connection.close()
+        return self.point.returned
+
+
+class Application:
+    def __init__(self, machine: Machine) -> None:
+        self.machine = machine
+        self.uploads: Path = machine.disk / "uploads"
+        self.history = History(machine.name, [])
+        self.commits: list[Commit] = []
+
+    def connect(self) -> psycopg.Connection[Any]:
+        login = {"user": SUPERUSER, "password": PASSWORD, "dbname": "postgres", "options": "-c enable_seqscan=off"}
+        reason = [""]
+        for _ in Polls(f"database at {self.machine.name}", output=lambda: reason[0], every=0.5):
+            try:
+                with self.machine.network():
+                    return psycopg.connect(host=self.machine.address, autocommit=True, **login)
+            except psycopg.OperationalError as error:
+                reason[0] = str(error)
+        raise Failed(reason[0])
+
+    def sql(self, *statements: str) -> list[tuple[Any, ...]]:
+        """Returns the rows of the last statement."""
+        with self.connect() as connection:
+            for statement in statements:
+                cursor = connection.execute(statement)
+            return cursor.fetchall() if cursor.description else []
+
+    def install(self, archived_files: int) -> None:
+        documents = {f"first-{number}": "first" for number in range(6)}
+        self.sql(_SCHEMA, *(f"INSERT INTO documents VALUES {each}" for each in documents.items()))
+        files = documents | {f"archive-{number}": f"archived {number}" for number in range(archived_files)}
+        self.uploads.mkdir()
+        self.history.points.append(Point(Content(rows=documents)))
+        self.write_files(files)
+
+    def write_files(self, changes: Mapping[str, str | None]) -> None:
+        """Changes files without a commit. None deletes one."""
+        for name, text in changes.items():
+            if text is None:
+                (self.uploads / name).unlink()
+            else:
+                (self.uploads / name).write_text(text)
+        content = self.history.content
+        self.history.points.append(Point(replace(content, files=_changed(content.files, changes))))
+
+    def send(self, number: int, name: str, text: str | None) -> Commit:
+        """Begins the commit that saves a document, or with None deletes its row."""
+        connection = self.connect()
+        statements = f"INSERT INTO commits VALUES ({number}); DELETE FROM documents WHERE name = '{name}'"
+        if text is not None:
+            self.write_files({name: text})
+            statements += f"; INSERT INTO documents VALUES ('{name}', '{text}')"
+        connection.execute(f"BEGIN; {statements}")
+        connection.pgconn.send_query(b"COMMIT")
+        content = self.history.content
+        point = Point(Content(content.commits | {number}, _changed(content.rows, {name: text}), content.files))
+        self.history.points.append(point)
+        self.commits.append(Commit(number, point, connection, time.monotonic()))
+        return self.commits[-1]
+
+    def documents(self) -> list[str]:
+        """Lists the documents that a user can open."""
+        rows = self.sql("SELECT name FROM documents")
+        return sorted(name for (name,) in rows if (self.uploads / name).exists())
+
+    def read(self) -> Content:
+        with self.connect() as connection:
+            commits = frozenset(number for (number,) in connection.execute("SELECT number FROM commits"))
+            rows = dict(connection.execute("SELECT name, text FROM documents").fetchall())
+        return Content(commits, rows, {path.name: path.read_text() for path in self.uploads.glob("[!.]*")})
+
+    def missed_logins(self) -> int:
+        """Counts the users that a lookup through the index does not find."""
+        return self.sql(_MISSED_LOGINS)[0][0]
+
+    def disconnect(self) -> None:
+        for commit in self.commits:
+            commit.returns(0)
+            commit.connection.close()
+
+
+def _changed(texts: Mapping[str, str], changes: Mapping[str, str | None]) -> dict[str, str]:
+    return {name: text for name, text in {**texts, **changes}.items() if text is not None}

@@ -1,0 +1,164 @@
+"""Checks the promises after each step: clients commit at every running site, and `status` is put to the test."""
+
+from __future__ import annotations
+
+import time
+from datetime import UTC, datetime
+from typing import Any
+
+from tests.support.waiting import HANG_S, Failed, delay_thread
+from tests.system.life import recovery
+from tests.system.life.application import Commit
+from tests.system.life.history import Moment
+from tests.system.life.situation import Role
+from tests.system.life.steps import Step
+from tests.system.life.world import MAX_WAIT_S, Site, World
+
+_GUARD_ACTS_S = MAX_WAIT_S + 5  # the manual's bound
+_WITHOUT_CLIENTS = {Role.UNFINISHED, Role.STANDBY}
+_STANDINGS = {Role.REPLACED: {"replaced"}, Role.COPY: {"copy"}, Role.STALE: {"replaced", "copy"}}
+
+
+def after(world: World, step: Step) -> None:
+    situation = world.situation
+    running = [name for name, site in situation.sites.items() if site.running and site.role not in _WITHOUT_CLIENTS]
+    for name in running:
+        if name != situation.production:
+            _check_other_site(world, world.sites[name], step)
+    if situation.production in running:
+        _check_production(world, world.production, step)
+    waiting_commits(world)
+
+
+def waiting_commits(world: World) -> None:
+    for site in world.sites.values():
+        if returned := [commit.number for commit in site.forbidden if commit.returns(0)]:
+            world.fault("one history", f"{site.name} is replaced, but has confirmed the commits {returned}")
+            site.forbidden.clear()
+
+
+def save(world: World, site: Site, name: str = "", *, delete: bool = False) -> Commit:
+    """Commits a document, by default a new one, and waits for as long as the site's role requires."""
+    situation = world.situation
+    role = situation.sites[site.name].role
+    number = next(world.commit_numbers)
+    commit = site.application.send(number, name or f"upload-{number}", None if delete else f"{site.name} {number}")
+    if situation.sites[site.name].cut or role in {Role.REPLACED, Role.COPY, Role.STALE}:
+        site.unstored.append(commit)
+    if role is Role.PRODUCTION:
+        _wait_in_production(world, site, commit)
+    elif role in {Role.CANDIDATE, Role.REHEARSAL, Role.DETACHED} or (
+        situation.limited and role in {Role.COPY, Role.RIVAL}
+    ):
+        if not commit.returns(HANG_S):
+            raise Failed(f"commit {number} does not return at {site.name}, which is a {role.name.lower()}")
+    else:
+        commit.returns(_GUARD_ACTS_S)
+    return commit
+
+
+def _wait_in_production(world: World, site: Site, commit: Commit) -> None:
+    situation = world.situation
+    if not situation.limited:
+        commit.point.promised = commit.returns(HANG_S if situation.healthy else MAX_WAIT_S)
+        if situation.healthy and not commit.point.returned:
+            raise Failed(f"commit {commit.number} does not return in production")
+        if situation.sites[site.name].cut and commit.point.returned:
+            world.fault("one history", f"commit {commit.number} has returned without the stores")
+        return
+    if not commit.returns(MAX_WAIT_S + world.margin_s):
+        world.fault("max_wait", f"production has not saved commit {commit.number} in {MAX_WAIT_S + world.margin_s} s")
+    waited_s = time.monotonic() - commit.sent
+    world.longest_wait_s = max(world.longest_wait_s, waited_s)
+    site.protected &= waited_s < MAX_WAIT_S - 1  # the guard looks once a second
+    commit.point.promised = site.protected and commit.point.returned
+
+
+def is_protected(status: dict[str, Any]) -> bool:
+    return bool(status.get("protected"))
+
+
+def until_protected(site: Site) -> None:
+    site.until_status("protection", is_protected)
+    _note_protection(site)
+
+
+def _note_protection(site: Site) -> None:
+    """Marks the newest commit as promised. A file that changed after it is promised only with the next commit."""
+    site.protected = True
+    for commit in site.application.commits:
+        commit.returns(0)
+    if returned := [point for point in site.history.points if point.returned]:
+        returned[-1].promised = True
+
+
+def _check_production(world: World, site: Site, step: Step) -> None:
+    if not world.situation.sites[site.name].cut:
+        site.unstored.clear()
+    if not step.has("quiet"):
+        save(world, site)
+    if any(fault.check == "max_wait" for fault in world.faults):
+        return
+    if world.situation.healthy and not step.has("hasty"):
+        until_protected(site)
+    elif is_protected(site.status()):
+        _note_protection(site)
+    else:
+        site.protected = False
+    if not step.has("quiet") and not world.situation.having(Role.RIVAL):
+        world.moments.append(Moment(site.history, len(site.history.points), datetime.now(UTC), site.protected))
+    if site.protected:
+        recovery.inspect(world, world.latest, "status")
+
+
+def _check_other_site(world: World, site: Site, step: Step) -> None:
+    state = world.situation.sites[site.name]
+    if state.role is Role.REPLACED and (state.online or site.informed):
+        _check_replaced(world, site)
+    elif not step.has("quiet") and not _has_waiting_client(site):
+        save(world, site)
+    if state.role is Role.RIVAL:
+        if world.production.protected and is_protected(site.status()) and is_protected(world.production.status()):
+            world.fault("one history", f"both production and its clone {site.name} say that they are protected")
+    elif state.online and state.role in _STANDINGS:
+        _check_report(world, site, state.role)
+
+
+def _has_waiting_client(site: Site) -> bool:
+    return any(not commit.returns(0) and not commit.connection.closed for commit in site.application.commits)
+
+
+def _check_replaced(world: World, site: Site) -> None:
+    """Keeps a commit waiting at the site. One that was running when it was replaced gets the margin to learn that."""
+    if site.informed and _has_waiting_client(site):
+        return
+    deadline = time.monotonic() + (0 if site.informed else world.margin_s)
+    while (commit := save(world, site)).point.returned and time.monotonic() < deadline:
+        delay_thread(1)
+    site.informed = True
+    site.forbidden.append(commit)
+
+
+def _check_report(world: World, site: Site, role: Role) -> None:
+    deadline = time.monotonic() + world.margin_s
+    while (fault := _fault_of_report(site, role, status := site.status())) and time.monotonic() < deadline:
+        if is_protected(status) or "standing" not in status:
+            break
+        delay_thread(2)
+    if fault:
+        world.fault("report", f"status at {site.name} ({role.name.lower()}) {fault}")
+
+
+def _fault_of_report(site: Site, role: Role, status: dict[str, Any]) -> str:
+    standing = status.get("standing") or {}
+    if is_protected(status):
+        return "says that it is protected"
+    if standing.get("state") not in _STANDINGS[role]:
+        return f"has the standing {standing}"
+    only_here = [commit.number for commit in site.unstored if commit.point.returned]
+    if only_here and standing["state"] == "replaced":
+        count = standing["only_here"]
+        is_too_low = count and count["exact"] and count["transactions"] < len(only_here)
+        if is_too_low or "only here" not in str(status["reasons"]):
+            return f"does not report the commits {only_here}: {status['reasons']}"
+    return ""

@@ -1,0 +1,31 @@
+"""Lists the lives that the tests play. Together they have every kind of step."""
+
+IN_EVERY_RUN = {
+    "old-site-boots": "begin a; off a; recover b; protect b; off b; boot a; boot b",
+    "rehearsal-and-clone": "begin a; recover b quiet; rehearse b; clone c; boot c",
+    "files-later": "begin a archive; damage a quiet; destroy a; recover b to=1 later; protect b",
+}
+
+EXTRA = {
+    "wrong-moment-first": """
+        begin a; work a; work a; destroy a; recover b to=2; protect b; off b
+        recover c to=4; protect c; boot b; off c; idle b seconds=130; boot c; take_over b
+    """,
+    "clone-outlives-production": "begin a; clone b; work a; destroy a; boot b; prune b; recover c; protect c",
+    "quiet-evening": """
+        begin a; idle a quiet; recover b quiet; rehearse b; off b; off a; boot b; boot a
+        clone c; boot c; prune c; detach c
+    """,
+    "cut-line": """
+        begin a; cut a; lose_slot a; reconnect a; cut a; work a; recover b sorts interrupt=6; protect b; reconnect a
+        destroy b; recover c to=4
+    """,
+    "upkeep-and-upgrade": """
+        begin a released; undo a; empty_store S1; destroy a; recover b; protect b; upgrade b; replace_store S2
+        prune b; scrub b; drill b; lose_store S3; snapshot b; return_store S3
+    """,
+    "stale-folder": """
+        begin a archive; begin_recovery b; image a; roll_back a; destroy a; recover b later; protect b; finish_files b
+    """,
+    "two-sites": "begin a forever; failover b; boot a; failback a; work a; destroy a; recover c; protect c",
+}

@@ -1,0 +1,304 @@
+"""Takes the steps of a life, with the commands of the manual. Each public method is a verb of `Step`."""
+
+from __future__ import annotations
+
+import random
+import re
+import shutil
+from copy import deepcopy
+from dataclasses import replace
+
+from tests.support.postgres.cluster import SUPERUSER
+from tests.support.waiting import delay_thread
+from tests.system.life import checks, recovery, store_steps, switch_steps
+from tests.system.life.history import Point, Recovered, faults_of
+from tests.system.life.machine import DISK, Command, copy_folder
+from tests.system.life.situation import Role
+from tests.system.life.software import SLOT_LIMIT_MB
+from tests.system.life.steps import Step
+from tests.system.life.world import MAX_WAIT_S, RESULT, UP, Site, World
+
+_UP_AS_ADMIN = f"{UP} --admin {SUPERUSER}"
+_ARCHIVED_FILES = 1010  # --files-later restores a set of up to 1,000 files before the start
+_IDLE_S = 20  # PostgreSQL writes a last record up to 15 s after a commit
+_REFUSED = 3
+
+
+class Person:
+    def __init__(self, world: World, step: Step) -> None:
+        self._world = world
+        self._step = step
+        self._before = deepcopy(world.situation)
+
+    def __call__(self) -> None:
+        world, step = self._world, self._step
+        if step.verb in {"clone", "image", "failover", "failback", "undo", "drill", "snapshot", "rehearse"}:
+            self._until_protected()
+        if step.verb.endswith("_store"):
+            getattr(store_steps, step.verb)(world, step.subject)
+            world.situation.apply(step)
+        else:
+            world.situation.apply(step)
+            getattr(self, step.verb)(world.site(step.subject))
+
+    def begin(self, site: Site) -> None:
+        """Protects a new application.
+
+        ``forever``: without max_wait. ``archive``: with many old files. ``released``: with the released build.
+        """
+        world, step = self._world, self._step
+        world.stores.machine.commit = site.machine.commit
+        world.stores.machine.power_on()
+        for name in world.situation.stores:
+            world.stores.start(name)
+        copy_folder(world.empty_database, site.machine.disk / "data")
+        site.machine.power_on()
+        site.machine.start_postgres()
+        site.application.install(_ARCHIVED_FILES if step.has("archive") else 20)
+        database = f"postgresql://{SUPERUSER}@127.0.0.1:5432/postgres"
+        wait = "forever" if step.has("forever") else f"{MAX_WAIT_S}s"
+        world.init(site, f"--database {database} --name shop --files uploads={DISK}/uploads --max-wait {wait}")
+        site.configure("retention", pitr="1s", daily=0, weekly=0, monthly=0, grace="0s")
+        _require_start(site.threefold(_UP_AS_ADMIN))
+
+    def work(self, site: Site) -> None:
+        """Uploads, changes and deletes a document. Other sites than production also load test data."""
+        world = self._world
+        if site is not world.production:
+            site.application.sql("SELECT pg_logical_emit_message(false, 'test', repeat('x', 500000))")
+        number = checks.save(world, site).number
+        checks.save(world, site, random.Random(number).choice(site.application.documents()))
+        deleted = random.Random(-number - 1).choice(site.application.documents())
+        checks.save(world, site, deleted, delete=True)
+        site.application.write_files({deleted: None})
+
+    def damage(self, site: Site) -> None:
+        """A program overwrites one file and deletes another, without a commit."""
+        first, second, *_ = sorted(site.history.content.files)
+        site.application.write_files({first: f"damaged {len(site.history.points)}", second: None})
+        site.application.sql("CHECKPOINT")
+
+    def idle(self, _: Site) -> None:
+        """Time passes; ``seconds=N`` says how much."""
+        delay_thread(int(self._step.value("seconds") or _IDLE_S))
+
+    def snapshot(self, site: Site) -> None:
+        self._run_job(site, "snapshot")
+
+    def prune(self, site: Site) -> None:
+        """Takes two snapshots, so that all earlier ones expire. One prune marks them, and the next deletes them."""
+        self._until_protected()
+        for job in ("snapshot", "snapshot", "prune", "prune"):
+            self._run_job(site, job)
+        if self._before.sites[site.name].role in {Role.PRODUCTION, Role.RIVAL}:
+            for moment in self._world.moments:
+                moment.expired = True
+
+    def scrub(self, site: Site) -> None:
+        self._run_job(site, "store scrub")
+
+    def drill(self, site: Site) -> None:
+        self._run_job(site, "drill run")
+
+    def undo(self, site: Site) -> None:
+        """Deletes a row by mistake, and takes that back after further work."""
+        world, application = self._world, site.application
+        name = application.documents()[0]
+        text = site.history.content.rows[name]
+        mistake = checks.save(world, site, name, delete=True)
+        checks.save(world, site)
+        ((transaction,),) = application.sql(f"SELECT xmin::text FROM commits WHERE number = {mistake.number}")
+        site.threefold(f"records undo {transaction} --table documents --role {SUPERUSER} --apply").result()
+        content = site.history.content
+        site.history.points.append(Point(replace(content, rows={**content.rows, name: text}), returned=True))
+
+    def cut(self, site: Site) -> None:
+        site.machine.set_line(connected=False)
+        site.protected = False
+
+    def reconnect(self, site: Site) -> None:
+        site.machine.set_line(connected=True)
+
+    def lose_slot(self, site: Site) -> None:
+        """Writes more WAL than the primary keeps for the stores."""
+        checks.save(self._world, site)
+        segment = "SELECT pg_logical_emit_message(false, 'test', 'x'), pg_switch_wal()"
+        site.application.sql(*[segment] * (SLOT_LIMIT_MB + 4), "CHECKPOINT")
+
+    def off(self, site: Site) -> None:
+        site.power_off()
+
+    def destroy(self, site: Site) -> None:
+        site.power_off()
+        shutil.rmtree(site.machine.disk)
+
+    def boot(self, site: Site) -> None:
+        """Starts PostgreSQL and the services. On a clone, a tester then begins to work."""
+        world = self._world
+        state = world.situation.sites[site.name]
+        is_new_clone = self._before.sites[site.name].role is Role.CLONE
+        if is_new_clone:
+            self._until_protected()
+        site.boot(connected=not state.cut)
+        site.informed |= state.role is Role.REPLACED and state.online
+        if state.role is Role.RIVAL:
+            world.undecided = True
+            checks.save(world, site)
+            site.until_status("protection of a clone that is alone", checks.is_protected)
+        if is_new_clone and world.situation.limited:
+            self.work(site)
+
+    def clone(self, site: Site) -> None:
+        """Copies production's disk to another machine. Production works on, so the two histories differ."""
+        production = self._world.production
+        production.machine.take_image(site.machine.disk)
+        site.application.history = production.history.branch(site.name)
+        self._work_on(production)
+
+    def image(self, site: Site) -> None:
+        site.machine.take_image(site.machine.disk.with_suffix(".image"))
+        site.image = site.history.branch(site.name)
+        self._work_on(site)
+
+    def roll_back(self, site: Site) -> None:
+        """Boots the image, and recovers the lost commits as `status` says. ``undecided``: the loss stays open."""
+        world = self._world
+        abandoned = world.latest
+        known = {loss["id"] for loss in site.status().get("losses") or ()}
+        site.power_off()
+        copy_folder(site.machine.disk.with_suffix(".image"), site.machine.disk)
+        site.application.history = site.image
+        site.history.strays = abandoned.history.versions()  # the roll-back has just deleted the newer files
+        site.boot()
+        checks.save(world, site)
+
+        def new_losses(status: dict) -> list[dict]:
+            return [loss for loss in status.get("losses") or () if loss["state"] == "open" and loss["id"] not in known]
+
+        loss = new_losses(site.until_status("report of the lost commits", new_losses))[0]
+        options = " ".join(re.findall(r"--(?:to|snapshot|history) \S+", loss["command"]))
+        recovery.inspect(world, abandoned, "report", options)
+        checks.until_protected(site)
+        if self._step.has("undecided"):
+            world.undecided = True
+        else:
+            site.threefold(f"status --accept-loss {loss['id']}").result()
+
+    def begin_recovery(self, site: Site) -> None:
+        """Interrupts a recovery, and leaves its folder for a later `recover`."""
+        recovery.prepare(self._world, site)
+        recovery.interrupt(site, recovery.BY_THE_SHEET)
+
+    def recover(self, site: Site) -> None:
+        """Takes the first two steps of the sheet.
+
+        ``to=N``: the time of the Nth last check. ``later``: with --files-later, which is killed when the application
+        can start. ``sorts``: the machine sorts differently. ``interrupt=N``: a first attempt is killed at its Nth line.
+        """
+        world, step = self._world, self._step
+        is_repeated = site.settings.exists()
+        if not is_repeated:
+            if step.has("sorts"):
+                (site.machine.disk / "locales").symlink_to(world.software.other_locales())
+            recovery.prepare(world, site)
+        words = latest = recovery.BY_THE_SHEET + " --files-later" * step.has("later")
+        moment = world.latest
+        if step.value("to") and world.moments:
+            moment = world.moments[-int(step.value("to")) :][0]
+            words += f" --to {moment.time.isoformat()}"
+        if step.value("interrupt"):
+            recovery.interrupt(site, words, int(step.value("interrupt")))
+            is_repeated = True
+        command = recovery.attempt(world, site, words, moment)
+        if is_repeated and not recovery.has_recovered(command) and command.code() in {2, _REFUSED}:
+            recovery.erase(site)
+            command = recovery.attempt(world, site, words, moment)
+        if moment.may_be_refused and not recovery.has_recovered(command):
+            recovery.erase(site)
+            moment = world.latest
+            command = recovery.attempt(world, site, latest, moment)
+        recovery.judge(world, site, command, moment)
+
+    def finish_files(self, site: Site) -> None:
+        """Continues the recovery with --files-later, unless it was faster than its interruption."""
+        if (site.application.uploads / ".threefold-restore").exists():
+            site.threefold(site.recovery).result()
+        found = site.application.read()
+        for text in faults_of(self._world.latest, Recovered(found)):
+            self._world.fault("recovery", f"after the last file: {text}")
+        site.history.points.append(Point(found))
+
+    def protect(self, site: Site) -> None:
+        """Takes the sheet's last step. It may need --take-over only if production has lived since the recovery."""
+        world, before = self._world, self._before
+        former = world.sites[before.production]
+        if before.healthy and not former.protected:
+            checks.until_protected(former)
+        up = site.threefold(_UP_AS_ADMIN)
+        if up.prints(RESULT):
+            if before.leader_lives:
+                world.fault("unasked", f"{up.log.name} has replaced a living production")
+        elif up.code() == _REFUSED and before.sites[site.name].outdated:
+            _require_start(site.threefold(f"{_UP_AS_ADMIN} --take-over"))
+        else:
+            raise up.failure()
+        former.protected = False
+        checks.until_protected(site)
+
+    def rehearse(self, site: Site) -> None:
+        """Takes the sheet's last step beside a living production, and leaves the machine as it is."""
+        up = site.threefold(_UP_AS_ADMIN)
+        if up.prints(RESULT):
+            self._world.fault("unasked", f"{up.log.name} has replaced a living production")
+        elif up.code() != _REFUSED:
+            raise up.failure()
+
+    def take_over(self, site: Site) -> None:
+        """Makes a replaced site or a clone production on purpose."""
+        site.forbidden.clear()
+        site.informed = False
+        self._world.sites[self._before.production].protected = False
+        site.started[0].prints("starting the")
+        _require_start(site.threefold(f"{_UP_AS_ADMIN} --take-over"))
+        checks.until_protected(site)
+
+    def detach(self, site: Site) -> None:
+        site.threefold(f"down {DISK}/dr --release --admin {SUPERUSER}").result()
+        site.services = []
+
+    def failover(self, site: Site) -> None:
+        switch_steps.fail_over(self._world, self._world.sites[self._before.production], site)
+
+    def failback(self, site: Site) -> None:
+        switch_steps.fail_back(self._world, self._world.sites[self._before.production], site)
+
+    def upgrade(self, site: Site) -> None:
+        """Installs the build under test on all machines, and restarts the stores and production."""
+        world = self._world
+        for machine in (world.stores.machine, *(each.machine for each in world.sites.values())):
+            machine.commit = world.software.commit
+        for name in world.situation.stores:
+            if name != world.situation.lost_store:
+                world.stores.stop(name)
+                world.stores.start(name)
+        site.restart_up()
+
+    def _until_protected(self) -> None:
+        if self._before.healthy and not self._world.production.protected:
+            checks.until_protected(self._world.production)
+
+    def _work_on(self, site: Site) -> None:
+        site.protected = False  # the guard counts the pause for the image as a wait
+        self.work(site)
+        checks.until_protected(site)
+
+    def _run_job(self, site: Site, words: str) -> None:
+        """Runs a job as its timer does. Outside production, it may be refused."""
+        command = site.threefold(words)
+        if command.code() and site is self._world.production:
+            raise command.failure()
+
+
+def _require_start(up: Command) -> None:
+    if not up.prints(RESULT):
+        raise up.failure()

@@ -1,0 +1,37 @@
+"""Fixed lives with real servers. `make lives` plays random ones."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.system.life.fixed import IN_EVERY_RUN
+from tests.system.life.generator import generate
+from tests.system.life.run import play
+from tests.system.life.software import Software, installed
+from tests.system.life.steps import Step, parse
+from tests.system.scenarios.netns import missing_requirement
+
+_MARGIN_S = 60  # beyond max_wait; other tests share the machine
+
+
+@pytest.fixture(scope="module")
+def software() -> Iterator[Software]:
+    if reason := missing_requirement():
+        pytest.skip(reason)
+    with installed() as software:
+        yield software
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "steps",
+    [
+        *(pytest.param(parse(text), id=name) for name, text in IN_EVERY_RUN.items()),
+        *(pytest.param(generate(seed), id=str(seed), marks=pytest.mark.soak) for seed in range(1000, 1020)),
+    ],
+)
+def test_the_promises_hold_after_every_step(software: Software, steps: list[Step]) -> None:
+    outcome = play(steps, software, _MARGIN_S)
+    assert not outcome.faults, str(outcome)

@@ -1,0 +1,71 @@
+"""The model, the generator and the shrinking, without servers."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from tests.system.life.fixed import EXTRA, IN_EVERY_RUN
+from tests.system.life.generator import WEIGHTS, generate
+from tests.system.life.history import Content, History, Moment, Point, Recovered, faults_of
+from tests.system.life.run import shrink
+from tests.system.life.situation import possible
+from tests.system.life.steps import parse, written
+
+_VERBS = {*WEIGHTS, "begin", "destroy", "idle", "protect", "rehearse"}
+_FIRST = Content(frozenset({1}), {"old": "1"}, {"old": "1"})
+_PROMISED = Content(frozenset({1, 2}), {"offer": "2"}, {"offer": "2"})
+_UNPROTECTED = Content(frozenset({1, 2, 3}), {"offer": "3"}, {"offer": "3"})
+
+
+def test_random_lives_are_repeatable_and_have_two_disasters_and_every_kind_of_step() -> None:
+    lives = [generate(seed) for seed in range(100)]
+    for seed, steps in enumerate(lives):
+        assert steps == generate(seed) == possible(parse(written(steps)))
+        assert sum(step.verb in {"protect", "failover"} for step in steps) >= 2
+    assert {step.verb for steps in lives for step in steps} == _VERBS
+
+
+def test_the_fixed_lives_are_possible_and_have_every_kind_of_step() -> None:
+    lives = [parse(text) for text in (IN_EVERY_RUN | EXTRA).values()]
+    assert [possible(steps) for steps in lives] == lives
+    assert {step.verb for steps in lives for step in steps} == _VERBS
+
+
+def test_the_model_imports_nothing_of_the_product() -> None:
+    model = ("steps", "situation", "history", "generator")
+    source = "".join(Path(__file__).with_name(f"{name}.py").read_text() for name in model)
+    imported = set(re.findall(r"(?:from|import) ((?:tests|threefold)\S*)", source))
+    assert imported <= {f"tests.system.life.{name}" for name in model}
+
+
+def test_shrinking_keeps_only_the_steps_that_the_fault_needs() -> None:
+    steps = parse("begin a archive; work a; off a; recover b later sorts; protect b; prune b; finish_files b quiet")
+    shortest = shrink(steps, lambda shorter: shorter[-1].verb == "finish_files")
+    assert written(shortest) == "begin a archive; recover b later; protect b; finish_files b"
+
+
+@pytest.mark.parametrize(
+    ("recovered", "fault"),
+    [
+        (Recovered(_UNPROTECTED), ""),
+        (Recovered(_PROMISED, warns=True), ""),
+        (Recovered(_PROMISED), "without a warning"),
+        (Recovered(_FIRST, warns=True), "protected commits are lost"),
+        (Recovered(replace(_UNPROTECTED, commits=frozenset({1, 2, 9})), warns=True), "no moment"),
+        (Recovered(replace(_UNPROTECTED, files={"offer": "2"}), warns=True), ""),
+        (Recovered(replace(_UNPROTECTED, files={"offer": "2"})), "files are wrong"),
+        (Recovered(replace(_UNPROTECTED, files={"offer": "of a clone"}), warns=True), "files are wrong"),
+        (Recovered(replace(_UNPROTECTED, files={}), warns=True), "files are wrong"),
+        (Recovered(replace(_UNPROTECTED, files={}), unfinished=True), ""),
+        (Recovered(replace(_UNPROTECTED, files={"offer": "3", "old": "1"})), "files are wrong"),
+        (Recovered(replace(_UNPROTECTED, files={"offer": "3", "old": "1"}), named=frozenset({"old"})), ""),
+    ],
+)
+def test_a_recovery_is_exact_or_says_what_is_missing(recovered: Recovered, fault: str) -> None:
+    points = [Point(_FIRST, True, True), Point(_PROMISED, True, True), Point(_UNPROTECTED, returned=True)]
+    found = "; ".join(faults_of(Moment(History("a", points), len(points)), recovered))
+    assert fault in found if fault else not found

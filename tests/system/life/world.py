@@ -1,0 +1,179 @@
+"""Holds everything of one life: the stores, the sites, the model, and the faults that were found."""
+
+from __future__ import annotations
+
+import itertools
+import re
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from tests.support.waiting import HANG_S, Failed, delay_thread
+from tests.system.life.application import Application, Commit
+from tests.system.life.history import History, Moment
+from tests.system.life.machine import DISK, Command, Machine
+from tests.system.life.situation import Situation
+from tests.system.life.software import RELEASED, Software
+
+MAX_WAIT_S = 5
+RESULT = '{"type": "result"'
+UP = f"up {DISK}/dr"
+_KEY = "life"
+_SECRET = "secret-of-the-stores-0123456789"
+_PASSPHRASE = "the passphrase of the test of a whole life"
+
+
+@dataclass(frozen=True)
+class Fault:
+    """``check`` names the broken rule. Shrinking keeps a shorter life only if it breaks the same one."""
+
+    check: str
+    text: str
+
+
+class Stores:
+    """Storage servers on a machine that no disaster reaches."""
+
+    def __init__(self, machine: Machine) -> None:
+        self.machine = machine
+        self._servers: dict[str, Command] = {}
+
+    def address(self, name: str) -> str:
+        return f"{self.machine.address}:{9000 + int(name[1:])}"
+
+    def start(self, name: str) -> None:
+        self._servers[name] = server = self.machine.threefold(
+            f"storage serve --data {name} --listen {self.address(name)} --bucket shop-dr --allow-http",
+            THREEFOLD_STORAGE_ACCESS_KEY_ID=_KEY,
+            THREEFOLD_STORAGE_SECRET_ACCESS_KEY=_SECRET,
+        )
+        if not server.prints(RESULT):
+            raise server.failure()
+
+    def stop(self, name: str) -> None:
+        self._servers[name].process.terminate()
+        self._servers[name].code()
+
+
+class Site:
+    """A machine with the application. At a boot, it starts PostgreSQL, unless an agent does, and its ``services``."""
+
+    def __init__(self, machine: Machine) -> None:
+        self.machine = machine
+        self.name = machine.name
+        self.threefold = machine.threefold
+        self.application = Application(machine)
+        self.settings = machine.disk / "dr/threefold.toml"
+        self.services = [UP]
+        self.started: list[Command] = []
+        self.recovery = ""  # the command that has recovered it
+        self.image: History | None = None
+        self.protected = False  # `status` has said so, and nothing has failed since
+        self.informed = False  # it is replaced, and has had the time to read that
+        self.unstored: list[Commit] = []  # the stores cannot have these
+        self.forbidden: list[Commit] = []  # these must never return
+
+    @property
+    def history(self) -> History:
+        return self.application.history
+
+    def boot(self, *, connected: bool = True) -> None:
+        self.machine.power_on(connected=connected)
+        if not any(each.startswith("standby") for each in self.services):
+            self.machine.start_postgres()
+        self.start_services()
+
+    def start_services(self) -> None:
+        self.started = [self.threefold(each) for each in self.services]
+
+    def restart_up(self) -> None:
+        self.protected = False
+        self.threefold(f"down {DISK}/dr").result()
+        self.start_services()
+        if not self.started[0].prints(RESULT):
+            raise self.started[0].failure()
+
+    def power_off(self) -> None:
+        self.protected = False
+        self.application.disconnect()
+        self.machine.power_off()
+
+    def status(self) -> dict[str, Any]:
+        command = self.threefold("status")
+        command.code()
+        return command.last("result") or command.last("error")
+
+    def until_status(self, what: str, holds: Callable[[dict[str, Any]], object]) -> dict[str, Any]:
+        """Asks less often as time passes, because `status` takes a third of a second of processor time."""
+        began = time.monotonic()
+        while not holds(status := self.status()):
+            waited_s = time.monotonic() - began
+            if waited_s > HANG_S:
+                raise Failed(f"no {what} at {self.name} within {HANG_S} s: {status.get('reasons', status)}")
+            delay_thread(3 + waited_s / 5)
+        return status
+
+    def configure(self, section: str, **values: str | int) -> None:
+        """Sets keys in the settings file."""
+        text = self.settings.read_text()
+        if f"\n[{section}]" not in f"\n{text}":
+            text += f"\n[{section}]\n"
+        start, end = re.search(rf"(?ms)^\[{re.escape(section)}\].*?\n(.*?)(?=^\[|\Z)", text).span(1)
+        kept = [line for line in text[start:end].splitlines(keepends=True) if line.split(" ")[0] not in values]
+        lines = [f"{key} = {value!r}\n" for key, value in values.items()]
+        self.settings.write_text("".join([text[:start], *lines, *kept, text[end:]]))
+
+
+class World:
+    """``margin_s`` is the time beyond ``max_wait`` in which production must save."""
+
+    def __init__(self, home: Path, software: Software, empty_database: Path, margin_s: float) -> None:
+        self.empty_database = empty_database
+        self.home = home
+        self.software = software
+        self.margin_s = margin_s
+        self.situation = Situation()
+        self.sites: dict[str, Site] = {}
+        self.moments: list[Moment] = []
+        self.faults: list[Fault] = []
+        self.commit_numbers = itertools.count(1)
+        self.undecided = False  # the stores may have two histories between which no person has chosen
+        self.longest_wait_s = 0.0
+        self.recoveries = 0
+        (home / "logs").mkdir()
+        self.stores = Stores(Machine("stores", home, software, 1))
+
+    @property
+    def production(self) -> Site:
+        return self.sites[self.situation.production]
+
+    @property
+    def latest(self) -> Moment:
+        return Moment(self.production.history, len(self.production.history.points))
+
+    def site(self, name: str) -> Site:
+        """Returns a site. A new one has an empty disk, and is off."""
+        if name not in self.sites:
+            machine = Machine(name, self.home, self.software, len(self.sites) + 2, self.stores.machine)
+            if self.situation.released:
+                machine.commit = RELEASED
+            self.sites[name] = Site(machine)
+        return self.sites[name]
+
+    def init(self, site: Site, options: str) -> None:
+        """Runs `threefold init` with the stores and the passphrase of the recovery sheet."""
+        variables = {"THREEFOLD_PASSPHRASE": _PASSPHRASE}
+        for number, name in enumerate(self.situation.stores, 1):
+            options += f" --store s3://shop-dr/t?endpoint=http://{self.stores.address(name)}&allow_http=true"
+            variables |= {f"S{number}_KEY": _KEY, f"S{number}_SECRET": _SECRET}
+        site.threefold(f"init {DISK}/dr {options}", **variables).result()
+
+    def fault(self, check: str, text: str) -> None:
+        self.faults.append(Fault(check, text))
+
+    def close(self) -> None:
+        for site in self.sites.values():
+            site.power_off()
+        self.stores.machine.power_off()
