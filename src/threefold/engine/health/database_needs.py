@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.postgres.collations import IN_USE, digests_query
 from threefold.postgres.sql import read_only_session
 from threefold.postgres.text_indexes import USES_CHAR_SIGN
@@ -19,6 +19,7 @@ from threefold.storage.vault.server_record import Collation, DatabaseNeeds, Inst
 
 Rows = Callable[[str], Awaitable[list[dict[str, Any]]]]  # runs a query in one database; raises ThreefoldError
 
+UNKNOWN_ORDER: Final = "unknown"  # takes the place of a digest, and so differs from the order of every machine
 _DATABASE_S: Final = 10.0
 # Without template0, which has nothing that depends on a machine, and databases whose DROP was interrupted.
 DATABASES: Final = """\
@@ -50,6 +51,7 @@ class CollationReader:
     """Measures the collations of one server. Each definition is measured once, which takes about 0.2 s."""
 
     _digests: dict[Collation, Mapping[str, str]] = field(default_factory=dict)
+    _unanswered: set[Collation] = field(default_factory=set)
 
     async def in_use(self, rows: Rows) -> dict[int, Collation]:
         """Return the collations that one database uses, by OID, with digests of how each sorts and changes case.
@@ -60,9 +62,13 @@ class CollationReader:
         for row in await rows(IN_USE):
             collation = Collation(**{name: value for name, value in row.items() if name not in {"oid", "name"}})
             if collation.definition not in self._digests:
-                with suppress(ThreefoldError):  # its locale is missing, or the role may not use its schema
+                try:
                     (digests,) = await rows(digests_query(row["name"], deterministic=collation.deterministic))
                     self._digests[collation.definition] = digests
+                except Unavailable:
+                    self._unanswered.add(collation.definition)
+                except ThreefoldError:
+                    pass  # its locale is missing, or the role may not use its schema
             found[row["oid"]] = self.with_digests(collation)
         return found
 
@@ -70,6 +76,16 @@ class CollationReader:
         """Return the collation with the digests that were measured for its definition, or with empty ones."""
         digests = self._digests.get(collation.definition, {})
         return replace(collation, sorting=digests.get("sorting", ""), casing=digests.get("casing", ""))
+
+    def for_record(self, collation: Collation) -> Collation:
+        """Return the collation as a recovery has to know it.
+
+        Without digests, a recovery compares versions. C.utf8 and the locales of musl have none, so after a timeout
+        their order is recorded as unknown.
+        """
+        collation = self.with_digests(collation)
+        is_unknown = collation.definition in self._unanswered and not (collation.sorting or collation.actual)
+        return replace(collation, sorting=UNKNOWN_ORDER) if is_unknown else collation
 
 
 def listed_needs(row: Mapping[str, Any]) -> DatabaseNeeds:
@@ -119,6 +135,6 @@ async def read_needs(dsn: str, application_name: str) -> tuple[tuple[DatabaseNee
             async with session as sql:
                 found[name] = await with_contents(database, sql.rows, await reader.in_use(sql.rows))
     # A database that is not readable often has the collation of one that is.
-    databases = (replace(each, collations=tuple(map(reader.with_digests, each.collations))) for each in found.values())
+    databases = (replace(each, collations=tuple(map(reader.for_record, each.collations))) for each in found.values())
     locales = tuple(each for each in row["locales"] if each not in _EVERYWHERE)
     return tuple(databases), Installation(row["version"], row["libc"], row["icu"], tuple(row["extensions"]), locales)

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
-from threefold.engine.health.database_needs import read_needs
+from threefold.engine.health.database_needs import UNKNOWN_ORDER, read_needs
 from threefold.engine.health.protection import Protection, Reason
 from threefold.kernel.errors import ThreefoldError
 from threefold.postgres import hosts
@@ -40,7 +40,8 @@ def disagreement(nodes: Mapping[str, Sequence[Collation]]) -> Reason | None:
     """Return a warning about the first collation whose order differs between the nodes, or None. Pure."""
     orders: dict[Collation, dict[str, list[str]]] = {}
     for name, collations in nodes.items():
-        for definition, sorting in {each.definition: each.sorting for each in collations if each.sorting}.items():
+        measured = {each.definition: each.sorting for each in collations if each.sorting not in {"", UNKNOWN_ORDER}}
+        for definition, sorting in measured.items():
             orders.setdefault(definition, {}).setdefault(sorting, []).append(name)
     for definition, groups in orders.items():
         if len(groups) > 1:

@@ -11,6 +11,7 @@ import platform
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 
+from threefold.engine.health.database_needs import UNKNOWN_ORDER
 from threefold.engine.recover.machine.offer import has_same_libraries, inspect_offer, offers_all
 from threefold.engine.recover.machine.requirements import Effect, Lack, database_names, has_other_processor, lacks
 from threefold.engine.recover.machine.sort_changes import UNKNOWN_ORDER, Change, change_of
@@ -122,6 +123,8 @@ class MachineCheck:
             for each in database.collations:
                 if change := self._change(each):
                     verb = "sorts" if change is Change.SORTING else "changes the case of"
+                    if any(known.sorting == UNKNOWN_ORDER for known in self.recorded):
+                        verb = "may sort"
                     users.setdefault(f"{verb} text by {each.locale} differently", {})[database.name] = None
         return [f"this machine {what} (for {database_names([*names])})" for what, names in users.items()]
 
