@@ -7,6 +7,7 @@ incompletely restored database must not be started. So `up` checks the stores fi
 
 from __future__ import annotations
 
+import os
 import shlex
 from collections.abc import Mapping
 from enum import Enum
@@ -109,19 +110,20 @@ def wants_recovery(
     return True
 
 
+def history_option() -> list[str]:
+    """Return the option of `threefold recover` for the history that THREEFOLD_HISTORY names, if that is set."""
+    number = os.environ.get("THREEFOLD_HISTORY")
+    return [f"--history={number}"] if number else []
+
+
 def with_history_steps(error: Refused, home: Home) -> Refused:
-    """Add the commands that choose a history to a refusal of `threefold recover` that asks for one."""
+    """Say how `up` is told the history, in a refusal of `threefold recover` that asks for one."""
     if "--history" not in error.hint:
         return error
-    up = shlex.join(["threefold", "up", str(home.folder)])
-    recover = shlex.join(["threefold", "recover", "--config", str(home.config), "--into", str(home.primary)])
-    steps = [
-        "choose the one with the real work:",
-        *error.hint.splitlines()[1:],
-        f"run: {up} --stores-only",
-        f"next to it: {recover} --production --history NUMBER",
-        f"stop the first command, and run: {up}",
-    ]
+    steps = ["choose the one with the real work, and put THREEFOLD_HISTORY=NUMBER before the same command:"]
+    steps += error.hint.splitlines()[1:]
+    if home.settings.files:
+        steps.append("to get its files too, first move the application's present files away")
     return Refused(error.message, hint="\n".join(steps))
 
 

@@ -34,16 +34,11 @@ from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.process import Server
 from threefold.setup.home import Home
 from threefold.storage.server.serve import create_bucket
+from threefold.supervisor import lost_primary
 from threefold.supervisor.command_output import CommandOutput
 from threefold.supervisor.file_agents import local_agents
 from threefold.supervisor.log_files import limit_logs
-from threefold.supervisor.lost_primary import (
-    FolderContents,
-    check_primary_folder,
-    is_active,
-    wants_recovery,
-    with_history_steps,
-)
+from threefold.supervisor.lost_primary import FolderContents, check_primary_folder, is_active, wants_recovery
 from threefold.supervisor.primary import LocalPrimary, Place, places_of
 from threefold.supervisor.processes import (
     Child,
@@ -202,11 +197,12 @@ class Stack:
         refuse_if_in_use(f"127.0.0.1:{self.home.primary_port}", "PostgreSQL")
         refuse_running(self.home.primary)  # so that any server that runs there afterwards is the recovered one
         note("recovering the primary from the stores")
+        options = [*self._files_option(), *lost_primary.history_option()]
         try:
             target = ["--into", str(self.home.primary), "--start", "--port", str(self.home.primary_port)]
-            await self.run("recover", *target, "--production", *self._files_option(), note=note)
+            await self.run("recover", *target, "--production", *options, note=note)
         except Refused as error:
-            raise with_history_steps(error, self.home) from None
+            raise lost_primary.with_history_steps(error, self.home) from None
         finally:
             await self.primary.stop_recovered()
 

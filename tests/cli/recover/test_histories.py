@@ -89,7 +89,9 @@ async def test_the_question_targets_and_decisions() -> None:
         code, screen = await _on_terminal(here, into, b"\n7\n1\n")
         assert (code, screen.count("Type 1 or 2")) == (0, 3), screen
         (into / MARKER).write_text(json.dumps(read_marker(into) | {"finished": False}))  # as an interruption leaves it
-        shutil.rmtree(here.home / "asked.files")
+        assert "not all files" in (await here.refused("recover", "--into", into, "--isolated"))["error"]
+        shutil.rmtree(here.home / "asked.files")  # it was in the way, so only the files remain
+        assert (await here.refused("recover", "--into", into, "--history", "2"))["exit_code"] == 3
         assert await _file_of(here, "asked") == "noon"
 
         assert await _file_of(here, "time", "--to", morning) == "morning"

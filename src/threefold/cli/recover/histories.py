@@ -36,7 +36,7 @@ async def recover_chosen(
 ) -> RecoveryResult:
     """Recover the history that the option, an interrupted recovery or the person at the terminal names.
 
-    The recovery begins anew after an answer, because the log may have gone on while the person thought.
+    The recovery begins again after an answer, because the log may have gone on while the person thought.
     """
     answer = interrupted_choice(request.into)
     while True:

@@ -1,0 +1,60 @@
+"""`up --recover` does not choose between histories, and says how a person does."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from tests.support import forked
+from tests.support.command_line import last_line, place, threefold
+from tests.support.ports import free_port
+from tests.support.waiting import HANG_S
+from threefold.setup.home import Home
+
+__all__ = ["place"]  # a fixture
+
+
+@contextmanager
+def _running(*arguments: str) -> Iterator[None]:
+    up = forked.Popen([sys.executable, "-m", "threefold", *arguments, "--json"], stdout=subprocess.PIPE, text=True)
+    try:
+        answer = next(found for line in up.stdout if (found := json.loads(line))["type"] in {"result", "error"})
+        assert answer["type"] == "result", answer
+        yield
+    finally:
+        up.send_signal(signal.SIGINT)
+        up.communicate(timeout=HANG_S)
+
+
+@pytest.mark.extra
+def test_up_recovers_the_chosen_history(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    threefold("init", "crm", "--port", str(free_port(10)), cwd=place)
+    home, image = Home.at(place / "crm"), place / "image"
+
+    def save(statement: str) -> None:
+        with _running("up", str(home.folder)), psycopg.connect(home.superuser_conninfo()) as connection:
+            connection.execute(statement)
+
+    save("CREATE TABLE notes (text text)")
+    subprocess.run(["cp", "-a", home.primary, image], check=True)
+    save("INSERT INTO notes VALUES ('real')")
+    shutil.rmtree(home.primary)
+    image.rename(home.primary)
+    save("INSERT INTO notes VALUES ('other')")
+    shutil.rmtree(home.primary)
+
+    error = last_line(threefold("up", str(home.folder), "--recover", "--json"))
+    assert error["exit_code"] == 3, error
+    assert "THREEFOLD_HISTORY=NUMBER" in error["hint"]
+    monkeypatch.setenv("THREEFOLD_HISTORY", "1")
+    with _running("up", str(home.folder), "--recover"), psycopg.connect(home.superuser_conninfo()) as connection:
+        assert connection.execute("TABLE notes").fetchall() == [("real",)]
