@@ -16,7 +16,9 @@ from hypothesis.internal.conjecture import providers
 
 from tests.support import certificates, conda, forked, key_derivation, shared_memory
 
-pytest_plugins = [f"tests.support.{name}" for name in ("selection", "ci_rules", "time_limit", "virtual_time")]
+pytest_plugins = [
+    f"tests.support.{name}" for name in ("selection", "quickest", "ci_rules", "time_limit", "virtual_time")
+]
 
 _IN_MEMORY = "/dev/shm"
 _ROOM = 6 * 2**30

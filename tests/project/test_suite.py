@@ -9,7 +9,21 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from tools.suite import checkout, runs
-from tools.suite.parts import EXTRA, PART_S, Part, divide, fitting, only_in_soak, slowness, turn_of
+from tools.suite.parts import (
+    EXTRA,
+    PART_S,
+    QUICK,
+    QUICKEST_S,
+    TURN_S,
+    Part,
+    count_turns,
+    divide,
+    fitting,
+    only_in_soak,
+    quickest,
+    slowness,
+    turn_of,
+)
 from tools.suite.record import Record, read_durations
 
 from tests.support import ROOT
@@ -33,7 +47,27 @@ def test_the_extra_parts_are_short_and_each_has_its_turn() -> None:
     marks = {f"tests/test_{number:03}.py::test_it": ["extra"] for number in range(200)}
     parts = divide(marks, dict.fromkeys(marks, PART_S * EXTRA.workers / 45))
     assert [len(part.tests) for part in parts] == pytest.approx([40] * 5, abs=1)
-    assert {turn_of(parts, commit) for commit in range(5)} == set(parts)
+    assert {turn_of(parts, turns) for turns in range(5)} == set(parts)
+
+
+@given(st.lists(st.tuples(st.integers(0, 100 * TURN_S), st.lists(st.integers(0, TURN_S - 1)))))
+def test_no_push_skips_a_turn_whatever_its_commits_and_the_pause_before_it(pushes) -> None:
+    history = [0]
+    for pause_s, offsets in pushes:
+        before = count_turns(history)
+        history += [history[-1] + pause_s + offset for offset in sorted([0, *offsets])]
+        assert count_turns(history) - before in ({1} if pause_s >= TURN_S else {0, 1})
+
+
+def test_the_turns_go_on_without_any_pause() -> None:
+    assert count_turns(range(0, 5 * TURN_S, 60)) == 5
+
+
+def test_make_test_keeps_the_whole_files_with_the_quickest_tests_and_the_new_ones() -> None:
+    room_s = QUICKEST_S * QUICK.workers
+    many = {f"many.py::test[{number}]": room_s / 100 for number in range(70)}
+    durations = {"few.py::test_slow": room_s / 2, "few.py::test_quick": 0, **many}
+    assert quickest([*durations, "new.py::test"], durations) == {*many, "new.py::test"}
 
 
 def test_a_function_whose_cases_are_all_further_seeds_is_found() -> None:
@@ -45,7 +79,7 @@ def test_a_part_shrinks_to_the_time_and_not_always_by_the_same_tests() -> None:
     part = Part(1, EXTRA, tuple(EXTRAS))
     assert fitting(part, DURATIONS, 200, 0) == EXTRAS
     assert fitting(part, DURATIONS, 59, 0) == fitting(part, DURATIONS, -5, 0) == []
-    choices = [fitting(part, DURATIONS, 60, commit) for commit in range(0, 10_000, 1000)]
+    choices = [fitting(part, DURATIONS, 60, commit) for commit in range(10)]
     assert {len(each) for each in choices} == {EXTRA.workers}
     assert {test for each in choices for test in each} == set(EXTRAS)
 
@@ -78,7 +112,7 @@ class Machine:
 
     def suite(self, code: str = "first") -> runs.Suite:
         self.ran = []
-        return runs.Suite(divide(TESTS, DURATIONS), DURATIONS, Record(self.folder, code), 0)
+        return runs.Suite(divide(TESTS, DURATIONS), DURATIONS, Record(self.folder, code), 0, 0)
 
     def run_all(self, code: str = "first", *, keep: bool = False) -> bool:
         suite = self.suite(code)

@@ -91,4 +91,4 @@ class _Recorder:
             phases = self._reports.pop(report.nodeid)
             if any(map(_has_passed, phases)) and not any(each.failed for each in phases):
                 with self._path.open("a") as file:
-                    file.write(f"{sum(each.duration for each in phases):.1f}\t{plain_name(report.nodeid)}\n")
+                    file.write(f"{sum(each.duration for each in phases):.3f}\t{plain_name(report.nodeid)}\n")

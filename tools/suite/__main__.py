@@ -6,11 +6,10 @@ import argparse
 import sys
 
 from tools.suite import checkout, runs
-from tools.suite.parts import divide, only_in_soak
-from tools.suite.record import Record, read_durations, write_durations
+from tools.suite.parts import count_turns, divide, only_in_soak
+from tools.suite.record import Record, read_durations, rounded, write_durations
 
 DURATIONS = checkout.ROOT / "tests/durations.tsv"
-_MIN_RECORDED_S = 10  # of the tests in every CI run, only the slow ones are recorded; they show a machine's speed
 
 
 def _arguments() -> argparse.Namespace:
@@ -35,7 +34,8 @@ def _suite() -> runs.Suite:
     if never := only_in_soak(marks):
         sys.exit("\n".join(["error: only `make soak` runs these functions:", *never, "hint: leave one case unmarked"]))
     record = Record(checkout.ROOT / "build/passed", checkout.state_of_code())
-    return runs.Suite(divide(marks, durations), durations, record, int(checkout.commit(), 16))
+    turns = count_turns(checkout.commit_times())
+    return runs.Suite(divide(marks, durations), durations, record, int(checkout.commit(), 16), turns)
 
 
 def _all(suite: runs.Suite, given: argparse.Namespace) -> bool:
@@ -55,16 +55,11 @@ def _update_durations(suite: runs.Suite) -> bool:
     if not measured:
         sys.exit("error: no duration was measured\nhint: first run `make test-all`, or the part with your test")
     known = {**suite.durations, **measured}
-    kept = {
-        test: round(known[test])
-        for part in suite.parts
-        for test in part.tests
-        if test in known and (part.kind.extra or known[test] >= _MIN_RECORDED_S)
-    }
+    kept = {test: rounded(known[test]) for part in suite.parts for test in part.tests if test in known}
     write_durations(DURATIONS, kept)
     print(f"tests/durations.tsv has {len(kept)} tests, {len(kept.keys() & measured.keys())} of them measured here")
     for part in suite.parts:
-        if part.kind.extra and (missing := len(set(part.tests) - known.keys())):
+        if missing := len(set(part.tests) - known.keys()):
             print(f"warning: {missing} tests of {part} have no duration; hint: make test-all PART={part.number}")
     return True
 

@@ -28,6 +28,11 @@ def commit() -> str:
     return _git("rev-parse", "--verify", "--quiet", "HEAD").strip() or "0"
 
 
+def commit_times() -> list[int]:
+    """Returns when each commit of this branch was made, oldest first, in seconds since 1970."""
+    return list(map(int, _git("log", "--first-parent", "--reverse", "--no-show-signature", "--format=%ct").split()))
+
+
 def state_of_code() -> str:
     """Returns a name for the commit and its uncommitted changes. Without git, the name is new, so nothing resumes."""
     if commit() == "0":

@@ -9,11 +9,14 @@ import math
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from statistics import fmean
 
 Durations = Mapping[str, float]
 
 PART_S = 8 * 60  # what a part of the extra tests takes, on the machine that recorded the durations
 UNRECORDED_S = 30.0  # assumed for a new extra test
+QUICKEST_S = 3 * 60  # `make test` has five minutes; the rest is for collecting, and for a slower machine
+TURN_S = 3 * 3600
 
 
 @dataclass(frozen=True)
@@ -89,10 +92,40 @@ def seconds_of(tests: Iterable[str], durations: Durations) -> float:
     return sum(durations.get(test, UNRECORDED_S) for test in tests)
 
 
-def turn_of(parts: Sequence[Part], commit: int) -> Part:
-    """Returns the extra part that CI runs for the commit with this hash."""
+def quickest(tests: Iterable[str], durations: Durations) -> set[str]:
+    """Returns the tests of `make test`: the files with the least time per test, as many as fit into `QUICKEST_S`.
+
+    A file stays whole, because its tests share servers. A new test counts as quick.
+    """
+    files: dict[str, dict[str, float]] = defaultdict(dict)
+    for test in tests:
+        files[test.partition("::")[0]][test] = durations.get(test, 0.0)
+    room_s: float = QUICKEST_S * QUICK.workers
+    chosen: set[str] = set()
+    for file in sorted(files.values(), key=lambda file: fmean(file.values())):
+        room_s -= sum(file.values())
+        if room_s >= 0:
+            chosen.update(file)
+    return chosen
+
+
+def count_turns(commit_times: Iterable[int]) -> int:
+    """Counts the turns in a history, oldest commit first. A turn ends with the first commit `TURN_S` after its start.
+
+    CI remembers nothing, so the history has to say whose turn it is. The number of commits would jump with each push,
+    and the date with each pause. This count grows by at most one for a push of up to `TURN_S` of work.
+    """
+    turns, began = 0, -math.inf
+    for committed in commit_times:
+        if committed - began >= TURN_S:
+            turns, began = turns + 1, committed
+    return turns
+
+
+def turn_of(parts: Sequence[Part], turns: int) -> Part:
+    """Returns the extra part that CI runs for a history with so many turns."""
     extra = [part for part in parts if part.kind.extra]
-    return extra[commit % len(extra)]
+    return extra[turns % len(extra)]
 
 
 def slowness(measured: Durations, recorded: Durations) -> float:
@@ -106,7 +139,7 @@ def fitting(part: Part, durations: Durations, seconds: float, commit: int) -> li
 
     The commit decides where the choice begins, so that a slow machine does not always leave the same tests.
     """
-    first = commit // 1000 % len(part.tests)  # the last digits have chosen the part
+    first = commit % len(part.tests)
     room_s = seconds * part.kind.workers
     chosen = set()
     for test in part.tests[first:] + part.tests[:first]:

@@ -16,6 +16,11 @@ def write_durations(path: Path, durations: Mapping[str, float]) -> None:
     path.write_text("".join(f"{seconds:g}\t{test}\n" for test, seconds in sorted(durations.items())))
 
 
+def rounded(seconds: float) -> float:
+    """Drops the digits that differ in every run: 12.3 becomes 12, 1.23 becomes 1.2, and 0.123 becomes 0.12."""
+    return round(seconds, 0 if seconds >= 10 else 1 if seconds >= 1 else 2)
+
+
 class Record:
     """A folder with the tests that have passed: one file for each state of the code, to which pytest appends."""
 

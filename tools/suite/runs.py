@@ -21,10 +21,11 @@ class Suite:
     durations: Durations
     record: Record
     commit: int
+    turns: int
 
     @property
     def turn(self) -> Part:
-        return turn_of(self.parts, self.commit)
+        return turn_of(self.parts, self.turns)
 
 
 def _run(suite: Suite, part: Part, lines: Sequence[str], *options: str, within_s: float | None = None) -> bool:
