@@ -12,14 +12,12 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 import psycopg
-from psycopg.conninfo import make_conninfo
 
 from threefold.assembly.settings.sections import CrmSettings
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.words import first_line
 from threefold.operations.offsite_plan.web import PLAN_ENTRANCE
-from threefold.postgres.hosts import primary_dsn, sole_primary_dsn
 from threefold_crm import api, pages
 from threefold_crm.clocks import answer_clocks
 from threefold_crm.clocks.escalation import escalation
@@ -32,7 +30,6 @@ from threefold_crm.edge.metrics import MeasuredApp
 from threefold_crm.edge.read_only_state import ReadOnlyState
 from threefold_crm.edge.site_status import SiteInfo
 from threefold_crm.erasing import erasure
-from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.exchange import import_files, imports
 from threefold_crm.exchange.webhook_delivery import DeliveryWorker
 from threefold_crm.exchange.webhook_sending import WebhookClient
@@ -45,41 +42,23 @@ from threefold_crm.readiness.plan.reminders import reminding
 from threefold_crm.sample.company import Company, load_company
 from threefold_crm.services import Services
 from threefold_crm.sql.database import Database
-from threefold_crm.sql.database import conninfo_of as database_conninfo
 from threefold_crm.sql.migrate import Migration, crm_set, migrate
 from threefold_crm.sql.server_monitor import split_conninfo
+from threefold_crm.wiring.database import (
+    CONNECT_TIMEOUT_S,
+    all_hosts_of,
+    conninfo_of,
+    database_of,
+    ledger_of,
+    primary_of,
+)
 from threefold_crm.wiring.deferral import DeferralStores
 from threefold_crm.wiring.mail import accepts_changes, mail_tasks
 from threefold_crm.wiring.protection import CrmProtection
 
-_CONNECT_TIMEOUT_S = 5
 _POLL_INTERVAL_S = 1.0
 _STANDBY_CHECK_AFTER_S = 3.0
 _BY_FLAG = "this server was started in read-only mode"
-
-
-def conninfo_of(settings: CrmSettings) -> str:
-    """The connection string of the CRM's writable database. It contains the password: never log it."""
-    return database_conninfo(_conninfo(settings), writable=True)
-
-
-async def primary_of(settings: CrmSettings, *, sole: bool = False) -> str:
-    """Return the CRM's connection string like `conninfo_of`, but for the one host that takes writes.
-
-    Raises ThreefoldError; with ``sole`` also if two hosts take writes.
-    """
-    return await (sole_primary_dsn if sole else primary_dsn)(conninfo_of(settings), timeout_s=_CONNECT_TIMEOUT_S)
-
-
-def _conninfo(settings: CrmSettings) -> str:
-    crm = settings.crm
-    secret = {"password": settings.secret(crm.password)} if crm.password else {}
-    return make_conninfo(crm.dsn, **secret)
-
-
-def database_of(settings: CrmSettings, clock: Clock, conninfo: str = "") -> Database:
-    """Create the CRM's pool of database connections. ``conninfo`` defaults to all hosts of the settings."""
-    return Database(conninfo or _conninfo(settings), clock, size=settings.crm.connections)
 
 
 async def wait_for_database(
@@ -94,7 +73,7 @@ async def wait_for_database(
     while True:
         try:
             conninfo = await primary_of(settings)
-            async with await psycopg.AsyncConnection.connect(conninfo, connect_timeout=_CONNECT_TIMEOUT_S):
+            async with await psycopg.AsyncConnection.connect(conninfo, connect_timeout=CONNECT_TIMEOUT_S):
                 return True
         except (psycopg.OperationalError, ThreefoldError) as error:
             waited = clock.monotonic() - began
@@ -113,7 +92,7 @@ async def wait_for_database(
 
 async def _standby_serves(settings: CrmSettings) -> bool:
     """Whether a server can be read that has exactly the migrations of this version of the code."""
-    for _, conninfo in split_conninfo(_conninfo(settings)):
+    for _, conninfo in split_conninfo(all_hosts_of(settings)):
         try:
             async with await psycopg.AsyncConnection.connect(conninfo, connect_timeout=3) as connection:
                 cursor = await connection.execute("SELECT set, number FROM crm.migrations")
@@ -138,11 +117,6 @@ def load_sample(conninfo: str, seed: int, clock: Clock) -> Company:
     """Load a sample company with dates relative to now. Raises Refused where the CRM is not empty."""
     with psycopg.connect(conninfo) as connection:
         return load_company(connection, seed, clock.now())
-
-
-def ledger_of(settings: CrmSettings) -> ErasureLedger:
-    """The erasure ledger, a file outside the database: a recovery to an earlier time does not revert it."""
-    return ErasureLedger(settings.path(settings.crm.erasures))
 
 
 async def replay_erasures(settings: CrmSettings, database: Database) -> int:

@@ -16,11 +16,11 @@ from rich.table import Table
 from threefold.assembly.bootstrap.alerts import check_secrets
 from threefold.assembly.bootstrap.calls import call_switch_of
 from threefold.assembly.bootstrap.components import Components, active_site_reader, open_parts, primary_of
-from threefold.assembly.bootstrap.failover import failover_readiness
+from threefold.assembly.bootstrap.failover_checks import failover_readiness
 from threefold.assembly.bootstrap.files_rows import coverage_of
+from threefold.assembly.bootstrap.site_paths import spool_of
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.check.options import CheckOptions
-from threefold.cli.protect.run import spool_of
 from threefold.engine.check import unattended
 from threefold.engine.check.applications import NO_FILES, of_left_out, without_files, written_after_row
 from threefold.engine.check.cluster_rules import judge_cluster, with_catch_up

@@ -8,13 +8,9 @@ from typing import Any
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import Components, journal_of, site_of
-from threefold.assembly.bootstrap.failover import (
-    data_dir_of,
-    lock_data_dir,
-    standby_manager_of,
-    switch_operations,
-)
+from threefold.assembly.bootstrap.failover import lock_data_dir, standby_manager_of, switch_operations
 from threefold.assembly.bootstrap.site_files import site_files_of
+from threefold.assembly.bootstrap.site_paths import data_dir_of
 from threefold.assembly.settings.sections import Site
 from threefold.cli.failover.options import FailoverOptions
 from threefold.cli.failover.switch_waits import WaitNotes

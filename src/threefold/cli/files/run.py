@@ -23,7 +23,7 @@ from threefold.engine.files.in_place import folders_above
 from threefold.engine.files.restore import Existing, restore_files
 from threefold.engine.files.restore_result import Restored, unstored_lines
 from threefold.engine.recover.folder.destination import shown_path
-from threefold.engine.recover.run import only_store
+from threefold.engine.recover.plan.log import only_store
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, Unavailable
 from threefold.kernel.malloc import keep_large_blocks
 from threefold.kernel.time_text import read_moment

@@ -19,8 +19,9 @@ from threefold.assembly.bootstrap.components import (
     open_parts,
     write_requests,
 )
-from threefold.assembly.bootstrap.failover import overdue_of
+from threefold.assembly.bootstrap.failover_checks import overdue_of
 from threefold.assembly.bootstrap.keys import wrapped_key_if_needed
+from threefold.assembly.bootstrap.site_paths import spool_of
 from threefold.assembly.bootstrap.upkeep import renewal_of
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.protect.options import ProtectOptions
@@ -31,7 +32,6 @@ from threefold.engine.protect.agent_process import AgentProgram, keep_agent
 from threefold.engine.protect.background import StartTask, background_tasks
 from threefold.engine.protect.deployment import Deployment
 from threefold.engine.protect.run import protect as protect_until
-from threefold.engine.protect.spool_manager import SpoolLocation
 from threefold.engine.protect.stream import Durability
 from threefold.kernel.child_process import python_command
 from threefold.kernel.clock import SystemClock
@@ -69,14 +69,6 @@ def agent_of(found: Settings, config: Path) -> AgentProgram | None:
     folder = found.path(recovery.data_dir)
     command = python_command("threefold", "standby", "--config", str(config.resolve()))
     return AgentProgram(command, agent_lock(folder), folder.with_name(f"{folder.name}.agent.log"))
-
-
-def spool_of(found: Settings) -> SpoolLocation | None:
-    """The file that holds commits while fewer than two stores answer. None if commits wait instead."""
-    limits = found.failover
-    if limits.without_quorum != "spool":
-        return None
-    return SpoolLocation(found.path(limits.spool_dir) / f"{found.system.name}.spool", limits.spool_max_mib * 2**20)
 
 
 def snapshot_command(config: Path, source: str = "primary") -> tuple[str, ...]:

@@ -23,7 +23,7 @@ from threefold.engine.health.commit_rules import wanted_standby_names
 from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet
 from threefold.engine.recover.files.set_restore import recover_files
 from threefold.engine.recover.folder.destination import shown_path
-from threefold.engine.recover.run import only_store
+from threefold.engine.recover.plan.log import only_store
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError
 from threefold.kernel.progress import Progress
 from threefold.kernel.tasks import cancel_and_wait

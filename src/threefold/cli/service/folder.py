@@ -25,7 +25,6 @@ from threefold.service.unit_folder import SYSTEM_UNITS, installed_units
 from threefold.setup.home import Home
 from threefold.supervisor.file_agents import NONE, agent_names, local_agents
 from threefold.supervisor.shutdown import servers
-from threefold.supervisor.stack import PROTECT
 
 
 def folder_named(text: str) -> Path | str:
@@ -92,7 +91,7 @@ def up_to_replace(
     running = {each.name for each in servers(settings.folder)}
     agents = [name for name in agent_names(settings) if name.removeprefix("threefold_") in running]
     # If `up` protects without an agent, it was told so: the files of the same path may be on another host.
-    agent = given.agent or next(iter(agents), NONE if PROTECT in running else None)
+    agent = given.agent or next(iter(agents), NONE if Role.PROTECT in running else None)
     if left := [name for name in agents if name != agent]:
         raise Refused(
             f"`threefold up` runs the files agent {left[0]}, which would get no service",

@@ -6,7 +6,8 @@ import asyncio
 from functools import partial
 
 from threefold.assembly.bootstrap.components import open_parts, site_of, store_configs
-from threefold.assembly.bootstrap.failover import agent_of, data_dir_of, lock_data_dir
+from threefold.assembly.bootstrap.failover import agent_of, lock_data_dir
+from threefold.assembly.bootstrap.site_paths import data_dir_of
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.cli.shared.common import execute, on_signal
 from threefold.cli.shared.settings_reload import SettingsReload

@@ -16,7 +16,7 @@ from typing import Final
 from threefold.engine.recover.folder.destination import Destination, disk_errors, read_marker
 from threefold.engine.recover.machine.first_checks import check_first, inaccessible_parent
 from threefold.engine.recover.placement import Placement, marker_record
-from threefold.engine.recover.plan.log import LogOpener, open_quorum_log
+from threefold.engine.recover.plan.log import LogOpener, only_store, open_quorum_log
 from threefold.engine.recover.point.point_search import PointSearch
 from threefold.engine.recover.recording_progress import RecordingProgress
 from threefold.engine.recover.replay.completion import (
@@ -31,7 +31,7 @@ from threefold.engine.recover.settings.connections import Connections
 from threefold.engine.recover.settings.server_files import ServerFiles
 from threefold.engine.recover.wal.stop_point import shown
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import BadInput, Damaged, NotFound
+from threefold.kernel.errors import Damaged, NotFound
 from threefold.kernel.keys import Keyring
 from threefold.kernel.progress import Progress
 from threefold.postgres.binaries import Account, Binaries, account
@@ -220,15 +220,3 @@ def _server(start: ServerOptions, binaries: Binaries, destination: Destination, 
         log_file=destination.into / _REPLAY_LOG if start.for_patroni else None,
         before_exec=start.before_exec,
     )
-
-
-def only_store(stores: Mapping[str, ObjectStore], only: str | None) -> Mapping[str, ObjectStore]:
-    """Narrow the stores to the one that ``--from`` names, or return all of them if ``only`` is None.
-
-    Raises BadInput for an unknown name.
-    """
-    if only is None:
-        return stores
-    if only not in stores:
-        raise BadInput(f"store {only} not found", hint=f"the stores are {', '.join(stores)}")
-    return {only: stores[only]}

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from threefold.assembly.bootstrap.components import Components, conninfo_of, site_of
-from threefold.assembly.bootstrap.failover import data_dir_of
+from threefold.assembly.bootstrap.site_paths import data_dir_of
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.check.nodes import managed_nodes
 from threefold.engine.failover.agent_beacon import wait_for_agent

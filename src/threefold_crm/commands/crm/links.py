@@ -12,7 +12,7 @@ from threefold_crm.commands.crm.options import (
 )
 from threefold_crm.edge.invitations import invite
 from threefold_crm.model.actor import SYSTEM
-from threefold_crm.wiring import server as crm
+from threefold_crm.wiring.database import database_of, primary_of
 
 _SELECT_FIRST_USERS: Final = """
     SELECT DISTINCT ON (role) id, full_name, role FROM crm.users
@@ -37,7 +37,7 @@ async def _create_links(settings: CrmSettings) -> dict[str, tuple[str, str]]:
     """Create the links. Returns the user's name and link by role."""
     found = {}
     async with (
-        crm.database_of(settings, SystemClock(), await crm.primary_of(settings, sole=True)) as database,
+        database_of(settings, SystemClock(), await primary_of(settings, sole=True)) as database,
         database.write(SYSTEM, "new links") as tx,
     ):
         users = await (await tx.connection.execute(_SELECT_FIRST_USERS)).fetchall()

@@ -20,7 +20,7 @@ from threefold_crm.mail_in import filing, parser
 from threefold_crm.mail_in.filing import Filed, Outcome
 from threefold_crm.mail_in.parser import Mail
 from threefold_crm.model.actor import SYSTEM
-from threefold_crm.wiring import server as crm
+from threefold_crm.wiring.database import database_of, ledger_of, primary_of
 
 _BLOCK_SIZE: Final = 2**20
 _SENTENCES: Final = {
@@ -78,8 +78,8 @@ def _read_stream(stream: BinaryIO) -> tuple[bytes, int]:
 
 async def _file(settings: CrmSettings, mail: Mail) -> Filed:
     own_addresses = [settings.crm.mail.address] if settings.crm.mail.address else []
-    erased = crm.ledger_of(settings).messages()
-    async with crm.database_of(settings, SystemClock(), await crm.primary_of(settings, sole=True)) as database:
+    erased = ledger_of(settings).messages()
+    async with database_of(settings, SystemClock(), await primary_of(settings, sole=True)) as database:
         async with database.write(SYSTEM, filing.REASON) as tx:
             mode = await read_only_state.read(tx.connection)
             if mode.on:

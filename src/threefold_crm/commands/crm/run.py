@@ -37,6 +37,7 @@ from threefold_crm.edge.headers import origin_of
 from threefold_crm.edge.invitations import first_administrator, invite_contact
 from threefold_crm.model.actor import SYSTEM
 from threefold_crm.wiring import server as crm
+from threefold_crm.wiring.database import database_of, primary_of
 from threefold_crm.wiring.deferral import DeferralStores, site_names_by_address
 
 _DATABASE_TIMEOUT_S = 60.0
@@ -110,10 +111,10 @@ async def _prepare(settings: CrmSettings, output: Output, *, allow_standby: bool
             raise Unavailable("the CRM's database accepts no writes now", hint="try again when a site has taken over")
         output.warn("the database accepts no writes now: serving the standby's data, read-only")
         return False
-    conninfo = await crm.primary_of(settings, sole=not allow_standby)  # a server follows the newest primary
+    conninfo = await primary_of(settings, sole=not allow_standby)  # a server follows the newest primary
     for migration in await asyncio.to_thread(crm.prepare, settings, conninfo):
         log_event("migration applied", file=migration.name)
-    async with crm.database_of(settings, clock, conninfo) as database:
+    async with database_of(settings, clock, conninfo) as database:
         if erased := await crm.replay_erasures(settings, database):
             log_event("erasures replayed", people=erased)
         if interrupted := await crm.fail_interrupted_imports(database):
@@ -124,7 +125,7 @@ async def _prepare(settings: CrmSettings, output: Output, *, allow_standby: bool
 async def invite(given: InviteOptions) -> None:
     output, settings = given.output, load_crm(given.config)
     await _prepare(settings, output)
-    async with crm.database_of(settings, SystemClock(), await crm.primary_of(settings)) as database:
+    async with database_of(settings, SystemClock(), await primary_of(settings)) as database:
         token = await first_administrator(database, name=given.name, email=given.email, again=given.again)
     link = join_link(settings, token)
     output.result(
@@ -136,8 +137,8 @@ async def sample(given: SampleOptions) -> None:
     output, settings = given.output, load_crm(given.config)
     await _prepare(settings, output)
     output.note("creating a sample company")
-    company = await asyncio.to_thread(crm.load_sample, await crm.primary_of(settings), given.seed, SystemClock())
-    async with crm.database_of(settings, SystemClock(), await crm.primary_of(settings)) as database:
+    company = await asyncio.to_thread(crm.load_sample, await primary_of(settings), given.seed, SystemClock())
+    async with database_of(settings, SystemClock(), await primary_of(settings)) as database:
         token = await first_administrator(database, name=company.administrator, email=company.administrator_email)
         async with database.write(SYSTEM, "sample") as tx:
             customer = await invite_contact(tx, company.customer)
@@ -152,7 +153,7 @@ async def verify_log(given: VerifyLogOptions) -> None:
     output, settings = given.output, load_crm(given.config)
     with output.progress() as progress:
         async with (
-            crm.database_of(settings, SystemClock(), await crm.primary_of(settings)) as database,
+            database_of(settings, SystemClock(), await primary_of(settings)) as database,
             database.read() as connection,
         ):
             report = await verification.verify(connection, progress)

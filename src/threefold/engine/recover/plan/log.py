@@ -9,7 +9,7 @@ from typing import Final, Protocol
 
 from threefold.engine.recover.plan.partial_log import read_partial_log
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import Damaged, NotFound
+from threefold.kernel.errors import BadInput, Damaged, NotFound
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.layout import PAGE_BYTES, first_boundary, records, segment_no, segment_start
@@ -212,3 +212,15 @@ async def open_partial_log(
     """
     extent = await read_partial_log(stores, keyring, clock, snapshots, note)
     return None if extent is None else opened_log(stores, keyring, clock, note, extent)
+
+
+def only_store(stores: Mapping[str, ObjectStore], only: str | None) -> Mapping[str, ObjectStore]:
+    """Narrow the stores to the one that ``--from`` names, or return all of them if ``only`` is None.
+
+    Raises BadInput for an unknown name.
+    """
+    if only is None:
+        return stores
+    if only not in stores:
+        raise BadInput(f"store {only} not found", hint=f"the stores are {', '.join(stores)}")
+    return {only: stores[only]}

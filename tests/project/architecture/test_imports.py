@@ -1,0 +1,100 @@
+"""Checks that a command imports only what it needs, because each hundred modules delay its start by 0.2 seconds.
+
+If a test fails, `python -X importtime -c "import MODULE"` shows the chain. Usually a small function is taken from a
+module that assembles something large: move that function. Raise a limit only if the command uses the new modules.
+"""
+
+import re
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+from tests.support import ROOT
+from threefold.cli.main import _VERBS, commands_of
+
+WORK = sorted({options.work.partition(":")[0] for verb in _VERBS for options in commands_of(verb).values()})
+# How many of our modules a command may import at its start. The keys are the last two parts of its module's name.
+DEFAULT_LIMIT = 300
+LIMITS = {
+    "catch_up.run": 150,
+    "check.run": 450,
+    "console.run": 400,
+    "crm.links": 200,
+    "crm.run": 800,
+    "demo.run": 600,
+    "down.run": 150,
+    "drill.run": 550,
+    "eject.run": 350,
+    "failback.run": 600,
+    "failover.run": 600,
+    "files.agent": 450,
+    "guard.run": 150,
+    "init.run": 350,
+    "plan.run": 450,
+    "plan.serve": 450,
+    "protect.run": 550,
+    "records.changes": 450,
+    "records.run": 450,
+    "records.serve": 450,
+    "records.watch": 500,
+    "recover.run": 500,
+    "sentinel.run": 400,
+    "service.database": 150,
+    "service.run": 400,
+    "snapshot.run": 350,
+    "source.run": 200,
+    "standby.run": 650,
+    "status.run": 450,
+    "storage.run": 100,
+    "up.run": 150,
+    "upgrade.run": 350,
+}
+# Modules that assemble something large, and the only commands that may import them at their start.
+USERS = {
+    "threefold.engine.failover.agent": {"failback.run", "failover.run", "standby.run"},
+    "threefold.engine.protect.run": {"protect.run"},
+    "threefold.engine.recover.run": {"drill.run", "recover.run"},
+    "threefold.engine.undo.service": {"records.changes", "records.run", "records.serve", "records.watch"},
+    "threefold.operations.drill.runner": {"drill.run"},
+    "threefold.supervisor.stack": {"demo.run"},
+    "threefold_crm.wiring.server": {"crm.run"},
+}
+
+
+def _file_of(module: str) -> Path | None:
+    path = ROOT.joinpath("src", *module.split("."))
+    return next((each for each in (path.with_suffix(".py"), path / "__init__.py") if each.exists()), None)
+
+
+@cache
+def _imported_by(module: str) -> set[str]:
+    """Return the module's package, and those of our modules that it imports outside functions."""
+    source = _file_of(module).read_text()
+    names = {module.rpartition(".")[0] or module, *re.findall(r"^import (threefold\S*)", source, re.MULTILINE)}
+    for origin, members in re.findall(r"^from (threefold\S*) import (\([^)]*\)|.*)", source, re.MULTILINE):
+        names |= {origin, *(f"{origin}.{member}" for member in re.findall(r"\w+", members))}
+    return set(filter(_file_of, names))
+
+
+def loaded_with(module: str) -> set[str]:
+    loaded, new = set(), {module}
+    while new:
+        loaded |= new
+        new = set().union(*map(_imported_by, new)) - loaded
+    return loaded
+
+
+def short(work: str) -> str:
+    return ".".join(work.split(".")[-2:])
+
+
+@pytest.mark.parametrize("work", WORK, ids=short)
+def test_a_command_stays_within_its_number_of_modules(work: str) -> None:
+    count = len(loaded_with(work))
+    assert count <= LIMITS.get(short(work), DEFAULT_LIMIT)
+
+
+@pytest.mark.parametrize("module", USERS)
+def test_a_large_part_is_imported_only_by_the_commands_that_run_it(module: str) -> None:
+    assert {short(work) for work in WORK if module in loaded_with(work)} == USERS[module]
