@@ -14,7 +14,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from tests.support import certificates, conda, forked, key_derivation, shared_memory
+from tests.support import certificates, conda, forked, key_derivation, page_caches, shared_memory
 
 pytest_plugins = [
     f"tests.support.{name}" for name in ("selection", "quickest", "ci_rules", "time_limit", "virtual_time")
@@ -83,6 +83,7 @@ if key_derivation.RUN_FOLDER not in os.environ:
     atexit.register(shared_memory.remove_left_segments, time.time())
     certificates.trust_one_authority(Path(_run_folder))
 key_derivation.install()
+page_caches.install()
 forked.install()
 
 

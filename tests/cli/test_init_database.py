@@ -8,7 +8,6 @@ import os
 import pty
 import select
 import stat
-import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -19,6 +18,7 @@ from typing import Any
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
+from tests.support import forked
 from tests.support.docs.terminal import TIMEOUT_S
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, Cluster, cluster
@@ -335,7 +335,7 @@ def test_a_terminal_is_asked_for_what_is_missing(primary: Cluster, files: Path, 
     dsn = f"postgresql://app@127.0.0.1:{primary.server.port}/redmine_default"
     ours, theirs = pty.openpty()
     command = [sys.executable, "-m", "threefold", "init", str(tmp_path / "dr"), "--database", dsn]
-    with subprocess.Popen(command, stdin=theirs, stdout=theirs, stderr=theirs, start_new_session=True) as process:
+    with forked.Popen(command, stdin=theirs, stdout=theirs, stderr=theirs, start_new_session=True) as process:
         os.close(theirs)
         shown, position = "", 0
         try:

@@ -4,10 +4,13 @@ import gc
 from importlib import import_module
 from pkgutil import walk_packages
 
+from tests.support import forked, key_derivation, page_caches
 from threefold import cli
+from threefold.kernel.version import version
 from threefold_crm import commands
 
 gc.disable()
+page_caches.install()
 for each in (
     *walk_packages(cli.__path__, "threefold.cli."),
     *walk_packages(commands.__path__, "threefold_crm.commands."),
@@ -21,7 +24,8 @@ for module in (
     "uvloop",
 ):
     import_module(module)
-import_module("tests.support.key_derivation").install()
-import_module("tests.support.forked").install()
+key_derivation.install()
+forked.install()
+version()  # asks git once
 gc.freeze()  # otherwise the first full collection in each process copies all memory pages
 gc.enable()

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import os
 import shutil
-import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
@@ -17,6 +16,7 @@ from typing import Any
 import psycopg
 import pytest
 
+from tests.support import forked
 from tests.support.ports import free_port
 from tests.support.waiting import HANG_S, Polls
 from threefold.postgres.binaries import find_binaries
@@ -46,7 +46,7 @@ class Site:
             save_base(connection, self.base)
         command = [sys.executable, "-m", "threefold_crm.demo.writers", "--clients", "4", "--pause", "0.002"]
         dsn = self.dsn.replace(" password=secret", "")
-        writers = subprocess.Popen(
+        writers = forked.Popen(
             [*command, "--dsn", dsn, "--ledger", str(self.ledger)], env={**os.environ, "PGPASSWORD": "secret"}
         )
         for _ in Polls("300 acknowledged changes"):

@@ -17,6 +17,7 @@ import psutil
 import psycopg
 import pytest
 
+from tests.support import forked
 from tests.support.invariant import check_invariant
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import BOTH_IN_TURN, Cluster, cluster, folder
@@ -203,7 +204,7 @@ async def test_a_fetch_that_fails_or_is_killed_opens_no_server():
 
         where = (log.system_identifier, int(log.end), int(failing))
         command = [sys.executable, "-c", HANGING, made.home, log.folders[0], *map(str, (*where, free_port()))]
-        with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+        with forked.Popen(command, stdout=subprocess.PIPE) as process:
             try:
                 assert await asyncio.to_thread(process.stdout.readline) == b"the fetch hangs\n"
                 assert postmaster_of(log.into)

@@ -6,11 +6,11 @@ import asyncio
 import json
 import math
 import shutil
-import subprocess
 import sys
 
 import pytest
 
+from tests.support import forked
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import cluster, folder
 from tests.support.sites.recovery import (
@@ -144,7 +144,7 @@ async def test_repeatedly_killed_recovery_is_completed() -> None:
             marker = home / "data" / "threefold-recovery.json"
             for seconds in (0.0, 0.1, 0.2, 0.3):
                 previous_marker = marker.stat().st_ino if marker.exists() else None
-                process = subprocess.Popen([sys.executable, "-c", KILLED, home, home / "data", facts])
+                process = forked.Popen([sys.executable, "-c", KILLED, home, home / "data", facts])
                 async with asyncio.timeout(HANG_S):
                     while (
                         not marker.exists() or marker.stat().st_ino == previous_marker

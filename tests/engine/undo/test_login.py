@@ -8,7 +8,6 @@ import json
 import os
 import pty
 import select
-import subprocess
 import sys
 from contextlib import suppress
 
@@ -16,6 +15,7 @@ import pytest
 import pytest_asyncio
 
 from tests.engine.undo.test_serve import ManualClock
+from tests.support import forked
 from tests.support.undo.application import (
     ROLE,
     SECRET,
@@ -53,7 +53,7 @@ def _on_terminal(here, words, answers) -> tuple[int, str]:
     command = [sys.executable, "-m", "threefold", "records", *words, "--config", str(here.site.config)]
     environment = os.environ | here.site.environment() | as_own_role(here.site) | {"COLUMNS": "80", "NO_COLOR": "1"}
     ours, theirs = pty.openpty()
-    with subprocess.Popen(
+    with forked.Popen(
         command, stdin=theirs, stdout=theirs, stderr=theirs, env=environment, start_new_session=True
     ) as process:
         os.close(theirs)

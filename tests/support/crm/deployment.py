@@ -24,6 +24,7 @@ from typing import Any
 
 import psycopg
 
+from tests.support import forked
 from tests.support.crm.edge_client import Answer, Client
 from tests.support.forked import Forked
 from tests.support.ports import free_port
@@ -121,7 +122,7 @@ class CrmDeployment:
     def run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         """`threefold crm ...`"""
         command = [sys.executable, "-m", "threefold", "crm", *arguments, "--config", str(self.config), "--json"]
-        return subprocess.run(command, env=self.environment, capture_output=True, text=True, check=False, timeout=60)
+        return forked.run(command, env=self.environment, timeout=60)
 
     async def ask(
         self,

@@ -26,6 +26,7 @@ from dataclasses import dataclass, replace
 from email.utils import formatdate
 from pathlib import Path
 
+from tests.support import forked
 from tests.support.ports import free_port
 from tests.support.storage import products
 from tests.support.storage.products import Missing
@@ -61,7 +62,7 @@ class Server:
 def running(argv: list[str], port: int, *, env: dict[str, str] | None = None) -> Iterator[subprocess.Popen[bytes]]:
     """Start a process, wait until its port answers, and kill it at the end."""
     with tempfile.TemporaryFile() as log:
-        process = subprocess.Popen(argv, stdout=log, stderr=log, env=os.environ | (env or {}))
+        process = forked.Popen(argv, stdout=log, stderr=log, env=os.environ | (env or {}))
         try:
             for _ in Polls(f"start of {argv[0]}", raises=TimedOut):
                 with socket.socket() as link:

@@ -17,6 +17,7 @@ from typing import Any
 import psycopg
 import pytest
 
+from tests.support import forked
 from tests.support.command_line import last_line, place, threefold
 from tests.support.crm.edge_client import Client
 from tests.support.ports import free_port
@@ -29,7 +30,7 @@ PASSWORD = "a sentence to sign in with"
 @contextmanager
 def serving(*arguments: str, **environment: str) -> Iterator[dict[str, Any]]:
     """Starts the process, waits for its first output, and stops it afterwards."""
-    process = subprocess.Popen(
+    process = forked.Popen(
         [sys.executable, "-m", "threefold", *arguments, "--json"],
         stdout=subprocess.PIPE,
         text=True,

@@ -20,6 +20,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
+from tests.support import forked
 from tests.support.command_line import last_line, place, threefold
 from tests.support.console import request
 from tests.support.ports import free_port
@@ -63,7 +64,7 @@ def _run(place: Path, *arguments: str, **environment: str) -> Iterator[_Running]
     output = place / "output"
     with output.open("w") as file:
         command = [sys.executable, "-m", "threefold", *arguments, "--json"]
-        running = _Running(subprocess.Popen(command, stdout=file, env=os.environ | environment), output)
+        running = _Running(forked.Popen(command, stdout=file, env=os.environ | environment), output)
     try:
         yield running
     finally:

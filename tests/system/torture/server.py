@@ -14,7 +14,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import IO, Any
 
-from tests.support import ROOT
+from tests.support import ROOT, forked
 from tests.support.waiting import HANG_S
 from tests.system.torture.power_failure import KillPoint
 
@@ -41,7 +41,7 @@ class Process:
         spec |= {"kill_point": asdict(kill_point)} if kill_point else {}
         self._stderr = (self.records_dir / "stderr").open("wb")
         self._signalled = False
-        self._process = subprocess.Popen(
+        self._process = forked.Popen(
             [sys.executable, "-m", "tests.system.torture.server", json.dumps(spec)],
             cwd=ROOT,
             stdout=subprocess.PIPE,
