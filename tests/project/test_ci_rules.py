@@ -47,6 +47,16 @@ def run_ci(folder: Path, tests: str, *options: str, file: str = "test_it.py", jo
     return done.returncode == 0, (folder / "runs").read_text(), done.stdout + done.stderr
 
 
+@pytest.mark.parametrize(("selection", "runs"), [("", "q"), ("test_it.py", "s"), ("--only=list", "s")])
+def test_make_test_leaves_out_a_slow_file_unless_it_is_named(tmp_path: Path, selection: str, runs: str) -> None:
+    (tmp_path / "tests").mkdir()
+    (tmp_path / "tests/durations.tsv").write_text("9999\ttest_it.py::test_slow\n")
+    (tmp_path / "list").write_text("test_it.py::test_slow\n")
+    (tmp_path / "test_new.py").write_text(HEAD + "def test_quick(): fails(None, 'q', 0)\n")
+    slow, options = "def test_slow(): fails(None, 's', 0)\n", "-p tests.support.quickest --quickest"
+    assert run_ci(tmp_path, slow, options, selection, jobs=1)[:2] == (True, runs)
+
+
 def test_only_the_test_that_timed_out_is_repeated(tmp_path: Path) -> None:
     others = (
         "def test_fine(): fails(None, 'f', 0)\n"
