@@ -11,7 +11,7 @@ from typing import Final
 from threefold.assembly.bootstrap.components import Components
 from threefold.cli.recover.options import RecoverOptions
 from threefold.engine.recover.folder.destination import read_marker
-from threefold.engine.recover.plan.log import open_quorum_log
+from threefold.engine.recover.plan.log import only_store, open_quorum_log
 from threefold.engine.recover.plan.targets import Latest, parse_target
 from threefold.engine.recover.point.kept_history import saved_choice
 from threefold.engine.recover.reuse.outdated import (
@@ -22,7 +22,6 @@ from threefold.engine.recover.reuse.outdated import (
     recovered_moment,
     writes_log,
 )
-from threefold.engine.recover.run import only_store
 from threefold.kernel.errors import Damaged, NotFound, Refused, Unavailable
 from threefold.postgres.binaries import major_of
 from threefold.postgres.server.postmaster import postmaster_of
