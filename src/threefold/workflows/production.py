@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from contextlib import suppress
+from pathlib import Path
 from shlex import quote
 from typing import Final
 
@@ -29,7 +30,8 @@ def standing_reason(standing: Standing, leader: LeaderStatus | None, settings: S
     """Explain why a copy or a replaced primary is not protected, with this user's commands."""
     folder = quote(str(settings.folder))
     if os.path.lexists(settings.folder / "up.lock"):
-        detach = f"threefold down {folder} --release --drop-slot"
+        runs_only_with_up = settings.system.data_dir == Path("primary")
+        detach = "" if runs_only_with_up else f"threefold down {folder} --release --drop-slot"
         hint = advice(standing, take_over=f"threefold up {folder} --take-over", detach=detach)
     else:
         detach = "stop Threefold here, and reset synchronous_standby_names"
@@ -75,3 +77,9 @@ async def choose_as_production(primary: PrimaryAddress, judgement: Judgement) ->
         return  # no epoch would use the mark up, and each later clone would have it
     async with await ReplicationLink.connect(primary.dsn, application_name=SESSION) as link:
         await link.create_empty_slot(ServerMarks(primary.slot).chosen(next_choice(judgement.chain)))
+
+
+async def withdraw_choice(primary: PrimaryAddress, judgement: Judgement) -> None:
+    """Take back a choice that no succession has used, so that a later boot does not replace production."""
+    async with await ReplicationLink.connect(primary.dsn, application_name=SESSION) as link:
+        await link.drop_slot(ServerMarks(primary.slot).chosen(next_choice(judgement.chain)))

@@ -8,6 +8,7 @@ import pytest
 
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.commit_wait import CommitReport
+from threefold.engine.production.life import shows_life
 from threefold.engine.protect.election import Contender, Election, TakeoverObservation, TakeoverTimeouts
 from threefold.kernel.lsn import Lsn
 
@@ -144,10 +145,22 @@ def test_a_leader_that_has_missed_a_restart_of_the_primary_makes_it_no_copy() ->
     assert not election.met_production
 
 
-def test_the_new_leader_of_a_cluster_is_no_copy() -> None:
-    election = _beside(Contender(2, new_part=True, in_cluster=True))
-    assert not any(election.takeover_reason(_beat(_elsewhere(), beat), 2.0 * beat) for beat in range(1, 9))
-    assert not election.met_production
+def test_a_promoted_primary_is_a_copy_only_if_the_former_one_lives_on_for_a_minute() -> None:
+    election = _beside(Contender(2))
+    for beat in range(33):
+        assert election.takeover_reason(_beat(_elsewhere(), beat), 2.0 * beat) == ""
+        assert election.met_production == (beat >= 30)
+
+
+def test_the_heir_of_a_catch_up_replaces_a_leader_of_the_former_primary() -> None:
+    election = _beside(Contender(2, is_heir=True))
+    assert [bool(election.takeover_reason(_beat(_elsewhere(), beat), 2.0 * beat)) for beat in (0, 1)] == [False, True]
+
+
+@pytest.mark.parametrize("state", ["between-epochs", "waiting-for-stores", "waiting-for-primary", "stopped"])
+def test_an_answer_at_the_address_of_a_lost_primary_is_no_sign_of_life(state: str) -> None:
+    assert shows_life(_elsewhere().leader)
+    assert not shows_life(_elsewhere(state=state, reason="the connection was lost").leader)
 
 
 def test_an_idle_leader_of_another_server_gets_the_time_to_wake_up() -> None:

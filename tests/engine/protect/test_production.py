@@ -13,6 +13,8 @@ from tests.support.postgres.cluster import Cluster, folder
 from tests.support.sites.guarded import declared, guarded
 from tests.support.sites.protect_process import Process, Site, site
 from tests.support.waiting import Polls, until
+from threefold.assembly.bootstrap.guard import dsn_of_copy
+from threefold.assembly.settings.sections import load
 from threefold.postgres.server.process import Server
 from threefold.storage.quorum.period_keys import PERIODS
 
@@ -105,6 +107,8 @@ async def test_a_clone_changes_nothing_of_production_until_a_person_chooses_it()
         await agent.wait_for_output("no DRaaS server protects this primary")
         await until(lambda: any("not-production" in each["fault"] for each in system.hook.accepted), "alert")
         assert [(await clone.refused(verb))["exit_code"] for verb in ("snapshot", "prune")] == [3, 3]
+        assert "would act on production" in (await clone.refused("upgrade", "begin"))["error"]
+        assert (dsn_of_copy(own := load(clone.config), 0), dsn_of_copy(own, 1)) == (None, own.system.dsn)
         assert (await declared(here)).active(PERIODS) == []
         assert '"connected"' not in agent.output
 
@@ -121,3 +125,18 @@ async def test_a_clone_changes_nothing_of_production_until_a_person_chooses_it()
         await _is_not_led(here.begin_protecting("--wait"), "the original has taken the log back")
         await _status(here, "replaced")
         await clone.protect()
+
+
+@pytest.mark.extra
+@pytest.mark.parametrize("same_address", [True, False])
+async def test_a_draas_server_that_outlives_its_primary_is_no_living_production(same_address: bool) -> None:
+    async with site() as here:
+        await here.protect("--wait")
+        await here.done("snapshot")
+        await here.primary.sql("CREATE TABLE mistake ()")
+        here.destroy_primary()
+        new = here if same_address else _another_machine(here)
+        await new.recover("--to", "immediate")
+        if not same_address:
+            await new.protect()
+        await _status(new, "production")

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from threefold.assembly.bootstrap.components import Components, conninfo_of, journal_of
+from threefold.assembly.bootstrap.guard import dsn_of_copy
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Site
 from threefold.engine.failover.switching.files_site_rule import why_idle
@@ -42,6 +43,6 @@ def primary_finder(parts: Components, sets: Sequence[FileSet], site: Site, *, na
         await parts.registry.require_files()
         # A site knows its own address best; other sites use the one that its switch has recorded.
         dsn = site.dsn if active.site == site.name else active.dsn or dsns[active.site]
-        return conninfo_of(settings, dsn)
+        return conninfo_of(settings, dsn_of_copy(settings, active.switch_number) or dsn)
 
     return where

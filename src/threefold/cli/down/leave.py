@@ -19,6 +19,7 @@ from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.find_settings import systems_folder
 from threefold.cli.shared.output import Output
+from threefold.engine.production.judgement import read_postmaster
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.words import plural
 from threefold.service.sudo import as_root
@@ -41,7 +42,7 @@ def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
     if home.owns_primary and (given.drop_slot or given.drop_role or not units_of(home.folder)):
         hint = "omit --drop-slot and --drop-role" if units_of(home.folder) else "omit --release"
         raise BadInput(f"the database of {given.folder} runs only with `threefold up`", hint=hint)
-    primary = None if home.owns_primary else _primary(home, output)
+    primary = None if home.owns_primary else _primary(home, given)
     facts, administrator = _release(home, primary, given) if primary else ({}, None)
     lines = ["The wait is taken back."] if facts.get("released") else []
     removed = _remove_services(home, output)
@@ -56,10 +57,29 @@ def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
     output.result(facts, *lines)
 
 
-def _primary(home: Home, output: Output) -> ExistingPrimary:
-    """After a fail-over, commits wait on another server than that of [system] dsn."""
-    _, active = execute(database.active_primary(home, _ACTIVE_SITE_TIMEOUT_S), output)
-    return active or database.configured_primary(home)
+def _primary(home: Home, given: DownOptions) -> ExistingPrimary:
+    """Return the server to release. After a fail-over, that is another one than that of [system] dsn.
+
+    Raises Refused if both take writes: on a clone, the active site's address can lead to the real production.
+    """
+    _, active = execute(database.active_primary(home, _ACTIVE_SITE_TIMEOUT_S), given.output)
+    configured = database.configured_primary(home)
+    if active and active.dsn != configured.dsn and execute(_are_two_primaries(configured, active), given.output):
+        raise Refused(
+            "two servers take writes, that of [system] dsn and that of the active site; nothing was changed",
+            hint="to end the protection of the active site, first stop the other PostgreSQL. To detach a clone, stop "
+            "Threefold on it, and run there: ALTER SYSTEM RESET synchronous_standby_names; SELECT pg_reload_conf();",
+        )
+    return active or configured
+
+
+async def _are_two_primaries(configured: ExistingPrimary, active: ExistingPrimary) -> bool:
+    """Decide whether these addresses are known to lead to different servers, of which the first is no standby."""
+    with suppress(ThreefoldError):
+        await configured.commits()  # fails for a standby
+        one, other = await read_postmaster(configured.dsn), await read_postmaster(active.dsn)
+        return one is not None and other is not None and one.started != other.started
+    return False
 
 
 def _release(home: Home, primary: ExistingPrimary, given: DownOptions) -> tuple[dict[str, Any], Administrator | None]:

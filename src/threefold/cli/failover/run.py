@@ -9,6 +9,7 @@ from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import Components, journal_of, site_of
 from threefold.assembly.bootstrap.failover import lock_data_dir, standby_manager_of, switch_operations
+from threefold.assembly.bootstrap.guard import refuse_on_copy
 from threefold.assembly.bootstrap.site_files import site_files_of
 from threefold.assembly.bootstrap.site_paths import data_dir_of
 from threefold.assembly.settings.sections import Site
@@ -30,6 +31,7 @@ _POLL_S = 0.1
 
 
 async def failover(given: FailoverOptions) -> None:
+    refuse_on_copy(given.settings, "failover")
     if given.until not in {"serving", "protected"}:
         raise BadInput(f"invalid --until: {given.until!r}", hint="use --until serving or --until protected")
     await (_abandon if given.abandon else _switch_over)(given)

@@ -9,6 +9,7 @@ import typer
 
 from threefold.assembly.bootstrap import keys
 from threefold.assembly.bootstrap.components import open_parts
+from threefold.assembly.bootstrap.guard import refuse_on_copy
 from threefold.assembly.bootstrap.keys import key_file, replace_wrapped
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.keys.options import ExportOptions, RotateOptions, SplitOptions, VerifyOptions
@@ -51,6 +52,7 @@ async def split(given: SplitOptions) -> None:
 
 
 async def rotate(given: RotateOptions) -> None:
+    refuse_on_copy(given.settings, "keys rotate")
     if given.key + given.activate + given.passphrase != 1:
         raise BadInput("no single rotation selected", hint="give one of --key, --activate or --passphrase; see --help")
     await (_activate if given.activate else _prepare_key if given.key else _change_passphrase)(given)

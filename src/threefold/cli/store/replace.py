@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from threefold.assembly.bootstrap.components import Components, named_stores
+from threefold.assembly.bootstrap.guard import refuse_on_copy
 from threefold.cli.store.options import ReplaceOptions
 from threefold.engine.health.beacon import SILENCE_S, LeaderStatus, StoreLine
 from threefold.engine.health.wake_up import current_leader
@@ -31,6 +32,7 @@ _POLLS_PER_COUNT: Final = 5
 
 
 async def replace(given: ReplaceOptions) -> None:
+    refuse_on_copy(given.settings, "store replace")
     named = named_stores(given.settings)
     if not named.joining or named.leaving != given.store:
         raise BadInput(

@@ -110,9 +110,9 @@ async def _take_over(home: Home, given: UpOptions) -> None:
     """Choose the active site's primary as production, and wait for its DRaaS server."""
     _, active = await database.active_primary(home, _ACTIVE_SITE_TIMEOUT_S)
     primary = active or database.configured_primary(home)
-    production = ProductionCheck(home, primary.dsn, given.output, take_over=True, stays=False)
-    await production.look()
-    await production.during(primary.until_confirming([APPLICATION_NAME], SystemClock(), given.output.note))
+    async with ProductionCheck(home, primary.dsn, given.output, take_over=True, stays=False) as production:
+        await production.look()
+        await production.during(primary.until_confirming([APPLICATION_NAME], SystemClock(), given.output.note))
     if given.admin:
         administrator = database.administrator(given.admin, home, given.output)
         await ExistingPrimarySteps(home, given, administrator).last_step()
@@ -165,16 +165,16 @@ class ExistingPrimarySteps:
         """Check the system and start its servers. A failed check refuses only the first start."""
         slot = primary_of(self._home.settings).slot
         is_first = not (self.began or await self.primary.waits_for_us() or await self.primary.has_slot(slot))
-        production = self._production_check()
-        if self._given.take_over or self._administrator is not None:  # a boot starts its servers first
-            await production.look()
-        if is_first:
-            await self._refuse_lone_store()
-            await self._check(stack, refuse=True)
-        await self._start_servers(stack)
-        if not is_first:
-            await self._check(stack, refuse=False)
-        await self._until_led(production)
+        async with self._production_check() as production:
+            if self._given.take_over or self._administrator is not None:  # a boot starts its servers first
+                await production.look()
+            if is_first:
+                await self._refuse_lone_store()
+                await self._check(stack, refuse=True)
+            await self._start_servers(stack)
+            if not is_first:
+                await self._check(stack, refuse=False)
+            await self._until_led(production)
 
     async def start_application(self, stack: Stack) -> None:
         """Start nothing: the application of an existing database runs already."""
@@ -195,9 +195,9 @@ class ExistingPrimarySteps:
         if self._administrator is not None:
             await self._prepare(await self.primary.access())
         if self._administrator is not None or self._given.take_over:
-            production = self._production_check()
-            await production.look()
-            await self._until_led(production)
+            async with self._production_check() as production:
+                await production.look()
+                await self._until_led(production)
             await self.take_first_snapshot(stack, None)
             last = await self.last_step()
         await self._show(stack, {}, last, services)

@@ -71,12 +71,14 @@ class OwnPrimary:
         await stack.start_primary()
         dsn = next(each.dsn for each in stack.home.settings.sites() if each.name == stack.primary.place.site)
         primary = primary_of(stack.home.settings, dsn)
-        production = ProductionCheck(stack.home, primary.dsn, self.output, take_over=self.take_over, stays=False)
-        if not is_new:
-            await production.look()
-        note("starting the DRaaS server")
-        await stack.start_standby()
-        await production.during(stack.start_protect())
+        async with ProductionCheck(
+            stack.home, primary.dsn, self.output, take_over=self.take_over, stays=False
+        ) as production:
+            if not is_new:
+                await production.look()
+            note("starting the DRaaS server")
+            await stack.start_standby()
+            await production.during(stack.start_protect())
         if started := await start_agents(stack, self.agents, self.reports):
             awaited = [name for name in started if name in stack.home.settings.files_standbys]
             await ExistingPrimary(stack.primary.conninfo()).until_confirming(awaited, SystemClock(), note)

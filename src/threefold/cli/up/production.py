@@ -6,7 +6,7 @@ import asyncio
 import shlex
 from collections.abc import Coroutine
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from rich.markup import escape
 
@@ -20,7 +20,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.setup.home import Home
-from threefold.workflows.production import choose_as_production, standing_reason
+from threefold.workflows.production import choose_as_production, standing_reason, withdraw_choice
 
 _POLL_S: Final = 2.0
 _TIMEOUT_S: Final = 15.0
@@ -45,6 +45,16 @@ class ProductionCheck:
         self._stays = stays
         self._is_decided = False
         self._has_warned = False
+        self._has_chosen = False
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        """Withdraw the person's choice if it is unused, as after an error or Ctrl-C."""
+        if self._has_chosen and (judgement := await self._judge()):
+            with suppress(ThreefoldError):
+                await withdraw_choice(self._primary, judgement)
 
     async def look(self) -> None:
         """Judge the primary once, and get a decision if it needs one. Raises Refused if that is against it."""
@@ -82,7 +92,7 @@ class ProductionCheck:
     async def _judge(self) -> Judgement | None:
         """Return the primary's standing, or None if that is unknown. The DRaaS server judges it in any case."""
         with suppress(ThreefoldError, TimeoutError):
-            async with asyncio.timeout(_TIMEOUT_S), open_parts(self._home.settings) as parts:
+            async with asyncio.timeout(_TIMEOUT_S), open_parts(self._home.settings, verb="look") as parts:
                 return await judge_primary(self._primary, parts.stores, parts.keyring, parts.clock)
         return None
 
@@ -92,6 +102,7 @@ class ProductionCheck:
             self._output.note("this database is production already")
         else:
             self._output.note("making this database production")
+            self._has_chosen = True
             await choose_as_production(self._primary, judgement)
         self._is_decided = True
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.bootstrap.guard import refuse_on_copy
 from threefold.assembly.bootstrap.upgrade import situation_of
 from threefold.cli.shared.options import KeyOptions
 from threefold.cli.upgrade import view as upgrade_view
@@ -38,6 +39,7 @@ async def check(given: CheckOptions) -> None:
 
 
 async def begin(given: BeginOptions) -> None:
+    refuse_on_copy(given.settings, "upgrade begin")
     to_major = _supported(given.to)
     async with given.open("upgrade") as parts:
         seen = await situation_of(parts)
@@ -55,6 +57,7 @@ async def begin(given: BeginOptions) -> None:
 
 
 async def accept(given: AcceptOptions) -> None:
+    refuse_on_copy(given.settings, "upgrade accept")
     output, waits = given.output, not given.no_wait
     async with given.open("upgrade") as parts:
         seen = await situation_of(parts)
@@ -79,6 +82,7 @@ async def accept(given: AcceptOptions) -> None:
 
 
 async def finish(given: FinishOptions) -> None:
+    refuse_on_copy(given.settings, "upgrade finish")
     async with given.open("upgrade") as parts:
         deadline, reported = parts.clock.monotonic() + _FINISH_TIMEOUT_S, ""
         while True:
@@ -104,6 +108,7 @@ async def finish(given: FinishOptions) -> None:
 
 
 async def forget(given: ForgetOptions) -> None:
+    refuse_on_copy(given.settings, "upgrade forget")
     async with given.open("upgrade") as parts:
         left = await parts.registry.forget(given.name, force=given.force)
     for store in left:

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from threefold.engine.check.rules import Level, PreflightFinding
 from threefold.engine.health.active_site import PrimaryAddress
+from threefold.engine.production.judgement import judge_primary
+from threefold.engine.production.standing import is_chosen
+from threefold.engine.production.wording import explanation
 from threefold.engine.protect.admission import Barred, current_heirs, find_bar
 from threefold.engine.protect.comparison import Comparison, HeldBack, compare
 from threefold.engine.protect.continuity import Continuation, NewPart
@@ -74,6 +78,11 @@ async def check_log(
     except ThreefoldError as error:
         detail = f"unknown whether the primary continues the log: {error.message}"
         return LogCheck(PreflightFinding(_NAME, Level.WARNING, detail, error.hint))
+    with suppress(ThreefoldError):
+        judgement = await judge_primary(primary, stores, keyring, clock) if decision else None
+        if judgement and judgement.standing.needs_person and not is_chosen(judgement.server, judgement.chain):
+            detail = explanation(judgement.standing, judgement.leader)
+            return LogCheck(PreflightFinding(_NAME, Level.WARNING, detail, "-- shell: threefold status"))
     return LogCheck(finding(decision, lost or ""), caught_up)
 
 

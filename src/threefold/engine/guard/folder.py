@@ -2,7 +2,7 @@
 
     {system}.lock        locked by the running guard, with its process id; its time shows that the guard works
     {system}.standing    what the stores last said (knowledge.py); the DRaaS server writes it too
-    {system}.role        "copy" or "replaced", if the DRaaS server last judged the primary so
+    {system}.role        "copy" or "replaced", if the DRaaS server last judged the primary so, with its site
     {system}.periods     the periods whose end the stores do not have yet
     {system}.going-on    work goes on until the protection is back; "asked" in it: by `threefold guard --now`
     {system}.log         the log of a guard that was started in the background
@@ -82,15 +82,24 @@ class GuardFolder:
 
     def role(self) -> Role | None:
         """Return whether the primary was last judged to be a copy or replaced, for times when it does not answer."""
-        saved = _read(self._role)
+        saved = self._saved_role().get("role")
         return next((each for each in Role if each == saved), None)
 
-    def keep_role(self, role: Role | None) -> None:
+    def site_of_copy(self) -> tuple[str, int] | None:
+        """Return the site and the switch that were active when the primary was judged a copy, or None if it is none."""
+        saved = self._saved_role()
+        return (saved["site"], saved["switch"]) if saved.get("role") == Role.COPY else None
+
+    def keep_role(self, role: Role | None, site: str, switch: int) -> None:
         """Save the role of a primary that is a copy or replaced. None deletes the saved role."""
         if role is None:
             self._role.unlink(missing_ok=True)
         elif role is not self.role():
-            self._write(self._role, role)
+            self._write(self._role, {"role": role, "site": site, "switch": switch})
+
+    def _saved_role(self) -> dict[str, Any]:
+        """Return the record of `keep_role`, which is empty for production."""
+        return record if isinstance(record := _read(self._role), dict) else {}
 
     def periods(self) -> list[Period]:
         """Return the saved unprotected periods whose end the stores do not have yet."""

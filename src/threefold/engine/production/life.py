@@ -27,10 +27,11 @@ def shows_life(leader: LeaderStatus) -> bool:
     """Decide whether the leader was connected to a primary that had just answered it, when it wrote this beacon."""
     if leader.commits is None:  # the first release does not query the primary
         return leader.state == "streaming"
-    has_lost_stream = leader.state == "waiting-for-primary" or (leader.state == "stopped" and bool(leader.reason))
+    # In any other state, the answer may be that of a recovered server at the lost primary's address.
+    had_stream = leader.state == "streaming" or (leader.state == "stopped" and not leader.reason)
     answered_s = leader.commits.answered_s
     has_answer = not leader.commits.error and answered_s is not None and answered_s <= _JUST_ANSWERED_S
-    return has_answer and not has_lost_stream
+    return has_answer and had_stream
 
 
 def life_of(leader: LeaderStatus | None) -> tuple[int, int]:

@@ -48,6 +48,7 @@ class Admission:
         # Fences up to this epoch are overruled. It is None until the next check has found the existing fences.
         self._overruled_epoch: int | None = 0
         self._choice = ""
+        self.expects_promotion = False  # at the last check, a catch-up had fenced the log for a replica
         self._wait: tuple[Heir, float] | None = None  # the heir that is not ready, and when the wait began
 
     async def check(self, found: LogState, link: ReplicationLink, decision: Continuation | NewPart) -> Heirs:
@@ -59,6 +60,7 @@ class Admission:
         if self._overruled_epoch is None:
             self._overruled_epoch = max((each.epoch for each in found.heirs), default=0)
         heirs = tuple(each for each in current_heirs(found) if each.switch == self._switch)
+        self.expects_promotion = bool(awaited(heirs, timeline_of(found.timeline)))
         if not heirs or (isinstance(decision, NewPart) and decision.successor):
             return ()
         if bar := await find_bar(heirs, found, link, decision):

@@ -12,7 +12,8 @@ other's epochs:
 The leader may also stream from another server, of which our primary is a clone or a recovery. While its beacon allows
 that, only its silence counts. An idle leader is then woken through the stores first, because it does not see our
 connection. If new beacons keep showing the other server alive, our primary has met production, and becomes a copy
-(engine/production). A promoted node of the leader's own cluster does not: the leader is about to follow it.
+(engine/production). A promoted primary gets more time, because the leader may be about to follow it, and the heir of a
+catch-up is never a copy.
 
 A primary that does not continue the log would begin a new part of it. Two DRaaS servers with different primaries could
 then end each other's epochs for ever. So only a recovered one takes over from a leader that lives without its primary.
@@ -28,6 +29,7 @@ from threefold.engine.production.life import shows_life, start_of_primary
 
 # So many new beacons must show another living primary. The first ones may describe ours before its restart.
 _BEATS_ELSEWHERE: Final = 3
+_BEATS_AFTER_PROMOTION: Final = 30  # about a minute, in which a cluster stops its former leader
 # The largest factor for the timeouts of a server that was fenced several times in a row.
 _MAX_FACTOR: Final = 16
 
@@ -71,13 +73,13 @@ class Contender:
     """The primary for which a DRaaS server waits.
 
     ``new_part`` means that it does not continue the log, ``is_recovered`` that it is a candidate for a succession, and
-    ``in_cluster`` that its address has several hosts.
+    ``is_heir`` that a catch-up has fenced the log for it.
     """
 
     timeline: int = 0
     new_part: bool = False
     is_recovered: bool = False
-    in_cluster: bool = False
+    is_heir: bool = False
 
 
 class Election:
@@ -94,6 +96,7 @@ class Election:
             self._cut_off = timeouts.silence
         self._contender = contender
         self._beats_elsewhere = 0
+        self._beats_needed = _BEATS_ELSEWHERE
         self._switch = switch
         self._beat: tuple[int, int] | None = None
         self._changed = now  # when the beacon last changed
@@ -103,7 +106,7 @@ class Election:
     @property
     def met_production(self) -> bool:
         """Return whether the leader has proved that it streams from a living primary other than ours."""
-        return self._beats_elsewhere >= _BEATS_ELSEWHERE
+        return self._beats_elsewhere >= self._beats_needed
 
     def takeover_reason(self, seen: TakeoverObservation, now: float) -> str:
         """Take in one observation, and return the reason to take over now, or "" while this server has to wait."""
@@ -152,22 +155,27 @@ class Election:
             return
         if self._beat is not None and beat > self._beat and self._shows_another(leader, seen):
             self._beats_elsewhere += 1
+            self._beats_needed = _BEATS_AFTER_PROMOTION if self._is_promoted(leader) else _BEATS_ELSEWHERE
         self._beat, self._changed = beat, now
 
     def _may_be_elsewhere(self, leader: LeaderStatus, seen: TakeoverObservation) -> bool:
         """Decide whether the beacon leaves open that the leader streams from production, and ours is another server."""
-        if seen.streams or leader.state == "waiting-for-primary":
+        if seen.streams or leader.state == "waiting-for-primary" or self._contender.is_heir:
             return False
         if self._has_another_history:
             return True
-        is_promoted = self._contender.timeline > leader.timeline
-        return not is_promoted and start_of_primary(leader) != seen.started
+        if self._is_promoted(leader):
+            return shows_life(leader)
+        last_answered = leader.commits.started if leader.commits else ""
+        return last_answered != seen.started
+
+    def _is_promoted(self, leader: LeaderStatus) -> bool:
+        """Decide whether a promotion, and no recovery, has put our primary on a later timeline than the leader's."""
+        return self._contender.timeline > leader.timeline and not self._contender.is_recovered
 
     def _shows_another(self, leader: LeaderStatus, seen: TakeoverObservation) -> bool:
         """Decide whether the beacon shows production alive on another server, while ours takes writes."""
-        ours = self._contender
-        is_new_leader_of_cluster = ours.in_cluster and not ours.is_recovered and ours.timeline > leader.timeline
-        if is_new_leader_of_cluster or not (seen.production and shows_life(leader)):
+        if not (seen.production and shows_life(leader)):
             return False
         theirs = start_of_primary(leader)  # an earlier build does not report it
         differs = theirs != seen.started if theirs else self._has_another_history

@@ -36,7 +36,6 @@ from threefold.kernel.errors import Fenced, Unavailable
 from threefold.kernel.start_order import start_turn
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.postgres.host_choice import Superseded
-from threefold.postgres.hosts import has_several
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.wal.layout import parse_size
 from threefold.storage.quorum.announcements import put_announcement
@@ -178,7 +177,7 @@ class LeaderLoop:
             timeline=gate.server.timeline,
             new_part=new_part,
             is_recovered=gate.standing.role is Role.CANDIDATE,
-            in_cluster=has_several(self._primary.dsn),
+            is_heir=self._admission.expects_promotion,
         )
         outcome = await wait_for_leadership(
             self._deps, self._active, self._primary, timeouts, contender, fenced=fenced, choice=gate.mark_of_choice

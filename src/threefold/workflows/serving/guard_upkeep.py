@@ -64,8 +64,11 @@ class GuardUpkeep:
         self._feed.not_production = (
             standing_reason(standing, judgement.leader, settings) if standing.needs_person else None
         )
+        active = self._active or ActiveSite("", None)
         with suppress(OSError):  # the primary has the mark that counts
-            guard_files(settings).keep_role(standing.role if standing.needs_person else None)
+            guard_files(settings).keep_role(
+                standing.role if standing.needs_person else None, active.site, active.switch
+            )
 
     async def run(self) -> None:
         clock, due, pause_s = self._parts.clock, 0.0, _RETRY_S[0]

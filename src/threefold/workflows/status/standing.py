@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
 from dataclasses import replace
 
@@ -18,6 +19,8 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.operations.status.standing import StandingSeen, only_here_reason
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.workflows.production import standing_reason
+
+_COUNT_TIMEOUT_S = 20.0
 
 
 async def read_standing(
@@ -61,6 +64,8 @@ async def _count(primary: PrimaryAddress, standing: Standing, parts: Components)
     """Count the commits that only this replaced primary has, or return None if that fails."""
     from threefold.engine.undo.losses.on_primary import count_unstored  # noqa: PLC0415 - only on a replaced site
 
-    with suppress(ThreefoldError):
-        return await count_unstored(primary, standing.by, parts.clock)
+    if standing.by is not None:
+        with suppress(ThreefoldError, TimeoutError):
+            async with asyncio.timeout(_COUNT_TIMEOUT_S):
+                return await count_unstored(primary, standing.by, parts.stores, parts.keyring, parts.clock)
     return None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -16,28 +17,38 @@ from threefold.engine.undo.losses.fork import Fork
 from threefold.engine.undo.losses.tally import LossTally
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound
+from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.connection import ReplicationLink
-from threefold.postgres.wal.layout import parse_size
+from threefold.storage.quorum.parts import line_of
+from threefold.storage.quorum.recovery_reader import read_extent, read_wal
+from threefold.storage.stores.store import ObjectStore
 
+_COMPARED_BYTES: Final = 8192
+_OTHER_WAL: Final = "the log does not end with the WAL of this primary"
 _PIECE_BYTES: Final = 16 * 2**20
 _MAX_SECONDS: Final = 3.0  # a person waits for `status`; the count of more WAL is a lower bound
 
 
-async def count_unstored(primary: PrimaryAddress, by: Succession | None, clock: Clock) -> LossCount:
-    """Count the primary's transactions after the last WAL that the stores have of it.
+async def count_unstored(
+    primary: PrimaryAddress, by: Succession, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock
+) -> LossCount:
+    """Count the primary's transactions after the end of its log, at which the succession ``by`` has replaced it.
 
-    ``by`` is the succession that has replaced it. Raises ThreefoldError if the primary no longer has that WAL.
+    Raises ThreefoldError if that WAL is gone, or if the log has ended with the WAL of another server, such as a clone.
     """
     async with await ReplicationLink.connect(primary.dsn, application_name=SESSION) as link:
-        identity, slot = await link.identify(), await link.read_slot(primary.slot)
-        segment_bytes = parse_size(await link.show("wal_segment_size"))
-    if by is not None and by.replaced_timeline == identity.timeline:
-        stored = Lsn(by.end)
-    elif slot is not None and slot.restart is not None:
-        stored = slot.restart
-    else:
-        raise NotFound("the primary has lost its replication slot")
+        identity = await link.identify()
+    extent = await read_extent(stores, keyring, clock, hurried=True, part=by.part)
+    line = line_of(by.part, identity.timeline)
+    piece = next((each for each in extent.pieces() if each.timeline == line), None)
+    if piece is None or identity.flushed < piece.end:
+        raise NotFound(_OTHER_WAL)
+    stored, segment_bytes = piece.end, extent.segment_size
+    begin = Lsn(max(piece.start, stored - _COMPARED_BYTES))
+    in_log = b"".join([data async for *_, data in read_wal(stores, keyring, clock, extent, start=begin, end=stored)])
+    if in_log != await wal_of_primary(link.dsn, clock, begin, stored, identity.timeline):
+        raise NotFound(_OTHER_WAL)
     start = stored - stored % segment_bytes  # transactions may have begun earlier
     tally = LossTally(await read_names(lambda: link.dsn), start, Fork(stored))
     position = tally.seek(int(start), segment_bytes)
@@ -47,5 +58,4 @@ async def count_unstored(primary: PrimaryAddress, by: Succession | None, clock: 
         wal = await wal_of_primary(link.dsn, clock, Lsn(position), Lsn(end), identity.timeline)
         await asyncio.to_thread(tally.feed, wal)
         position = end
-    # A primary that ends before the log is an older clone, whose own commits begin at an unknown position.
-    return replace(tally.result(), exact=stored <= identity.flushed <= position)
+    return replace(tally.result(), exact=identity.flushed <= position)
