@@ -16,10 +16,10 @@ from tests.support.applications.application import PASSWORD, Application
 from tests.support.key_derivation import RUN_FOLDER
 from tests.support.postgres.cluster import Cluster
 
-_SCRIPT = Path(__file__).with_suffix(".rb")
+SCRIPT = Path(__file__).with_suffix(".rb")
 _DEFAULT_INSTANCE = Path("/etc/redmine/default/database.yml")  # the Gemfile reads it to choose the database driver
-_API_KEY = "0123456789" * 4
-_LOGIN = {"X-Redmine-API-Key": _API_KEY}
+API_KEY = "0123456789" * 4
+_LOGIN = {"X-Redmine-API-Key": API_KEY}
 
 
 class Redmine(Application):
@@ -54,7 +54,7 @@ class Redmine(Application):
             if dump.exists():
                 database.run("psql", "-X1", "-v", "ON_ERROR_STOP=1", dsn, stdin=dump.read_text())
                 return
-            self._run(database, "migrate", _API_KEY)
+            self._run(database, "migrate", API_KEY)
             await self._succeeds()
             dump.write_text(database.run("pg_dump", dsn).stdout)
 
@@ -69,7 +69,7 @@ class Redmine(Application):
         (self.keys / "database.yml").write_text(json.dumps({"production": server | login}))
         # Debian appends the name of the instance to /usr/share/redmine/instances.
         environment = {"REDMINE_INSTANCE": f"../../../..{self.home}", "RAILS_ENV": "production"}
-        self._spawn(["ruby", _SCRIPT, *arguments], environment | {"RAILS_LOG_TO_STDOUT": "1"})
+        self._spawn(["ruby", SCRIPT, *arguments], environment | {"RAILS_LOG_TO_STDOUT": "1"})
 
     async def upload(self, http: httpx.AsyncClient, name: str, content: bytes) -> None:
         headers = _LOGIN | {"Content-Type": "application/octet-stream"}

@@ -1,4 +1,4 @@
-# Runs Debian's Redmine for redmine.py: `ruby redmine.rb migrate API_KEY`, or `ruby redmine.rb serve PORT`.
+# Runs Debian's Redmine for redmine.py: `ruby redmine.rb migrate API_KEY`, or `ruby redmine.rb serve PORT [HOST]`.
 
 # Redmine's bundle has no web server, and Bundler removes other gems from the load path.
 webrick = Gem::Specification.find_by_name('webrick').full_require_paths
@@ -17,5 +17,5 @@ when 'migrate'
   Token.create!(user: admin, action: 'api').update_columns(value: ARGV[1])
 when 'serve'
   require 'rack/handler/webrick'
-  Rack::Handler::WEBrick.run(Rails.application, Host: '127.0.0.1', Port: ARGV[1].to_i, AccessLog: [])
+  Rack::Handler::WEBrick.run(Rails.application, Host: ARGV[2] || '127.0.0.1', Port: ARGV[1].to_i, AccessLog: [])
 end

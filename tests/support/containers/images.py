@@ -83,6 +83,14 @@ RUN useradd --system --uid 70 --home-dir /var/lib/postgresql postgres && mkdir /
     && echo 'create_main_cluster = false' > /etc/postgresql-common/createcluster.conf \\
     && apt-get install -y -o Dpkg::Options::=--force-confold postgresql-15 && {_SORT_AS_ALPINE}
 """
+_REDMINE = f"""\
+FROM {IMAGE}-systemd
+RUN mkdir /etc/postgresql-common && echo 'create_main_cluster = false' > /etc/postgresql-common/createcluster.conf \\
+    && echo 'redmine redmine/instances/default/dbconfig-install boolean false' | debconf-set-selections \\
+    && apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \\
+        -o Dpkg::Options::=--force-confold -o Dpkg::Options::=--force-unsafe-io \\
+        postgresql-15 python3-venv redmine-pgsql redmine ruby-webrick && : > /etc/apt/sources.list
+"""
 _SYSTEMD = f"""\
 FROM {BASE}
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates dbus procps python3 sudo systemd tzdata
@@ -157,6 +165,13 @@ def old_machine_image() -> str:
     return _build_layer("old-machine", _SORTS_AS_ALPINE)
 
 
+@cache
+def redmine_machine_image() -> str:
+    """A Debian host with the programs of Redmine and PostgreSQL 15."""
+    systemd_image()
+    return _build_layer("redmine", _REDMINE)
+
+
 def _build_layer(name: str, text: str, files: Mapping[str, str] | None = None) -> str:
     with tempfile.TemporaryDirectory() as folder:
         for file, content in (files or {}).items():
@@ -218,7 +233,14 @@ def _one_at_a_time(name: str) -> Iterator[None]:
 
 if __name__ == "__main__":  # builds them before the tests, so that no test's duration includes that
     try:
-        for build in (threefold_image, variant_image, image_without_crm, alpine_image, old_machine_image):
+        for build in (
+            threefold_image,
+            variant_image,
+            image_without_crm,
+            alpine_image,
+            old_machine_image,
+            redmine_machine_image,
+        ):
             print(f"built {build()}", flush=True)
     except pytest.skip.Exception as reason:
         raise SystemExit(f"error: {reason}") from None
