@@ -103,6 +103,8 @@ def primary_away(home: Home, primary: ExistingPrimary, error: ThreefoldError) ->
 
 def stores_only(home: Home, primary: ExistingPrimary, names: Sequence[str]) -> list[str]:
     first = f"The storage servers run: {', '.join(names)}." if names else "No storage server runs on this machine."
+    if home.owns_primary:
+        return [first, "Run `threefold recover` in another terminal, without --start. Then stop this command."]
     return [first, "To recover the database and its files:", *map(escape, _recovery(home, primary))]
 
 

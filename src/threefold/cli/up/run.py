@@ -60,7 +60,7 @@ def _run_servers(home: Home, given: UpOptions) -> Installer:
 
     output = given.output
     installer = Installer(home, output, requested=given.service)
-    if home.owns_primary:
+    if home.owns_primary and not given.stores_only:
         primary = OwnPrimary(output, given.recover, given.agent or (), _stays(given, home), take_over=given.take_over)
         work = partial(
             bring_up,
@@ -74,7 +74,7 @@ def _run_servers(home: Home, given: UpOptions) -> Installer:
         existing.protect(home, given, installer)
     if hand_over.is_complete(home.folder):
         output.result({"stopped": True, "handed_over": True}, "The services take over, so `threefold up` ends.")
-    elif home.owns_primary:
+    elif home.owns_primary and not given.stores_only:
         output.result({"stopped": True}, "everything is stopped; no confirmed change is lost")
     return installer
 
@@ -134,10 +134,10 @@ def _check_options(given: UpOptions, home: Home) -> None:
         local_agents(home.settings, given.agent)
     if given.stores_only and (given.admin or given.new_store or given.agent or given.service or given.take_over):
         raise BadInput("--stores-only starts nothing but the stores that have data", hint="omit the other options")
-    if home.owns_primary and (given.admin or given.stores_only):
+    if home.owns_primary and given.admin:
         raise BadInput(
-            f"--admin and --stores-only are for an existing database, but {given.folder} has its own",
-            hint="omit them: `threefold up` configures this database, and --recover recovers it",
+            f"--admin is for an existing database, but {given.folder} has its own",
+            hint="omit it: `threefold up` configures this database, and --recover recovers it",
         )
     if given.stop_on_failure and not home.owns_primary:
         raise BadInput(
