@@ -91,3 +91,4 @@ def test_an_epoch_is_finished_by_a_slot_0_or_a_record() -> None:
     assert list(unfinished_epochs((), LOG, 4)) == []
     assert list(unfinished_epochs((), LOG, 6)) == [4, 5]
     assert list(unfinished_epochs((RECOVERY,), LOG, 6)) == [5]
+    assert unfinished_epochs((), replace(LOG, skipped=(2,)), 4) == [2]

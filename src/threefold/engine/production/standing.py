@@ -69,7 +69,8 @@ class LogHead:
 
     ``end`` is the LSN up to which two stores have the log, and ``server`` the id of the server that wrote it.
     ``continued`` says that the judged server has all of that WAL. ``life`` is the epoch and the beat of the newest
-    beacon, if that shows a living primary (life.py).
+    beacon, if that shows a living primary (life.py). ``skipped`` has the epochs shortly below ``epoch`` that
+    never began.
     """
 
     system: int = 0
@@ -80,6 +81,7 @@ class LogHead:
     server: str = ""
     continued: bool = False
     life: tuple[int, int] = (0, 0)
+    skipped: tuple[int, ...] = ()
 
     def is_beyond(self, log_end: tuple[int, int]) -> bool:
         """Decide whether the log has gone on after this part and LSN."""
@@ -151,10 +153,13 @@ def cause_of_succession(server: Server, chain: Chain, log: LogHead, *, chosen: b
     return None if is_recorded else Cause.DIVERGENCE
 
 
-def unfinished_epochs(chain: Chain, log: LogHead, epoch: int) -> range:
-    """Return the epochs just below ``epoch`` that have neither begun nor stored a record. Theirs may still arrive."""
-    finished = max([log.epoch, *(each.epoch for each in chain)])
-    return range(finished + 1, epoch)
+def unfinished_epochs(chain: Chain, log: LogHead, epoch: int) -> list[int]:
+    """Return the epochs shortly below ``epoch`` that have neither begun nor stored a record. Theirs may still arrive.
+
+    A switch, a catch-up or a change of the stores may have begun an epoch in between, and has not looked for them.
+    """
+    recorded = max((each.epoch for each in chain), default=0)
+    return [number for number in (*log.skipped, *range(log.epoch + 1, epoch)) if number > recorded]
 
 
 def is_owed_the_log(server: Server, chain: Chain, log: LogHead) -> bool:

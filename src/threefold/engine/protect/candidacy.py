@@ -74,6 +74,7 @@ from threefold.storage.quorum.timelines import open_history, seal_history
 from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
 
 _MAX_SURPLUS_BYTES: Final = 16 * 1024 * 1024  # the most WAL that `_completed` adds to one slot 0
+_RECENT_EPOCHS: Final = 8  # so far back, an interrupted succession is looked for
 _FIRST_BYTES: Final = 8192  # so many first bytes of a timeline hold the record of its promotion, with the time
 
 
@@ -255,6 +256,8 @@ class Candidate:
 
     def _compared(self, found: LogState, decision: Continuation | NewPart) -> ComparedLog:
         """Describe the log ``found`` for the judgement of the primary's standing."""
+        begun = {span.epoch for part in (*found.earlier, found) for span in part.spans}
+        recent = range(max(found.epoch - _RECENT_EPOCHS, 1), found.epoch)
         head = LogHead(
             system=systems_of(self._log.format.log, found.earlier)[-1],
             part=part_of(found.timeline),
@@ -263,6 +266,7 @@ class Candidate:
             end=found.placed,
             server=self._comparison.log_server,
             continued=isinstance(decision, Continuation),
+            skipped=tuple(number for number in recent if number not in begun),
         )
         return ComparedLog(head, found.end, lacks=isinstance(decision, NewPart) and decision.lacks)
 

@@ -93,7 +93,7 @@ def claims_of_catch_ups(scope: Scope, after: int) -> Procedure[tuple[int, set[in
     return highest, found
 
 
-def may_have_succession(stores: Sequence[str], epochs: range) -> Procedure[bool]:
+def may_have_succession(stores: Sequence[str], epochs: Sequence[int]) -> Procedure[bool]:
     """Decide whether one of these epochs was claimed for a succession. It may be, unless two stores show otherwise."""
     for number in epochs:
         reads = tuple(Read(store, object_keys.epoch_key(number)) for store in stores)
