@@ -1,7 +1,6 @@
 """Makes the deliberately slow hashes quick, in the tests' own process and in forked ones (forked.py).
 
-Commands that start in a new interpreter, as in tests/system/acceptance and tests/project/docs, use the unchanged
-functions.
+Commands that start in a new interpreter, as in tests/project/docs, use the unchanged functions.
 """
 
 from __future__ import annotations
