@@ -256,7 +256,7 @@ class Candidate:
 
     def _compared(self, found: LogState, decision: Continuation | NewPart) -> ComparedLog:
         """Describe the log ``found`` for the judgement of the primary's standing."""
-        begun = {span.epoch for part in (*found.earlier, found) for span in part.spans}
+        begun = {span.epoch for span in found.spans} | {span.epoch for part in found.earlier for span in part.spans}
         recent = range(max(found.epoch - _RECENT_EPOCHS, 1), found.epoch)
         head = LogHead(
             system=systems_of(self._log.format.log, found.earlier)[-1],
