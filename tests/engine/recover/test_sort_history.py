@@ -1,8 +1,10 @@
 """The sort order belongs to a point in the history: the snapshot's machine is not the only one that built indexes."""
 
 import json
+from dataclasses import replace
 from datetime import UTC, datetime
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -13,6 +15,7 @@ from threefold.engine.recover.folder.destination import MARKER
 from threefold.engine.recover.machine.sort_changes import UNKNOWN_ORDER
 from threefold.engine.recover.machine.sort_history import later_machines
 from threefold.engine.standby.machine_fit import MachineFit, first_needs
+from threefold.engine.undo.past.sort_order import SortOrderGuard
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
 from threefold.postgres.wal.timeline import parse_history
@@ -52,6 +55,15 @@ def test_a_standby_doubts_the_indexes_of_an_unrecorded_timeline(tmp_path, timeli
     fit = MachineFit(tmp_path, NoProgress())
     fit.reached(timeline)
     assert orders(fit._records()) == expected
+
+
+@pytest.mark.parametrize(("recorded", "uses_indexes"), [("bytes", True), ("", False)])
+async def test_a_past_copy_uses_no_index_whose_order_was_not_measured(recorded, uses_indexes):
+    here = Collation("c", "en_US", "2.36", actual="2.36", sorting="bytes")
+    check = SimpleNamespace(other_processor=False, recorded=[replace(here, sorting=recorded)])
+    reader, session = SimpleNamespace(in_use=AsyncMock(return_value={1: here})), AsyncMock()
+    await SortOrderGuard(check, False, reader).restrict(session)
+    assert session.configure.called != uses_indexes
 
 
 @pytest.mark.long

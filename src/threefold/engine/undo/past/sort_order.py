@@ -58,5 +58,8 @@ class SortOrderGuard:
         if differs and not self._noted:
             self._noted = True
             self.machine.progress.note("this machine sorts text differently: the past copy reads without its indexes")
-        if differs or (self.other_timeline and collations):
+        # On a busy primary the measurement can time out, and equal versions do not prove an equal order.
+        measured = {each.definition for each in self.machine.recorded if each.sorting}
+        is_unknown = any(each.definition not in measured for each in collations)
+        if differs or is_unknown or (self.other_timeline and collations):
             await session.configure(_WITHOUT_INDEXES)
