@@ -1,4 +1,4 @@
-"""Collects the facts for a server's standing, for a process that does not read the log: the beacon stands for that."""
+"""Collects the facts for a server's standing, for a process that reads the leader's beacon instead of the log."""
 
 from __future__ import annotations
 

@@ -57,7 +57,7 @@ class ComparedLog:
 
 
 class ProductionGate:
-    """Judges the primary of one site at each attempt to lead. ``chosen`` stands for `protect --take-over`."""
+    """Judges the primary of one site at each attempt to lead. ``chosen`` is set by `protect --take-over`."""
 
     def __init__(self, deps: Deployment, primary: PrimaryAddress, *, chosen: bool) -> None:
         self._deps = deps
