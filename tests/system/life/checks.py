@@ -151,11 +151,13 @@ def _check_report(world: World, site: Site, role: Role) -> None:
 
 def _fault_of_report(site: Site, role: Role, status: dict[str, Any]) -> str:
     standing = status.get("standing") or {}
+    only_here = [commit.number for commit in site.unstored if commit.point.returned]
+    if (status.get("former_primary") or {}).get("site") == site.name and not only_here:
+        return ""  # after a switch, `status` describes the active site wherever it runs
     if is_protected(status):
         return "says that it is protected"
     if standing.get("state") not in _STANDINGS[role]:
         return f"has the standing {standing}"
-    only_here = [commit.number for commit in site.unstored if commit.point.returned]
     if only_here and standing["state"] == "replaced":
         count = standing["only_here"]
         is_too_low = count and count["exact"] and count["transactions"] < len(only_here)
