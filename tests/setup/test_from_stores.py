@@ -30,7 +30,7 @@ from threefold.setup.from_stores.given import given_stores
 from threefold.setup.from_stores.members import members_of, voters_among
 from threefold.setup.from_stores.reading import Promotion, Reading, _promotion
 from threefold.setup.from_stores.review import GROUPS, HARMLESS, WHOLE_SECTIONS
-from threefold.setup.from_stores.successor import point_at_recovered, remove_mark
+from threefold.setup.from_stores.successor import point_at_recovered, remove_mark, replace_switch
 from threefold.setup.init_database.dialogue import Dialogue
 from threefold.storage.quorum.announcements import encode_announcement
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
@@ -208,6 +208,14 @@ def test_a_recovery_changes_the_dsn_until_up_has_run(tmp_path: Path, listen: str
     assert set(load(config).system.dsn.split()) == {f"host={host}", "port=5433", "user=threefold", "dbname=shop"}
     remove_mark(settings)
     assert point_at_recovered(settings, config, tmp_path) == ""
+
+
+def test_a_recovery_replaces_a_fail_over_that_is_newer_than_its_folder(tmp_path: Path) -> None:
+    settings, _ = _folder(tmp_path, _reading())
+    first, second = settings.sites()
+    replace_switch(settings, config := tmp_path / "dr/threefold.toml", 2, second.name)
+    own, other = load(config).sites()
+    assert (own.name, own.dsn, other.name, load(config).system.after_switch) == (second.name, first.dsn, first.name, 2)
 
 
 def test_the_sheet_has_no_secret_and_its_stores_can_be_typed(tmp_path: Path, monkeypatch) -> None:

@@ -38,3 +38,9 @@ def test_after_a_failback_only_the_host_with_the_copy_works() -> None:
 
 def test_switches_from_before_the_files_were_protected_do_not_count() -> None:
     assert not _why(_switch("b", None), _switch("a", None), host="app")
+
+
+def test_a_recovery_after_a_switch_brings_the_files_to_its_own_host() -> None:
+    switch = _switch("b", "dr")
+    assert "has not brought" in _why(switch, site="b", host="new")
+    assert not why_idle(Switches((switch,), after_switch=1), first_site="b", site="b", sets=["uploads"], host="new")

@@ -152,8 +152,8 @@ def _check_report(world: World, site: Site, role: Role) -> None:
 def _fault_of_report(site: Site, role: Role, status: dict[str, Any]) -> str:
     standing = status.get("standing") or {}
     only_here = [commit.number for commit in site.unstored if commit.point.returned]
-    if (status.get("former_primary") or {}).get("site") == site.name and not only_here:
-        return ""  # after a switch, `status` describes the active site wherever it runs
+    if (status.get("former_primary") or {}).get("site") == site.name:
+        return ""  # after a switch, `status` describes the active site, and says that this one's changes are lost
     if is_protected(status):
         return "says that it is protected"
     if standing.get("state") not in _STANDINGS[role]:

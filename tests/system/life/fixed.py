@@ -27,5 +27,5 @@ EXTRA = {
     "stale-folder": """
         begin a archive; begin_recovery b; image a; roll_back a; destroy a; recover b later; protect b; finish_files b
     """,
-    "two-sites": "begin a forever; failover b; boot a; failback a; work a; destroy a; recover c; protect c",
+    "two-sites": "begin a forever; begin_recovery c; failover b; boot a; failback a; destroy a; recover c; protect c",
 }

@@ -78,6 +78,14 @@ def with_value(text: str, section: str, key: str, value: object) -> str:
     )
 
 
+def with_key(text: str, section: str, key: str, value: object) -> str:
+    """Set a key in an existing ``[section]``, and add the key if it is absent."""
+    if key in tomllib.loads(text).get(section, {}):
+        return with_value(text, section, key, value)
+    header = re.compile(rf"^\[{section}\].*$", re.MULTILINE)
+    return header.sub(lambda found: f"{found[0]}\n{key} = {value_text(value)}", text, count=1)
+
+
 def with_store(text: str, name: str, table: Tables) -> str:
     """Replace the table [[store]] that has this name."""
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.bootstrap.components import Components, journal_of
 from threefold.assembly.bootstrap.drill_identity import system_id
 from threefold.cli.recover import managed
 from threefold.cli.recover.admission import why_closed
@@ -34,10 +34,10 @@ from threefold.engine.recover.point.kept_history import has_history
 from threefold.engine.recover.request import RecoveryRequest, RecoveryResult, ServerOptions
 from threefold.engine.recover.run import recover as recover_now
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.malloc import keep_large_blocks
 from threefold.kernel.progress import Progress
-from threefold.setup.from_stores.successor import is_recovered, point_at_recovered
+from threefold.setup.from_stores.successor import is_recovered, point_at_recovered, replace_switch
 from threefold.workflows.disaster.recovery import protected_server
 from threefold.workflows.disaster.takeover_checks import refuse_during_switch, refuse_unless_lost
 
@@ -150,7 +150,7 @@ async def recover(given: RecoverOptions) -> None:
             if recovery.promoted and not given.only:
                 parts.recorder.recovered(sum(recovery.seconds.values()), recovery.bytes_fetched)
             if recovery.server and not recovery.connections.isolated:
-                _point_settings_at(given, folder, progress)
+                await _point_settings_at(given, parts, folder, progress)
             boot = await start_at_boot(given, recovery, parts.clock, progress, reused=reused)
             report = partial(_report, given, recovery, boot=boot, is_latest=isinstance(target, Latest), reused=reused)
             files = FilesOutcome() if no_files else await recover_files(progress, partial(early.announce, report))
@@ -221,9 +221,19 @@ def _index_lines(recovery: RecoveryResult) -> list[str]:
     return [*(f"{each}." for each in lines[:rebuilt]), *(f"[yellow]Warning:[/] {each}" for each in lines[rebuilt:])]
 
 
-def _point_settings_at(given: RecoverOptions, folder: Path, progress: Progress) -> None:
-    if dsn := point_at_recovered(given.settings, given.config, folder):
-        progress.note(f"[system] dsn now names the recovered server: {dsn}")
+async def _point_settings_at(given: RecoverOptions, parts: Components, folder: Path, progress: Progress) -> None:
+    dsn = point_at_recovered(given.settings, given.config, folder)
+    if not dsn:
+        return
+    progress.note(f"[system] dsn now names the recovered server: {dsn}")
+    if given.from_store:
+        return  # the journal of switches needs two stores
+    journal = journal_of(parts)
+    try:
+        active = (await journal.read()).active(journal.primary_site)
+        replace_switch(given.settings, given.config, active.made_active, active.site)
+    except ThreefoldError as error:
+        progress.note(f"the settings may not know the last fail-over: {error.message}")
 
 
 def _has_database(folder: Path) -> bool:

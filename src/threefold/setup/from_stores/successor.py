@@ -7,6 +7,7 @@ look must not disturb a living site, so `up` refuses a primary that a DRaaS serv
 
 from __future__ import annotations
 
+import tomllib
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -14,7 +15,7 @@ from typing import Final
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.assembly.settings.sections import Settings
-from threefold.assembly.settings.toml_tables import with_value
+from threefold.assembly.settings.toml_tables import with_key, with_value
 from threefold.kernel.atomic_file import owner_of, replace_file
 from threefold.kernel.errors import BadInput
 from threefold.postgres.server.pid_file import read_pid_file
@@ -65,6 +66,23 @@ def point_at_recovered(settings: Settings, config: Path, data_dir: Path) -> str:
     except (OSError, ValueError, BadInput):
         return ""  # the recovery has succeeded all the same, and its output says to change the dsn
     return dsn
+
+
+def replace_switch(settings: Settings, config: Path, number: int, site: str) -> None:
+    """Let the recovered server take the place of the ``site`` that the switch ``number`` has made active.
+
+    `init --from-stores` does that for the switches that it finds. After a later one, `up` would otherwise wait for the
+    lost primary of that switch. Raises BadInput.
+    """
+    if number <= settings.system.after_switch:
+        return
+    own, other = settings.sites()
+    text = with_key(config.read_text(encoding="utf-8"), "system", "after_switch", number)
+    text = with_key(text, "system", "site", site)
+    if other.name == site:
+        section = "" if "recovery" in tomllib.loads(text) else "\n[recovery]\n"
+        text = with_key(text + section, "recovery", "site", own.name)
+    replace_settings(config, text)
 
 
 def _at(dsn: str, host: str, port: str) -> str:

@@ -2,7 +2,8 @@
 
 An agent that confirmed commits for an outdated folder would report files as safe that are stored nowhere, and would
 record the newer files as deleted. So it works only while its site is active. After a switch, the current files are on
-the host that has completed the copy; another host of that site still has those from before.
+the host that has completed the copy; another host of that site still has those from before. A later recovery
+brings them to its own host.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ def why_idle(switches: Switches, *, first_site: str, site: str, sets: Collection
     active = switches.active(first_site).site
     if active != site:
         return f"{active} is the active site, and this agent has the files of {site}"
-    won = [each for each in switches.all if each.took_over]
+    won = [each for each in switches.all if each.took_over and each.number > switches.after_switch]
     if host is None or not any(_hosts(each, sets) for each in won):
         return ""
     last = won[-1]
