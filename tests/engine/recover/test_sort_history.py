@@ -11,8 +11,8 @@ import pytest
 from tests.support.postgres.other_locale import create_desk, missed_logins, move_to_other_machine
 from tests.support.sites.protect_process import site
 from tests.support.sites.recovery import CLOCK, KEYRING, three_stores
+from threefold.engine.health.database_needs import UNKNOWN_ORDER
 from threefold.engine.recover.folder.destination import MARKER
-from threefold.engine.recover.machine.sort_changes import UNKNOWN_ORDER
 from threefold.engine.recover.machine.sort_history import later_machines
 from threefold.engine.standby.machine_fit import MachineFit, first_needs
 from threefold.engine.undo.past.sort_order import SortOrderGuard

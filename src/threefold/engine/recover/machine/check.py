@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from threefold.engine.health.database_needs import UNKNOWN_ORDER
 from threefold.engine.recover.machine.offer import has_same_libraries, inspect_offer, offers_all
 from threefold.engine.recover.machine.requirements import Effect, Lack, database_names, has_other_processor, lacks
-from threefold.engine.recover.machine.sort_changes import UNKNOWN_ORDER, Change, change_of
+from threefold.engine.recover.machine.sort_changes import Change, change_of
 from threefold.engine.recover.machine.sort_probe import measure_here
 from threefold.kernel.errors import BadInput
 from threefold.kernel.progress import Progress

@@ -9,11 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import IntEnum
-from typing import Final
 
 from threefold.storage.vault.server_record import Collation
-
-UNKNOWN_ORDER: Final = "unknown"  # in the place of a digest; it equals no measured one
 
 
 class Change(IntEnum):

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from threefold.engine.recover.machine.sort_changes import UNKNOWN_ORDER
+from threefold.engine.health.database_needs import UNKNOWN_ORDER
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM
 from threefold.postgres.wal.timeline import History
