@@ -16,13 +16,17 @@ import pytest
 
 from tests.support.storage.files import write_files
 from tests.support.storage.written_versions import BEGAN, FOLDER, MTIME_NS, Content, Link, WrittenSet, found_in
+from threefold.cli.recover.continuation import Continuation, check_continuation, reuse_hint
 from threefold.cli.recover.files import FilesOutcome
+from threefold.cli.recover.later import continuing_command
+from threefold.cli.recover.options import RecoverOptions
 from threefold.engine.eject.file_sets import export_sets
 from threefold.engine.eject.readme import _files_section
 from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet, Reuse, only_files_remain
 from threefold.engine.recover.files.set_restore import recover_files
 from threefold.engine.recover.folder.destination import MARKER, Destination
 from threefold.engine.recover.plan.targets import Immediate, Latest
+from threefold.engine.recover.reuse.outdated import has_gone_on
 from threefold.engine.recover.verification.verify import VerifyReport
 from threefold.engine.recover.verification.verify_files import verify_set
 from threefold.kernel.errors import BadInput, ThreefoldError
@@ -307,13 +311,36 @@ async def test_verify_names_the_files_of_a_lost_pack_without_reading_content(wri
     )
 
 
-@pytest.mark.parametrize("is_unused", [False, True])
-async def test_newer_versions_replace_those_of_an_interrupted_run(written, tmp_path: Path, is_unused: bool) -> None:
-    await written.store({b"offer": b"first"})
+@pytest.mark.parametrize("stored", [b"first", b"newer"])
+async def test_a_repeated_run_reports_newer_versions_and_keeps_changes(written, tmp_path: Path, stored: bytes) -> None:
+    docs = tmp_path / "data.files/docs"
     (tmp_path / "data.files/a-key").mkdir(parents=True)
     assert (await _recover(written, tmp_path))["a-key"].error
-    await written.store({b"offer": b"second"})
-    (tmp_path / "data.files/docs/own").write_bytes(b"own")
-    await _recover(written, tmp_path, is_unused=is_unused)
-    expected = DOCS | {b"own": b"own", b"offer": b"second" if is_unused else b"first"}
-    assert found_in(tmp_path / "data.files/docs") == expected
+    await written.store({b"a": stored})
+    (docs / "a").write_bytes(b"edited")
+    (docs / "b").unlink()
+    found = (await _recover(written, tmp_path))["docs"]
+    assert found_in(docs) == {b"": FOLDER, b"a": b"edited"}
+    assert found.superseded == (stored == b"newer")
+    assert bool(Continuation(reuse_hint="--reuse").advice_to_replace([found])) == found.superseded
+    assert not Continuation().advice_to_replace([found])
+
+
+@pytest.mark.parametrize(("part", "timeline", "expected"), [(0, 3, False), (1, 1, False), (1, 2, False), (2, 1, True)])
+async def test_a_log_that_is_behind_has_not_gone_on(part: int, timeline: int, expected: bool) -> None:
+    log: Any = SimpleNamespace(extent=SimpleNamespace(part=part, timeline=timeline, end=100, history_files={}))
+    assert await has_gone_on(log, Moment(1, 2, end=100)) == expected
+
+
+async def test_an_unreadable_log_is_no_reason_to_replace_the_database(written: WrittenSet, tmp_path: Path) -> None:
+    parts: Any = SimpleNamespace(stores=written.memory, keyring=written.stores.keyring, clock=written.stores.clock)
+    found = await check_continuation(RecoverOptions(), parts, tmp_path / "data")
+    assert found.problem
+    assert "keep this database" in str(found.problem.hint)
+    assert not found.advice_to_replace()
+
+
+def test_the_printed_commands_keep_the_choices_but_accept_no_loss() -> None:
+    hint = reuse_hint(["recover", "--wal-dir=/wal", "--accept-loss", "--set", "a=*"], Path("/data"))
+    assert hint.endswith("threefold recover --set 'a=*' --into /data --reuse")
+    assert "--snapshot old" in continuing_command(RecoverOptions(snapshot="old"), Path("/data"))

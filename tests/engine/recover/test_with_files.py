@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -161,7 +162,14 @@ async def test_an_interrupted_recovery_notices_that_the_log_has_gone_on(is_used:
         if is_used:
             await recovered.sql("INSERT INTO uploads VALUES (2)")
         (home / "new/key").unlink()
-        assert "the log has gone on" in await _printed(here, *command, code=3 if is_used else 0)
+        printed = await _printed(here, *command, "--json", code=3)
+        error = json.loads(printed.splitlines()[-1])
+        assert "the log has gone on" in error["error"]
+        assert ("files_only" in printed, "--reuse" in error["hint"]) == (is_used, not is_used)
+        if not is_used:
+            assert await recovered.sql("SELECT n FROM uploads") == []
+            await recovered.server.stop("fast")
+            await _printed(here, *shlex.split(error["hint"].partition("then: threefold ")[2]))
         assert await recovered.sql("SELECT n FROM uploads") == [(2 if is_used else 1,)]
         assert (home / "new/key").read_bytes() == b"secret"
         assert is_used or (home / "new/docs/offer").read_bytes() == b"new"

@@ -249,7 +249,8 @@ def _set_lines(found: RecoveredSet) -> list[str]:
         return [f"{where} is ready for the files of {found.name}."]
     doubts = [f"  [yellow]{escape(line)}[/]" for line in found.doubts.notes]
     if done is None:
-        return [f"{where} contains the files of {found.name}, from the earlier run.", *doubts]
+        notes = [f"  {escape(line)}" for line in found.notes]
+        return [f"{where} contains the files of {found.name}, from the earlier run.", *doubts, *notes]
     missing = "" if found.written else f", [red]except {done.failed.count + done.conflicts.count:,}[/]"
     return [
         f"{where} contains {found.name}: {plural(done.files, 'file')}, {size(done.size)}{missing}.",

@@ -38,6 +38,7 @@ def continuing_command(given: RecoverOptions, folder: Path) -> str:
     """The command that continues the files of this recovery. It has no option that could replace the database."""
     options = ["--config", str(given.config.absolute()), "--into", str(folder.absolute()), "--production"]
     chosen = {"--to": "" if given.to == "latest" else given.to, "--from": given.from_store, "--owners": given.owners}
+    chosen["--snapshot"] = given.snapshot  # it chooses the part of the log that the database is compared with
     chosen["--passphrase-file"] = str(given.passphrase_file.absolute()) if given.passphrase_file else ""
     for name, value in chosen.items():
         options += [name, str(value)] if value else []

@@ -16,7 +16,7 @@ from threefold.cli.recover import managed
 from threefold.cli.recover.admission import why_closed
 from threefold.cli.recover.boot import Boot, check_place, present_boot, start_at_boot, start_of_copy
 from threefold.cli.recover.bootstrap import private_server
-from threefold.cli.recover.continuation import choose_continuation
+from threefold.cli.recover.continuation import Continuation, check_continuation
 from threefold.cli.recover.early_start import EarlyStart, Report
 from threefold.cli.recover.files import FilesOutcome, files_recovery, hold_sets
 from threefold.cli.recover.histories import check_history, recover_chosen
@@ -105,8 +105,8 @@ async def recover(given: RecoverOptions) -> None:
     keep_large_blocks()
     if settings.files and not no_files:
         keep_used_database(folder, str(target), SystemClock().now())
-    files_remain = not no_files and only_files_remain(folder, target, reuse=given.reuse)
-    if files_remain and has_history(folder, given.history) and await _continue_files(given, wanted):
+    if not no_files and only_files_remain(folder, target, reuse=given.reuse) and has_history(folder, given.history):
+        await _continue_files(given, wanted)
         return
     reused = given.reuse and _has_database(folder)
     check_place(given, folder)
@@ -274,30 +274,39 @@ def _server_options(
     return nullcontext(ServerOptions(parts.binaries, given.port, settings=overrides) if given.start else None)
 
 
-async def _continue_files(given: RecoverOptions, wanted: FilesRequest) -> bool:
-    """Finish the files of an earlier run. Returns False instead if its database has to be recovered again."""
+async def _continue_files(given: RecoverOptions, wanted: FilesRequest) -> None:
+    """Finish the files of an earlier run. Raises Refused afterwards if that recovery may be outdated."""
     folder = wanted.data_dir.absolute()
     async with given.open("recover") as parts:
         with sole_recovery(folder):
             with disk_errors(folder):
-                continuation = await choose_continuation(given, parts, folder)
-            if continuation is None:
-                return False
-            files = await _restore_remaining(given, parts, replace(wanted, is_unused=continuation.is_unused))
+                continuation = await check_continuation(given, parts, folder)
+            files = await _restore_remaining(given, parts, wanted, continuation)
     files.raise_failure()
-    if continuation.outdated:
-        raise continuation.outdated
-    return True
+    if continuation.problem:
+        raise continuation.problem
 
 
-async def _restore_remaining(given: RecoverOptions, parts: Components, wanted: FilesRequest) -> FilesOutcome:
-    """Restore the files that an earlier run has left, and print the result."""
+async def _restore_remaining(
+    given: RecoverOptions, parts: Components, wanted: FilesRequest, continuation: Continuation
+) -> FilesOutcome:
+    """Restore the files that an earlier run has left, and print the result.
+
+    For an unused and outdated recovery, this raises Refused instead: the result would invite the user to work with it.
+    """
     folder = wanted.data_dir.absolute()
     report = partial(_files_report, given, folder)
     async with files_recovery(parts, wanted, given.from_store, later=given.files_later) as recover_files:
         with given.output.progress() as progress, EarlyStart(given, system_id(parts), progress) as early:
             progress.note(f"{folder} contains a recovery whose files are unfinished: continuing with them")
-            files = await recover_files(progress, partial(early.announce, report))
+            announce = (lambda _: None) if continuation.advice_to_replace() else partial(early.announce, report)
+            files = await recover_files(progress, announce)
+    if advice := continuation.advice_to_replace(files.sets):
+        for line in _plain(files.lines()):
+            given.output.note(line)
+        if files.error:
+            given.output.warn(f"the files are not recovered: {files.error.message}")
+        raise advice
     early.print_result(report, files)
     return files
 

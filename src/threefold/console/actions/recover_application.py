@@ -79,14 +79,13 @@ async def _prepare(visit: Visit, fields: Fields) -> Preview:
     may_follow = any(not each.is_bucket for each in settings.files)
     later = may_follow and fields.get("files") == "later"
     start = f"start it on `{site.listen}` for production, with its subscriptions, scheduled jobs and archiving"
-    keep = f"keep the database in `{into}`, which is recovered, unless it is unused and the log has gone on"
     warm = "this system has a standby; if that still runs, a fail-over is faster"
     return Preview(
         _TITLE,
         _TITLE,
         [*arguments, *["--files-later"] * later, *[f"--set=listen_addresses={host}"] * (host != "127.0.0.1")],
         happens=[
-            *([keep] if files_only else [*planned.steps(into), start]),
+            *([f"keep the database in `{into}`, which is recovered"] if files_only else [*planned.steps(into), start]),
             *_files_steps(settings, into),
             *[_LATER] * later,
             "tell you what starts PostgreSQL after a reboot, or the command that sets this up",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -14,7 +14,7 @@ from threefold.engine.health.chosen_end import CHOSEN_END
 from threefold.engine.health.recovery_marks import recovery_mark
 from threefold.engine.recover.conf_files.overrides import HISTORY_MARKS
 from threefold.engine.recover.files.files_moment import moment_of
-from threefold.engine.recover.folder.destination import Destination, disk_errors, read_marker
+from threefold.engine.recover.folder.destination import Destination, disk_errors
 from threefold.engine.recover.machine.check import MachineCheck
 from threefold.engine.recover.machine.first_checks import check_access
 from threefold.engine.recover.machine.for_recovery import RecoveryMachine
@@ -88,7 +88,6 @@ class Placement:
     record: ServerRecord | None = None  # of the old server
     machine: RecoveryMachine | None = None
     rest: RestOfLog | None = None  # after `place`: None if all of the log is in place
-    earlier_files: Mapping[str, Any] = field(default_factory=dict)  # of an outdated run (reuse/outdated.py)
 
     async def plan(self, request: RecoveryRequest) -> tuple[Plan, Destination, Binaries | None]:
         """Choose the snapshot and the log for the request, check this machine, and claim the target folder.
@@ -143,9 +142,7 @@ class Placement:
         """
         if not destination.check():
             destination.check_room(destination.space_needed(manifest, self._wal_room(plan, request)))
-        self.earlier_files = (read_marker(destination.into) or {}).get("earlier_files", {})
-        record = marker_record(plan) | {"earlier_files": self.earlier_files}
-        self.resumed = destination.claim(record | (self.old.record() if self.old else {}))
+        self.resumed = destination.claim(marker_record(plan) | (self.old.record() if self.old else {}))
         if self.resumed:
             self.progress_log.note(f"{self.into} contains an unfinished recovery: continuing it")
 
@@ -336,7 +333,6 @@ class Placement:
         files/set_restore.py reads this entry.
         """
         return {
-            **self.earlier_files,
             "target": str(request.target),
             "moment": moment_json(self.moment(plan, stop)),
             "reuse": request.reuse,

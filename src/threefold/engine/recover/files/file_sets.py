@@ -52,7 +52,6 @@ class FilesRequest:
     settings: Path | None = None  # the folder of Threefold's settings
     follow: Mapping[str, Sequence[str]] = field(default_factory=dict)  # each set's setting `follow`
     command: str = ""  # the command that continues the sets which follow the application's start
-    is_unused: bool = False  # the database has committed nothing, so newer versions may replace restored files
 
     @property
     def folder(self) -> Path:
@@ -95,6 +94,7 @@ class RecoveredSet:
     - ``added_later`` says that its protection began after this moment, for which it therefore has no files.
     - ``unstored`` has the first paths that the agent had not stored.
     - ``follows`` says that its files are still to come, after the application's start.
+    - ``superseded`` says that the stores have other files for this moment than when its restore began.
     """
 
     name: str
@@ -110,6 +110,7 @@ class RecoveredSet:
     unstored: Sequence[Unstored] = ()
     doubts: Doubts = field(default_factory=Doubts)
     follows: bool = False
+    superseded: bool = False
 
     @property
     def complete(self) -> bool:

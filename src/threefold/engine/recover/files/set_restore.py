@@ -6,12 +6,13 @@ folder's marker has that moment until all sets are complete, so the same command
 A set is written only to a path that was absent or empty when this recovery took it, and nothing there is overwritten or
 deleted: the application may have started to use it since an interruption. With `Reuse`, a path with files is taken too,
 and those that differ are set aside first, once. The same holds for a path that cannot be moved away, such as a mount
-point, but there only files with the set's names are set aside. So are the outdated files of an earlier run.
+point, but there only files with the set's names are set aside.
 """
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import os
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager, suppress
@@ -48,6 +49,7 @@ from threefold.kernel.time_text import iso
 from threefold.kernel.words import plural
 from threefold.postgres.server.folders import links
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
+from threefold.storage.files.choice import Moment
 from threefold.storage.files.moment_format import parse_moment
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import Kind, microseconds, time_of
@@ -124,8 +126,7 @@ class _FilesRecovery:
     - ``merged`` has those that keep their other files.
     - ``later`` has those whose files follow the application's start.
     - ``done`` has those whose restore has ended.
-    - ``outdated`` has those with the files of an earlier moment, and ``superseded`` those for which the stores have
-      got newer versions. ``journals`` has the end of each path's journal at its last restore.
+    - ``selections`` has each path whose restore has begun, with a digest of the files that were chosen then.
     """
 
     def __init__(
@@ -136,8 +137,7 @@ class _FilesRecovery:
         self._aside = aside_folder(request.data_dir, now) / "files"
         self._compared: set[str] = set()
         self._marker = read_marker(request.data_dir) or {}
-        empty: dict[str, Any] = {"taken": {}, "done": [], "occupied": [], "merged": [], "later": []}
-        empty |= {"outdated": [], "superseded": [], "journals": {}}
+        empty: dict[str, Any] = {"taken": {}, "done": [], "occupied": [], "merged": [], "later": [], "selections": {}}
         self._record: dict[str, Any] = empty | self._marker["files"]
         self._moment = parse_moment(self._record["moment"])
         self._catalogues: dict[str, Catalogue] = {}  # the whole lists of files, by set; outlines are not kept here
@@ -215,6 +215,7 @@ class _FilesRecovery:
         if found.into is None or found.error or not found.follows:
             return
         catalogue = await self._catalogue(found)
+        await self._check_selection(found, catalogue)
         found.restored, notes = await self.later.fill(found.into, catalogue, self._progress, self._owners(found))
         found.follows, found.resumed = False, True
         found.notes += notes
@@ -268,29 +269,10 @@ class _FilesRecovery:
             if found.resumed or not why:
                 found.into, found.notes = path, [f"{each}, so the files are in {path}" for each in obstacles]
                 taken[str(path)] = found.name
-                self._note_newer_versions(str(path), catalogue)
                 self._save(self._record)
                 return
             obstacles.append(f"{shown_path(str(path))} {why}")
         raise Refused(" and ".join(obstacles), hint="move it away, or name another folder with --files-into")
-
-    def _note_newer_versions(self, path: str, catalogue: Catalogue) -> None:
-        """Have a taken path compared again if an earlier run may have written versions that are no longer right."""
-        record, end = self._record, [catalogue.summary.run, catalogue.summary.count]
-        if self._request.is_unused and record["journals"].get(path, end) != end:
-            record["superseded"].append(path)
-        record["journals"][path] = end
-        if path in record["outdated"] + record["superseded"]:
-            self._unlist(path, "done", "later", "occupied")
-            if os.path.lexists(path):
-                record["occupied"].append(path)
-            else:
-                self._unlist(path, "outdated", "superseded")
-
-    def _unlist(self, path: str, *lists: str) -> None:
-        """Remove a path from these lists of the state."""
-        for name in lists:
-            self._record[name] = [each for each in self._record[name] if each != path]
 
     def _must_stay(self, path: Path) -> bool:
         """Decide whether a set is merged into its original path, whose content cannot be moved away.
@@ -334,9 +316,7 @@ class _FilesRecovery:
         if found.into is None or str(found.into) not in self._record["occupied"]:
             return
         reuse, merged = self._request.reuse, str(found.into) in self._record["merged"]
-        outdated, superseded = (str(found.into) in self._record[name] for name in ("outdated", "superseded"))
-        finished_at = datetime.fromisoformat(self._marker["finished_at"])
-        if reuse is None and not (merged or outdated or superseded):
+        if reuse is None and not merged:
             raise Refused(f"{shown_path(str(found.into))} {_NOT_EMPTY}", hint="run the same command with --reuse")
         root, aside = found.into.resolve(), self._aside / found.name
         if root.is_dir() and not self._can_keep_aside():
@@ -350,9 +330,9 @@ class _FilesRecovery:
                 catalogue,
                 self._moment,
                 excluded=lambda name: name in untouched or patterns(name),
-                keep_others=merged or not (reuse or outdated),
+                keep_others=merged,
                 aside=aside,
-                recovered=self._now if superseded and self._request.is_unused else finished_at,
+                recovered=datetime.fromisoformat(self._marker["finished_at"]),
                 progress=self._progress,
                 links=self._links(found, root, catalogue),
             )
@@ -360,13 +340,14 @@ class _FilesRecovery:
             kind = "different file" if merged else "later or different file"
             found.notes.append(f"moved {plural(moved, kind)} to {shown_path(str(aside))}")
         self._compared.add(found.name)
-        self._unlist(str(found.into), "occupied", "outdated", "superseded")
+        self._record["occupied"].remove(str(found.into))
         self._save(self._record)
 
     async def restore(self, found: RecoveredSet, catalogue: Catalogue) -> None:
         """Write the set's files into the path that was taken for it, unless an earlier run has completed them."""
         if found.into is None or found.error:
             return
+        await self._check_selection(found, catalogue)
         if str(found.into) in self._record["done"] and found.into.exists():
             found.doubts = await asyncio.to_thread(doubts_of, catalogue, self._moment)
             await asyncio.to_thread(_remove_record, found.into)
@@ -392,6 +373,14 @@ class _FilesRecovery:
         )
         await self._conclude(found, found.restored, catalogue)
         found.notes += _exposure(found.into) if new_parent else ()
+
+    async def _check_selection(self, found: RecoveredSet, catalogue: Catalogue) -> None:
+        """Report if an earlier run chose other files for the set. They stay, because the user may have changed them."""
+        digest = await asyncio.to_thread(_selection_digest, catalogue, self._moment)
+        found.superseded = self._record["selections"].setdefault(str(found.into), digest) != digest
+        self._save(self._record)
+        if found.superseded:
+            found.notes.append("files may be missing or outdated: the stores have got newer ones since the earlier run")
 
     async def _conclude(self, found: RecoveredSet, done: Restored, catalogue: Catalogue) -> None:
         """Add the doubts and notes of a set's restore to its outcome, and mark the set as done if nothing is left.
@@ -442,6 +431,14 @@ class _FilesRecovery:
         """Write the state of the files' recovery into the data folder's marker; None says that nothing remains."""
         with disk_errors(self._request.data_dir):
             Destination(self._request.data_dir, {}).amend_marker(files=record)
+
+
+def _selection_digest(catalogue: Catalogue, moment: Moment) -> str:
+    """Return a digest of the paths and contents that the set has at this moment. Blocks."""
+    digest = hashlib.sha256()
+    for version, _ in catalogue.select(moment):
+        digest.update(b"%b\0%b\0" % (version.path, version.data))
+    return digest.hexdigest()
 
 
 def _remove_record(root: Path) -> None:

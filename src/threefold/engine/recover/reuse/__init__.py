@@ -5,5 +5,5 @@ stores have its commits. `replacement.py` then reads all that the recovery needs
 database; `other_files.py` finds the files that it has to set aside first. `old_sets.py` does the same for the folders
 of the application's files.
 
-`outdated.py` decides whether the database of an interrupted recovery can be kept, or the log has gone on since.
+`outdated.py` decides whether the log has gone on since an interrupted recovery completed its database.
 """
