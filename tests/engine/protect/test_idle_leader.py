@@ -30,7 +30,7 @@ from threefold.engine.health.beacon import (
 from threefold.engine.health.commit_wait import CommitReport
 from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.health.protection import Commits, Protection, StoreSeen, assess
-from threefold.engine.protect.election import Election, TakeoverObservation, TakeoverTimeouts
+from threefold.engine.protect.election import Contender, Election, TakeoverObservation, TakeoverTimeouts
 from threefold.engine.protect.idleness import QUIET_S, Idleness
 from threefold.engine.recover.settings.original_server import decide, sign_of_life
 from threefold.engine.undo.alerts.follower import LogFollower
@@ -90,7 +90,7 @@ def test_registry_is_read_again_after_a_process_has_asked() -> None:
 
 @pytest.mark.parametrize(("new_part", "limit"), [(False, 10), (True, 10 + WAKE_S)])
 def test_candidate_with_another_primary_allows_for_the_wake_up(new_part: bool, limit: float) -> None:
-    election, seen = Election(TakeoverTimeouts(10), 0, 0, new_part=new_part), TakeoverObservation(_IDLE)
+    election, seen = Election(TakeoverTimeouts(10), 0, 0, Contender(new_part=new_part)), TakeoverObservation(_IDLE)
     assert [bool(election.takeover_reason(seen, now)) for now in (0, limit - 1, limit)] == [False, False, True]
 
 

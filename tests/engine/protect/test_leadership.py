@@ -181,7 +181,7 @@ async def test_replaced_primary_begins_a_new_part_and_another_database_is_refuse
             env.primary = before
             env.configure()
         await primary.server.start()
-        await env.protect()
+        await env.protect("--take-over")
         async with env.parts() as parts:
             first = await read_extent(parts.stores, parts.keyring, parts.clock, part=0)
         assert first.end == end
