@@ -129,6 +129,7 @@ async def test_old_settings_are_refused_when_only_old_members_answer() -> None:
             clients.pause()
             for verb in (("status",), ("recover", "--into", env.home / "laptop")):
                 await _is_refused(env, old, *verb)
+            await result(env, "status")  # the present settings are not refused, although S2 is silent
 
 
 @pytest.mark.extra

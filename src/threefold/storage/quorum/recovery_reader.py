@@ -225,10 +225,11 @@ async def _read_statuses(
 def _moved(scope: Scope, named: tuple[str, ...], now: Membership) -> Scope:
     """Return ``scope`` with the membership ``now`` that a read has found, and with only the stores that vote in it.
 
-    ``named`` are the stores in the settings. Raises Refused if they lack a voting store, and Unavailable if too few
-    voting stores answer.
+    ``named`` are the stores in the settings. Raises Refused if they have another store in a voter's place, and
+    Unavailable if too few voting stores answer.
     """
-    voters = ConfiguredStores(named).known(now)
+    are_all_voters = set(named) <= set(now.stores)  # `status` leaves out a store that does not answer
+    voters = named if are_all_voters else ConfiguredStores(named).known(now)
     members = tuple(store for store in scope.stores if store in voters)
     if len(members) < scope.decisive:
         raise Unavailable(
