@@ -13,7 +13,7 @@ from tests.support.postgres.cluster import Cluster, folder
 from tests.support.sites.guarded import declared, guarded
 from tests.support.sites.protect_process import Process, Site, site
 from tests.support.waiting import Polls, until
-from threefold.assembly.bootstrap.guard import dsn_of_copy
+from threefold.assembly.bootstrap.guard import dsn_outside_switch
 from threefold.assembly.settings.sections import load
 from threefold.postgres.server.process import Server
 from threefold.storage.quorum.period_keys import PERIODS
@@ -108,7 +108,9 @@ async def test_a_clone_changes_nothing_of_production_until_a_person_chooses_it()
         await until(lambda: any("not-production" in each["fault"] for each in system.hook.accepted), "alert")
         assert [(await clone.refused(verb))["exit_code"] for verb in ("snapshot", "prune")] == [3, 3]
         assert "would act on production" in (await clone.refused("upgrade", "begin"))["error"]
-        assert (dsn_of_copy(own := load(clone.config), 0), dsn_of_copy(own, 1)) == (None, own.system.dsn)
+        own = load(clone.config)
+        assert dsn_outside_switch(own, 0, "primary") is None
+        assert dsn_outside_switch(own, 1, "recovery") == own.system.dsn
         assert (await declared(here)).active(PERIODS) == []
         assert '"connected"' not in agent.output
 

@@ -11,7 +11,9 @@ EXTRA = {
         begin a; work a; work a; destroy a; recover b to=2; protect b; off b
         recover c to=4; protect c; boot b; off c; idle b seconds=130; boot c; take_over b
     """,
-    "clone-outlives-production": "begin a; clone b; work a; destroy a; boot b; prune b; recover c; protect c",
+    "clone-outlives-production": "begin a; clone b; destroy a; boot b; prune b; recover c; protect c",
+    "clone-boots-first": "begin a; clone b; off a; boot b; boot a; take_over a; prune a",
+    "undecided-roll-back": "begin a; image a; roll_back a undecided; prune a; off a; recover b; protect b",
     "quiet-evening": """
         begin a; idle a quiet; recover b quiet; rehearse b; off b; off a; boot b; boot a
         clone c; boot c; prune c; detach c
@@ -27,5 +29,6 @@ EXTRA = {
     "stale-folder": """
         begin a archive; begin_recovery b; image a; roll_back a; destroy a; recover b later; protect b; finish_files b
     """,
+    "old-site-after-fail-over": "begin a; off a; recover b; protect b; failover c; boot a; take_over a",
     "two-sites": "begin a forever; begin_recovery c; failover b; boot a; failback a; destroy a; recover c; protect c",
 }

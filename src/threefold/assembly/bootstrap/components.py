@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from itertools import combinations
 from pathlib import Path
 
-from threefold.assembly.bootstrap.guard import dsn_of_copy
+from threefold.assembly.bootstrap.guard import dsn_outside_switch
 from threefold.assembly.bootstrap.keys import load_keyring
 from threefold.assembly.bootstrap.no_credentials import StoreWithoutCredentials, how_to_give, lacks_credentials
 from threefold.assembly.settings.sections import Settings, Site, Store
@@ -283,7 +283,7 @@ def active_site_reader(parts: Components, overdue: StaleSwitchMonitor | None = N
         newest = switches.newest
         site = last_promoted.target if last_promoted else next(iter(sites))
         number = last_promoted.number if last_promoted else 0
-        dsn = dsn_of_copy(settings, number) or switches.active(site).dsn or sites.get(site)
+        dsn = dsn_outside_switch(settings, number, site) or switches.active(site).dsn or sites.get(site)
         # Between ``promoting`` and ``serving`` no PostgreSQL takes writes, so there is nothing to protect.
         promoting = last_promoted is not None and last_promoted.last.kind is StepKind.PROMOTING
         return ActiveSite(

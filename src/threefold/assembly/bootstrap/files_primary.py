@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from threefold.assembly.bootstrap.components import Components, conninfo_of, journal_of
-from threefold.assembly.bootstrap.guard import dsn_of_copy
+from threefold.assembly.bootstrap.guard import dsn_outside_switch
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Site
 from threefold.engine.failover.switching.files_site_rule import why_idle
@@ -31,9 +31,10 @@ def primary_finder(parts: Components, sets: Sequence[FileSet], site: Site, *, na
         nonlocal logged
         switches = await journal.read()
         active = switches.active(journal.primary_site)
-        why = (
-            "" if stays else why_idle(switches, first_site=journal.primary_site, site=site.name, sets=names, host=host)
-        )
+        own_dsn = dsn_outside_switch(settings, active.made_active, active.site)
+        why = ""
+        if not (stays or own_dsn):  # at its own primary, the agent stores nothing unless that is production
+            why = why_idle(switches, first_site=journal.primary_site, site=site.name, sets=names, host=host)
         if why and why != logged:
             log_event(why)
         logged = why
@@ -42,7 +43,7 @@ def primary_finder(parts: Components, sets: Sequence[FileSet], site: Site, *, na
             return None
         await parts.registry.require_files()
         # A site knows its own address best; other sites use the one that its switch has recorded.
-        dsn = site.dsn if active.site == site.name else active.dsn or dsns[active.site]
-        return conninfo_of(settings, dsn_of_copy(settings, active.switch_number) or dsn)
+        dsn = site.dsn if active.site == site.name else active.dsn
+        return conninfo_of(settings, own_dsn or dsn or dsns[active.site])
 
     return where

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from psycopg.conninfo import conninfo_to_dict
+
 from threefold.assembly.settings.sections import Settings, read_tables
 from threefold.engine.guard.folder import GuardFolder
 from threefold.engine.guard.plan import GuardPlan
 from threefold.engine.health.active_site import slot_name
 from threefold.kernel.errors import Refused
+from threefold.storage.stores.address import is_loopback
 
 
 def guard_folder(settings: Settings) -> Path:
@@ -19,15 +22,28 @@ def guard_files(settings: Settings) -> GuardFolder:
     return GuardFolder(guard_folder(settings), settings.system.name)
 
 
-def dsn_of_copy(settings: Settings, switch: int) -> str | None:
-    """Return the address of this folder's copy, if production has switched since the copy was recognised.
+def dsn_outside_switch(settings: Settings, switch: int, target: str) -> str | None:
+    """Return the address of this folder's own primary, if it has no part in the switch that made ``target`` active.
 
-    The journal's address then leads to production, on which the processes of a copy must not act.
+    The journal's address then leads to production, on which this folder's processes must not act. That applies to a
+    copy that was recognised before the switch. It also applies to a single site that does not know the target: it was
+    replaced or cloned before the second site was set up. No server is asked, so a real fail-over is never delayed.
     """
-    known = guard_files(settings).site_of_copy() if switch else None
-    if known is None or known[1] == switch:
+    if not switch:
         return None
-    return next((each.dsn for each in settings.sites() if each.name == known[0]), settings.system.dsn)
+    sites = {each.name: each.dsn for each in settings.sites()}
+    if known := guard_files(settings).site_of_copy():
+        site, switch_then = known
+        if switch_then != switch:
+            return sites.get(site, settings.system.dsn)
+    return settings.system.dsn if target not in sites and _is_single_site(settings) else None
+
+
+def _is_single_site(settings: Settings) -> bool:
+    """Decide whether the settings describe only a primary on this machine, and no place for a second one."""
+    host = str(conninfo_to_dict(settings.system.dsn).get("host") or "/")
+    is_here = host.startswith("/") or is_loopback(host)
+    return is_here and not settings.recovery.model_fields_set & {"data_dir", "listen", "dsn"}
 
 
 def refuse_on_copy(settings: Settings, command: str) -> None:

@@ -20,7 +20,7 @@ from threefold.assembly.bootstrap.components import (
     warm_site,
 )
 from threefold.assembly.bootstrap.files_rows import coverage_of
-from threefold.assembly.bootstrap.guard import dsn_of_copy
+from threefold.assembly.bootstrap.guard import dsn_outside_switch
 from threefold.assembly.bootstrap.keys import load_keyring
 from threefold.assembly.bootstrap.reports import schedule_of
 from threefold.assembly.settings.sections import Settings
@@ -454,7 +454,7 @@ class _Queries:
         If the journal is unreadable, that of the leader's site. None if neither is known.
         """
         last_switch = next((each for each in reversed(sites.switches.all) if each.took_over), None)
-        own = dsn_of_copy(self._settings, last_switch.number if last_switch else 0)
+        own = dsn_outside_switch(self._settings, last_switch.number, last_switch.target) if last_switch else None
         if dsn := own or sites.switches.active("").dsn:
             return dsn
         site = last_switch.target if last_switch else leader.site if leader and sites.active is None else ""
