@@ -19,5 +19,7 @@ async def test_the_stores_are_opened_with_the_given_passphrase(tmp_path: Path, m
     open_parts = Mock(side_effect=Unavailable("no store answers"))
     monkeypatch.setattr("threefold.assembly.bootstrap.components.open_parts", open_parts)
     with pytest.raises(Unavailable):
-        await failover(FailoverOptions(abandon=True, passphrase_file=file, settings=Mock(store=())))
+        await failover(
+            FailoverOptions(abandon=True, passphrase_file=file, settings=Mock(store=(), path=lambda _: tmp_path))
+        )
     assert open_parts.call_args.kwargs["opener"].text == "seven long words that open the key"

@@ -118,6 +118,7 @@ async def test_a_clone_changes_nothing_of_production_until_a_person_chooses_it()
         here.primary.server.kill()
         clone.primary.server.kill()
         assert (await clone.refused("prune"))["exit_code"] == 3
+        await _status(clone, "copy")
         await clone.primary.server.start()
         await _is_not_led(protect := clone.begin_protecting("--wait"), "a clone has forgotten production")
 

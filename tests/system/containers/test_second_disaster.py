@@ -108,8 +108,12 @@ async def _boot_and_confirm_nothing(old: Debian) -> None:
         assert not commit.done(), "the replaced primary has confirmed a commit"
         if "the guard does not end that" in old.journal():
             break
-    status = attempt("exec", old.name, _THREEFOLD, "status", "-c", "/root/dr/threefold.toml", "--json")
-    standing = json.loads(status.stdout.splitlines()[-1])["standing"]
+    standing: dict = {}
+    async for _ in Polls("count of the old site's commits", HANG_S, lambda: str(standing), every=1):
+        status = attempt("exec", old.name, _THREEFOLD, "status", "-c", "/root/dr/threefold.toml", "--json")
+        print(standing := json.loads(status.stdout.splitlines()[-1])["standing"])
+        if standing["only_here"]:
+            break
     assert (standing["state"], standing["replaced_by"]["host"]) == ("replaced", "second")
     assert "public.settings" in [each["table"] for each in standing["only_here"]["tables"]]
     commit.cancel()

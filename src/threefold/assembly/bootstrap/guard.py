@@ -19,7 +19,7 @@ def guard_folder(settings: Settings) -> Path:
 
 
 def guard_files(settings: Settings) -> GuardFolder:
-    return GuardFolder(guard_folder(settings), settings.system.name)
+    return GuardFolder(guard_folder(settings), settings.system.name, settings.system.dsn)
 
 
 def dsn_outside_switch(settings: Settings, switch: int, target: str) -> str | None:
@@ -48,10 +48,11 @@ def _is_single_site(settings: Settings) -> bool:
 
 def refuse_on_copy(settings: Settings, command: str) -> None:
     """Raise Refused in the folder of a copy, where a rehearsal of this command would act on production."""
-    if guard_files(settings).site_of_copy() is not None:
+    files = guard_files(settings)
+    if files.site_of_copy() is not None:
         raise Refused(
             f"this database is a copy, and `threefold {command}` would act on production",
-            hint="run it where production runs; `threefold status` shows how this database becomes production",
+            hint=f"run it where production runs; if the copy is gone, first delete {files.role_file}",
         )
 
 

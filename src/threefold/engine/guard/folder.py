@@ -51,13 +51,17 @@ class GuardFolder:
     A file that cannot be read counts as absent. Writing raises OSError.
     """
 
-    def __init__(self, folder: Path, system: str) -> None:
-        """Derive the paths of the guard's files for ``system`` in ``folder``, without touching the disk."""
+    def __init__(self, folder: Path, system: str, dsn: str = "") -> None:
+        """Derive the paths of the guard's files for ``system`` in ``folder``, without touching the disk.
+
+        With ``dsn``, the value of [system] dsn, a role that was saved under another value does not count.
+        """
+        self._dsn = dsn
         self.path = folder
         self.lock, self.log = folder / f"{system}.lock", folder / f"{system}.log"
         self._knowledge, self._periods = folder / f"{system}.standing", folder / f"{system}.periods"
         self._going_on = folder / f"{system}.going-on"
-        self._role = folder / f"{system}.role"
+        self.role_file = folder / f"{system}.role"
 
     def create(self) -> None:
         """Create the guard's folder if it is missing.
@@ -93,13 +97,14 @@ class GuardFolder:
     def keep_role(self, role: Role | None, site: str, switch: int) -> None:
         """Save the role of a primary that is a copy or replaced. None deletes the saved role."""
         if role is None:
-            self._role.unlink(missing_ok=True)
+            self.role_file.unlink(missing_ok=True)
         elif role is not self.role():
-            self._write(self._role, {"role": role, "site": site, "switch": switch})
+            self._write(self.role_file, {"role": role, "site": site, "switch": switch, "dsn": self._dsn})
 
     def _saved_role(self) -> dict[str, Any]:
         """Return the record of `keep_role`, which is empty for production."""
-        return record if isinstance(record := _read(self._role), dict) else {}
+        record = _read(self.role_file)
+        return record if isinstance(record, dict) and self._dsn in {"", record.get("dsn")} else {}
 
     def periods(self) -> list[Period]:
         """Return the saved unprotected periods whose end the stores do not have yet."""

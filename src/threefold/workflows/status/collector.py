@@ -71,7 +71,7 @@ from threefold.workflows.status.health import forecast_of, setup_of
 from threefold.workflows.status.left_out import ApplicationsSeen, read_applications, read_stored_sets
 from threefold.workflows.status.memory import StatusMemory
 from threefold.workflows.status.sites import read_sites
-from threefold.workflows.status.standing import read_standing, with_only_here, with_standing
+from threefold.workflows.status.standing import or_remembered, read_standing, with_only_here, with_standing
 
 if TYPE_CHECKING:
     from threefold.engine.source.assessment import CopyCondition
@@ -353,7 +353,7 @@ class _Queries:
         self, dsn: str, primary: PrimaryAnswer | ThreefoldError, leader: LeaderStatus | None
     ) -> StandingSeen:
         seen = await self._before_deadline(read_standing(self._parts, dsn, primary, leader), StandingSeen())
-        return await with_only_here(seen, self._parts, dsn)
+        return or_remembered(await with_only_here(seen, self._parts, dsn), self._settings)
 
     async def _read_losses(self, leader: LeaderStatus | None) -> tuple[Loss, ...] | None:
         stored = StoredLosses(self._parts.stores, self._parts.keyring, self._clock)

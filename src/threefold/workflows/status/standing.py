@@ -7,6 +7,8 @@ from contextlib import suppress
 from dataclasses import replace
 
 from threefold.assembly.bootstrap.components import Components, primary_of
+from threefold.assembly.bootstrap.guard import guard_files
+from threefold.assembly.settings.sections import Settings
 from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.loss import LossCount
@@ -40,6 +42,14 @@ async def read_standing(
     if standing.needs_person:
         return StandingSeen(standing, (standing_reason(standing, judgement.leader, parts.settings),))
     return StandingSeen(None if judgement.contested and standing.role is Role.PRODUCTION else standing)
+
+
+def or_remembered(seen: StandingSeen, settings: Settings) -> StandingSeen:
+    """Fall back on the role in this folder if the standing is unknown. The leader's health is another server's."""
+    role = guard_files(settings).role() if seen.standing is None else None
+    if role is None:
+        return seen
+    return StandingSeen(Standing(role), (standing_reason(Standing(role), None, settings),))
 
 
 async def with_only_here(seen: StandingSeen, parts: Components, dsn: str) -> StandingSeen:
