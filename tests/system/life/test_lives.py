@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.system.life.fixed import IN_EVERY_RUN
+from tests.system.life.fixed import EXTRA, IN_EVERY_RUN
 from tests.system.life.generator import generate
 from tests.system.life.run import play
 from tests.system.life.software import Software, installed
@@ -29,6 +29,7 @@ def software() -> Iterator[Software]:
     "steps",
     [
         *(pytest.param(parse(text), id=name) for name, text in IN_EVERY_RUN.items()),
+        *(pytest.param(parse(text), id=name, marks=pytest.mark.extra) for name, text in EXTRA.items()),
         *(pytest.param(generate(seed), id=str(seed), marks=pytest.mark.soak) for seed in range(1000, 1020)),
     ],
 )
