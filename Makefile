@@ -48,7 +48,7 @@ demo: $(STAMP)  ## protect a sample database, destroy it and recover it
 	@$(BIN)/threefold demo $(ARGS)
 
 # Several workers that start at once would each compile all tests: the first run compiles them before.
-test: $(STAMP)  ## run the quickest tests, in five minutes; PYTEST="tests/kernel" runs all quick ones of a folder
+test: $(STAMP)  ## run the quickest tests, in minutes; PYTEST="tests/kernel" runs all quick ones of a folder
 	@[ -d tests/kernel/__pycache__ ] || $(BIN)/python -m pytest --collect-only -qq >/dev/null || true
 	@$(TESTS) $(BY_FILE) --quickest -m "not (long or scenarios or extra or soak)" $(PYTEST)
 
