@@ -24,7 +24,7 @@ COMMIT, LATER = STOPPED + timedelta(minutes=1), STOPPED + timedelta(minutes=2)
 
 def _moment(target: Target, *, timeline: int = 3, commit: datetime | None = COMMIT, point: Any = None) -> Moment:
     snapshot: Any = SimpleNamespace(part=1, stopped=STOPPED)
-    extent: Any = SimpleNamespace(history_files={3: b"1\t0/100\tfirst\n2\t0/200\tsecond\n"})
+    extent: Any = SimpleNamespace(history_files={3: b"1\t0/100\tfirst\n2\t0/200\tsecond\n"}, earlier=())
     stop = StopPoint(Lsn(500), timeline, commit, Lsn(400))
     return moment_of(Plan(snapshot, target, 3, Lsn(0), Lsn(900)), stop, extent, point)
 
@@ -67,7 +67,7 @@ def test_a_history_file_records_only_a_recovery_that_ended_at_its_moment() -> No
 @pytest.mark.parametrize(("seconds", "timeline"), [(-1, 1), (1, 2)])
 def test_a_time_before_a_recovered_servers_first_commit_has_that_servers_files(seconds: int, timeline: int) -> None:
     snapshot: Any = SimpleNamespace(part=1, stopped=STOPPED)
-    extent: Any = SimpleNamespace(history_files={3: HISTORY})
+    extent: Any = SimpleNamespace(history_files={3: HISTORY}, earlier=())
     plan = Plan(snapshot, Time(LATER + timedelta(seconds=seconds)), 3, Lsn(0), Lsn(0x1000))
     moment = moment_of(plan, StopPoint(Lsn(0x100), 1, COMMIT, Lsn(0x100), quiet_until=0x300), extent)
     assert (moment.timeline, len(moment.recoveries)) == (timeline, timeline - 1)

@@ -100,6 +100,29 @@ def test_a_recovered_server_has_exactly_what_its_recovery_gave(versions, agent_r
         assert (found and found.version.data) == (given and given.version.data)
 
 
+@pytest.mark.parametrize("agent_ran", [False, True])
+@pytest.mark.parametrize("target", [TARGET, replace(TARGET, at=None)])
+@pytest.mark.parametrize(
+    ("written", "recovered_s", "is_inherited"),
+    [
+        (version(b"late", 100, 1030), 1020, False),
+        (version(b"late", 90, 1030, before=150, watched=False), 1020, False),  # the scan after a reboot
+        (version(b"late", 100, 1010), 1020, True),
+        (version(b"needed", 90, 1030), 1020, True),
+        (version(b"late", 100, 1030), 900, True),  # the new machine's clock is wrong
+    ],
+)
+def test_a_recovered_server_inherits_nothing_that_the_old_one_wrote_after_the_recovery(
+    written, recovered_s, is_inherited, target, agent_ran
+):
+    moment = Moment(1, 2, ((1, 100),), recoveries=(Recovery("b", 2, time_of(recovered_s * 10**6), target),))
+    branches = BRANCHES | ({moment.line: new_branch(BRANCHES, moment, 2)} if agent_ran else {})
+    lineage = Chooser(branches, moment).lineage
+    assert bool(lineage.visible([written])) is is_inherited
+    origin = written.run, written.line, written.after, written.before, written.watched
+    assert is_inherited or not lineage.surely_inherits(*origin)
+
+
 def test_two_recoveries_with_one_timeline_number_stay_apart():
     branches = dict(BRANCHES)
     for run, moment in enumerate([recovered(1, 2000), recovered(2, 3000), recovered(3, 2000)], 2):

@@ -17,6 +17,7 @@ from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Chooser, Lineage, Moment
 from threefold.storage.files.notices import Notice, NoticeKind
 from threefold.storage.files.version import Kind, Version, decode, microseconds, origin_of, shown, time_of
+from threefold.storage.quorum.parts import part_of
 
 _NOTICE_LAG_US: Final = 1_000_000  # a notice can begin a little after its cause
 _REVIEW_US: Final = 10_000_000  # the first scan of a run begins with the volumes
@@ -64,6 +65,11 @@ def doubts_of(catalogue: Catalogue, moment: Moment, under: bytes = b"", *, resto
         holds = (each for each in _holds_after(catalogue, unseen) if _applies(each, under))
         found.notes += [f"at this moment, or soon after: {each.text}" for each in holds if each not in notices]
     summary = catalogue.summary
+    if moment.diverged and all(part_of(line) != moment.part for line in summary.branches):
+        found.notes.append(
+            "no files agent had run since this server took over, so files may be missing, or be those of the other "
+            "history, such as a clone's"
+        )
     if summary.stopped and summary.known_us and (moment.at is None or microseconds(moment.at) > summary.known_us):
         found.notes.append(
             f"the files agent stopped storing the set at {_second(summary.known_us)}, so later changes may be missing"

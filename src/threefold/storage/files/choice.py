@@ -73,7 +73,9 @@ class Moment:
 
     ``committed_at`` is the time of that transaction, or of the snapshot if that is later. If it is None, no files are
     added that were deleted shortly before or appeared shortly after. ``at`` is the target's time, or None for the end
-    of the log. ``recoveries`` has those that have begun this timeline or an ancestor, oldest first.
+    of the log. ``recoveries`` has those that have begun this timeline or an ancestor, oldest first. ``diverged`` says
+    that the part before ends with another history of the same server, such as a clone's. ``recovered_at`` is set in
+    the origin of a branch, and is the `Recovery.made_at` of its server.
     """
 
     part: int
@@ -84,6 +86,8 @@ class Moment:
     committed_at: datetime | None = None
     at: datetime | None = None
     recoveries: tuple[Recovery, ...] = ()
+    diverged: bool = False
+    recovered_at: datetime | None = None
 
     @property
     def line(self) -> int:
@@ -152,7 +156,7 @@ def new_branch(branches: Mapping[int, Branch], moment: Moment, run: int = NO_LIM
         limit = left_at.get(timeline_of(parent), min(left_at.values()))
         return Branch(moment.line, run, parent, limit, began_us, recovery=recovery)
     forks = [(timeline, int(at)) for timeline, at in moment.forks if timeline < last.timeline]
-    origin = last.moment
+    origin = replace(last.moment, recovered_at=last.made_at)
     if origin.line not in branches:  # no agent ran there, so its own history decides what it had
         older = tuple(each for each in forks if each[0] < origin.timeline)
         origin = replace(origin, forks=older, recoveries=moment.recoveries[:-1])
@@ -213,7 +217,12 @@ class Lineage:
         if self._recovered is None or origin is None or origin.committed_at is None:
             return False
         is_earlier = run < self._oldest.first_run and after < min(origin.committed, self._oldest.limit)
-        return is_earlier and is_visible(self._recovered.lineage.limits, run, line, after, before, watched)
+        is_seen_in_time = watched or before <= origin.end
+        return (
+            is_earlier
+            and is_seen_in_time
+            and is_visible(self._recovered.lineage.limits, run, line, after, before, watched)
+        )
 
 
 class Chooser:
@@ -240,6 +249,7 @@ class Chooser:
 
     def history(self, versions: Sequence[Version]) -> list[Version]:
         """Return a path's versions up to the moment. The last is the one that `choose` gives, or else a deletion."""
+        versions = [each for each in versions if not self._is_after_recovery(each)]
         history = self.lineage.visible(versions)
         count = self._count_happened(history)
         chosen = self._choose(history, count, versions, deleted=False)
@@ -249,6 +259,18 @@ class Chooser:
         while chosen and not past[-1].kind:
             past.pop()
         return past
+
+    def _is_after_recovery(self, version: Version) -> bool:
+        """Decide whether the old server has made this change only after the moment was recovered.
+
+        The recovered server never got such a version. The times are those of two machines, so they do not decide about
+        a version that a replayed commit may need. A recovery that seems to precede its moment had a wrong clock.
+        """
+        moment = self._moment
+        if moment.recovered_at is None or self._committed_at is None:
+            return False
+        is_needed = version.after < moment.committed and (version.watched or version.before <= moment.end)
+        return not is_needed and self._committed_at < microseconds(moment.recovered_at) < version.changed_us
 
     def _count_happened(self, history: Sequence[Version]) -> int:
         """Count a path's visible versions up to the last one that was made before the moment."""

@@ -20,7 +20,8 @@ def moment_json(moment: Moment) -> Any:
 def parse_moment(saved: Mapping[str, Any]) -> Moment:
     """Read a moment from the JSON value that `moment_json` has made of it."""
     fields = known_fields(Moment, saved)
-    fields |= {name: saved[name] and datetime.fromisoformat(saved[name]) for name in ("committed_at", "at")}
+    times = {name: saved.get(name) for name in ("committed_at", "at", "recovered_at")}
+    fields |= {name: text and datetime.fromisoformat(text) for name, text in times.items()}
     fields["forks"] = tuple(map(tuple, saved["forks"]))
     fields["recoveries"] = tuple(map(parse_recovery, saved.get("recoveries", ())))
     return Moment(**fields)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 
 from threefold.engine.health.recovery_marks import recoveries_in
+from threefold.engine.recover.plan.histories import diverged_parts
 from threefold.engine.recover.plan.log import LogExtent
 from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.plan.targets import Latest, Time
@@ -38,7 +39,8 @@ def moment_of(plan: Plan, stop: StopPoint, extent: LogExtent, point_at: datetime
             timeline, end = each.timeline, max(end, fork)
     forks = tuple(each for each in newest.forks if each[0] < timeline)
     recoveries = tuple(each for each in newest.recoveries if each.timeline <= timeline)
-    return Moment(newest.part, timeline, forks, end, int(stop.quiet_from), committed_at, at, recoveries)
+    diverged = bool(diverged_parts(extent.earlier[-1:], timeline))
+    return Moment(newest.part, timeline, forks, end, int(stop.quiet_from), committed_at, at, recoveries, diverged)
 
 
 def newest_moment(extent: LogExtent) -> Moment:
