@@ -34,13 +34,15 @@ class History:
     """The points of one server, including those before its recovery or image.
 
     ``strays`` are files without a row that a recovery may add, such as those from just after an earlier target.
-    Those in ``optional`` may be part of the site by now: a recovery that was to bring them has not ended.
+    Those in ``optional`` may be part of the site by now: a recovery that was to bring them has not ended. Such a
+    recovery also leaves ``alternatives`` open: a path, the text that the points assume, and another that it may have.
     """
 
     host: str
     points: list[Point]
     strays: frozenset[tuple[str, str]] = frozenset()
     optional: frozenset[str] = frozenset()
+    alternatives: frozenset[tuple[str, str | None, str | None]] = frozenset()
 
     @property
     def content(self) -> Content:
@@ -50,7 +52,7 @@ class History:
         return self.strays.union(*(point.content.files.items() for point in self.points))
 
     def branch(self, host: str, length: int | None = None) -> History:
-        return History(host, self.points[:length], self.versions(), self.optional)
+        return History(host, self.points[:length], self.versions(), self.optional, self.alternatives)
 
 
 @dataclass
@@ -117,17 +119,22 @@ def faults_of(moment: Moment, recovered: Recovered) -> Iterator[str]:
         yield f"{len(wrong)} of {len(wanted.files)} files are wrong, such as {examples}"
 
 
-def _wrong_files(moment: Moment, recovered: Recovered, length: int) -> Iterator[str]:
+def allowed_files(moment: Moment, recovered: Recovered, length: int) -> list[Mapping[str, str]]:
     """Each file must be that of the last certain point, or of a later one up to the moment."""
     points = moment.points
     certain = [
         index for index in range(length) if points[index].promised or (points[index].returned and not recovered.warns)
     ]
-    allowed = [point.content.files for point in points[max(certain, default=0) :]]
+    return [point.content.files for point in points[max(certain, default=0) :]]
+
+
+def _wrong_files(moment: Moment, recovered: Recovered, length: int) -> Iterator[str]:
+    allowed = allowed_files(moment, recovered, length)
     found, versions = recovered.content.files, moment.history.versions()
     for path in set(found).union(*allowed):
         text = found.get(path)
         texts = {files.get(path) for files in allowed}
+        texts |= {other for name, assumed, other in moment.history.alternatives if name == path and assumed in texts}
         is_to_come = text is None and recovered.unfinished
         is_named = path in recovered.named or path in moment.history.optional or recovered.unfinished
         is_extra = None in texts and (path, text) in versions and is_named

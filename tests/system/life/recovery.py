@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import Any
 
 from tests.support.waiting import Polls
-from tests.system.life.history import Moment, Point, Recovered, faults_of, reached
+from tests.system.life.history import Moment, Point, Recovered, allowed_files, faults_of, reached
 from tests.system.life.machine import DISK, Command
 from tests.system.life.world import Site, World
 
@@ -82,9 +82,14 @@ def judge(world: World, site: Site, command: Command, moment: Moment, check: str
         world.fault(check, f"{command.log.name}: {text}")
     if missed := site.application.missed_logins():
         world.fault(check, f"{command.log.name}: an index does not find {missed} users")
-    history = moment.history.branch(site.name, reached(moment, found) or moment.length)
+    length = reached(moment, found) or moment.length
+    history = moment.history.branch(site.name, length)
     if unfinished:
-        found = replace(found, files={**history.content.files, **found.files})
+        assumed, allowed = history.content.files, allowed_files(moment, recovered, length)
+        to_come = set().union(*allowed) - found.files.keys()
+        others = {(path, assumed.get(path), files.get(path)) for path in to_come for files in allowed}
+        history.alternatives |= {each for each in others if each[1] != each[2]}
+        found = replace(found, files={**assumed, **found.files})
         history.optional = frozenset(path for path, _ in history.strays)
     history.points.append(Point(found))
     site.application.history = history
