@@ -22,6 +22,11 @@ def guard_files(settings: Settings) -> GuardFolder:
     return GuardFolder(guard_folder(settings), settings.system.name, settings.system.dsn)
 
 
+def store_addresses(settings: Settings) -> tuple[str, ...]:
+    """Return the value of `Knowledge.stores` for these settings."""
+    return tuple(f"{each.endpoint or ''} {each.url}".strip() for each in settings.store)
+
+
 def dsn_outside_switch(settings: Settings, switch: int, target: str) -> str | None:
     """Return the address of this folder's own primary, if it has no part in the switch that made ``target`` active.
 

@@ -155,6 +155,7 @@ def knowledge_from(record: dict[str, Any]) -> Knowledge:
     """Build a `Knowledge` from its JSON record, and ignore fields of later versions."""
     known = {each.name: record[each.name] for each in fields(Knowledge) if each.name in record}
     known["chain"] = tuple(map(succession_from, record.get("chain", ())))
+    known["stores"] = tuple(record.get("stores", ()))
     return Knowledge(**known)
 
 

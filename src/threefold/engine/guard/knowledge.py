@@ -21,7 +21,7 @@ class Knowledge:
     ``allowed`` means that the stores have recorded the limit; otherwise ``obstacle`` may say why not. ``dsn`` is that
     of the active site, without the password; "" means that of [system]. ``system``, ``part``, ``timeline`` and
     ``epoch`` are those of the log's newest leader, and 0 if there is none. After a switch, ``timeline`` is the lowest
-    that the new primary can have. ``chain`` has the successions.
+    that the new primary can have. ``chain`` has the successions, and ``stores`` the addresses of the stores.
     """
 
     allowed: bool = False
@@ -35,13 +35,16 @@ class Knowledge:
     epoch: int = 0
     part: int = 0
     chain: Chain = ()
+    stores: tuple[str, ...] = ()
 
     def updated(self, news: Knowledge) -> Knowledge:
         """Return the knowledge after ``news`` from the stores, without going back to an older leader.
 
         A stalled leader can overwrite the beacon. So if the news has an older epoch or timeline, the known system,
-        timeline and epoch are kept. So is a longer chain.
+        timeline and epoch are kept. So is a longer chain. News from entirely other stores are about another log.
         """
+        if self.stores and news.stores and set(self.stores).isdisjoint(news.stores):
+            return news
         if len(news.chain) < len(self.chain):
             news = replace(news, chain=self.chain)
         if news.system in {0, self.system} and (news.epoch, news.timeline) < (self.epoch, self.timeline):

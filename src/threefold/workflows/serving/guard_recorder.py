@@ -14,7 +14,7 @@ from typing import Final
 
 from threefold.assembly.bootstrap.alerts import channels_of
 from threefold.assembly.bootstrap.components import Components, active_site_reader, open_parts, primary_of
-from threefold.assembly.bootstrap.guard import guard_files
+from threefold.assembly.bootstrap.guard import guard_files, store_addresses
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.guard.folder import Period
 from threefold.engine.guard.knowledge import Knowledge
@@ -235,4 +235,5 @@ async def read_knowledge(parts: Components, known: Chain) -> tuple[Knowledge, bo
         certain = False
     if not certain:
         raise Unavailable("too few stores answer")
-    return knowledge_of(active, leader, chain), leader is not None and not leader.snapshot_pending
+    news = replace(knowledge_of(active, leader, chain), stores=store_addresses(parts.settings))
+    return news, leader is not None and not leader.snapshot_pending

@@ -14,7 +14,7 @@ from math import inf
 from typing import Final
 
 from threefold.assembly.bootstrap.components import Components
-from threefold.assembly.bootstrap.guard import guard_files
+from threefold.assembly.bootstrap.guard import guard_files, store_addresses
 from threefold.engine.guard.knowledge import Knowledge
 from threefold.engine.guard.primary import Session
 from threefold.engine.guard.process_lock import is_running
@@ -134,5 +134,6 @@ class GuardUpkeep:
         files = guard_files(self._parts.settings)
         if self._limited or files.path.is_dir():
             known = files.knowledge() or Knowledge()
+            news = replace(news, stores=store_addresses(self._parts.settings))
             allowed = known.allowed if obstacle is None else not obstacle
             files.learn(replace(news, allowed=allowed, obstacle=known.obstacle if obstacle is None else obstacle))
