@@ -24,7 +24,9 @@ from threefold.assembly.bootstrap.crm_plugin import runs_crm
 from threefold.assembly.bootstrap.guard import guard_files
 from threefold.assembly.settings.sections import Store
 from threefold.engine.failover.switching.files_agents import stop_agent
+from threefold.engine.recover.files.file_sets import only_files_remain
 from threefold.engine.recover.folder.destination import refuse_running
+from threefold.engine.recover.plan.targets import Latest
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.file_lock import is_locked
@@ -178,7 +180,10 @@ class Stack:
                 self.primary.place = place
         found = FolderContents.DATABASE if self.primary.failed_over else check_primary_folder(self.home.primary)
         if found is FolderContents.DATABASE:
-            if requested:
+            if requested and only_files_remain(self.primary.place.folder, Latest()):
+                note("the database is recovered, but its files are unfinished: continuing with them")
+                await self.run("recover", "--into", str(self.primary.place.folder), "--production", note=note)
+            elif requested:
                 note(f"{self.primary.place.folder} exists: nothing to recover")
             return
         status = await self._status()
