@@ -6,10 +6,11 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from threefold.assembly.bootstrap.components import Components
-from threefold.engine.recover.plan.histories import HistoryChoice, is_after
+from threefold.engine.production.open_fork import OpenFork
+from threefold.engine.recover.plan.histories import HistoryChoice, within_fork
 from threefold.engine.recover.plan.targets import Immediate, Latest, Target
 from threefold.engine.recover.point.history_question import HistoryFacts
-from threefold.engine.recover.point.stored_histories import StoredHistories
+from threefold.engine.recover.point.stored_histories import StoredHistories, read_open_fork
 from threefold.kernel.errors import BadInput, NotFound, Refused
 from threefold.operations.status.recovery_points import RecoveryPoints
 from threefold.storage.vault.chunk_store import Vault
@@ -22,6 +23,7 @@ class HistoryField:
     typed: str = ""
     chosen: HistoryChoice | None = None
     offered: list[dict[str, Any]] = field(default_factory=list)
+    _fork: OpenFork | None = None  # at which the chosen history ends
 
     @property
     def number(self) -> int | None:
@@ -38,6 +40,10 @@ class HistoryField:
         """Return what templates/previews/recover-first.html shows."""
         return {"histories": self.offered, "history": self.typed}
 
+    def reachable(self, target: Target) -> Target:
+        """Return the target, or the end of the chosen history if an open fork ends that earlier. Raises BadInput."""
+        return within_fork(self._fork, target) if self._fork else target
+
     async def narrow(self, parts: Components, all_parts: list[RecoveryPoints], target: Target) -> list[RecoveryPoints]:
         """Return the recovery points of the chosen history, or all of them if the target needs no choice.
 
@@ -46,18 +52,20 @@ class HistoryField:
         newest, catalogue = all_parts[-1].extent, all_parts[-1].catalogue
         if newest is None:
             return all_parts
-        stored = await StoredHistories.read(Vault(parts.stores, parts.keyring, parts.clock), newest)
+        vault = Vault(parts.stores, parts.keyring, parts.clock)
+        stored = await StoredHistories.read(vault, newest, await read_open_fork(vault))
         if not stored.boundaries:
             if self.typed:
                 raise BadInput("the stores show no undecided histories", hint="go back, and open the preview again")
             return all_parts
-        if not (self.typed or is_after(stored.boundaries[0], target, catalogue.summaries, newest)):
+        if not (self.typed or stored.needs_choice(target, catalogue.summaries)):
             return all_parts
         question = await stored.question(catalogue.summaries)
         self.offered = [_shown(each) for each in question.histories]
         if self.typed not in {str(each.number) for each in question.histories}:
             raise Refused(question.message, hint="choose one below; a copy of each shows what it contains")
-        chosen = self.chosen = HistoryChoice(int(self.typed), stored.boundaries)
+        chosen = self.chosen = question.choice(int(self.typed))
+        self._fork = stored.fork if chosen.ends_at_fork else None
         own = {each.extent.part: each for each in all_parts if each.extent and each.extent.part in chosen.parts}
         snapshots = chosen.snapshots(catalogue.summaries)
         lacks_end = chosen.last_part(newest) not in own and isinstance(target, Latest | Immediate)

@@ -119,7 +119,9 @@ async def plan_recovery(parts: Components, target: Target, history: HistoryField
     all_parts, files, (rates, last) = await asyncio.gather(
         points_of_all_parts(parts), _stored_files(parts), _measured(parts)
     )
-    points = _points_for(await history.narrow(parts, all_parts, target), target)
+    own_parts = await history.narrow(parts, all_parts, target)
+    target = history.reachable(target)
+    points = _points_for(own_parts, target)
     assert points.extent is not None  # noqa: S101 - `_points_for` raises otherwise
     plan = replace(choose(points.catalogue.summaries, points.extent, target), history=history.chosen)
     if why := points.unusable(plan.snapshot):

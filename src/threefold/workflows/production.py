@@ -5,17 +5,17 @@ from __future__ import annotations
 import asyncio
 import os
 from contextlib import suppress
-from pathlib import Path
 from shlex import quote
 from typing import Final
 
-from threefold.assembly.bootstrap.components import Components, active_site_reader
+from threefold.assembly.bootstrap.components import Components, active_site_reader, open_parts
 from threefold.assembly.bootstrap.guard import guard_files
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.protection import Protection, Reason
 from threefold.engine.production.judgement import SESSION, Judgement, judge_primary
+from threefold.engine.production.open_fork import OpenFork, StoredFork
 from threefold.engine.production.server_marks import ServerMarks
 from threefold.engine.production.standing import Standing
 from threefold.engine.production.succession import next_choice
@@ -30,8 +30,7 @@ def standing_reason(standing: Standing, leader: LeaderStatus | None, settings: S
     """Explain why a copy or a replaced primary is not protected, with this user's commands."""
     folder = quote(str(settings.folder))
     if os.path.lexists(settings.folder / "up.lock"):
-        runs_only_with_up = settings.system.data_dir == Path("primary")
-        detach = "" if runs_only_with_up else f"threefold down {folder} --release --drop-slot"
+        detach = f"threefold down {folder} --release --drop-slot"
         hint = advice(standing, take_over=f"threefold up {folder} --take-over", detach=detach)
     else:
         detach = "stop Threefold here, and reset synchronous_standby_names"
@@ -77,6 +76,28 @@ async def choose_as_production(primary: PrimaryAddress, judgement: Judgement) ->
         return  # no epoch would use the mark up, and each later clone would have it
     async with await ReplicationLink.connect(primary.dsn, application_name=SESSION) as link:
         await link.create_empty_slot(ServerMarks(primary.slot).chosen(next_choice(judgement.chain)))
+
+
+async def decide_open_fork(settings: Settings, *, streamed: int | None = None) -> OpenFork | None:
+    """Record that a person has kept the protected server as production, and return the fork that this decides.
+
+    With ``streamed``, only the fork of the copy with that `OpenFork.streamed` is decided. Raises ThreefoldError.
+    """
+    async with open_parts(settings, verb="look") as parts:
+        stored = StoredFork(parts.stores, parts.keyring, parts.clock)
+        fork = await stored.read_open()
+        if fork is None or streamed not in {None, fork.streamed}:
+            return None
+        await stored.decide(fork)
+        return fork
+
+
+async def decide_fork_of_copy(settings: Settings, copy: PrimaryAddress) -> None:
+    """Record that a person detaches this copy, if it has noted an open fork. Raises ThreefoldError."""
+    async with await ReplicationLink.connect(copy.dsn, application_name=SESSION) as link:
+        slot = await link.read_slot(copy.slot)
+    if slot is not None and slot.restart is not None:
+        await decide_open_fork(settings, streamed=slot.restart)
 
 
 async def withdraw_choice(primary: PrimaryAddress, judgement: Judgement) -> None:

@@ -2,37 +2,18 @@
 
 from __future__ import annotations
 
-import asyncio
-import copy
-import shutil
-
 import pytest
 
-from tests.support.ports import free_port
-from tests.support.postgres.cluster import Cluster, folder
 from tests.support.sites.guarded import declared, guarded
+from tests.support.sites.other_machine import another_machine, copy_disk
 from tests.support.sites.protect_process import Process, Site, site
 from tests.support.waiting import Polls, until
 from threefold.assembly.bootstrap.guard import dsn_outside_switch
 from threefold.assembly.settings.sections import load
-from threefold.postgres.server.process import Server
 from threefold.storage.quorum.period_keys import PERIODS
 
 pytestmark = pytest.mark.long
 _NOT_LED = "this primary is not protected"
-
-
-def _another_machine(here: Site) -> Site:
-    """Returns a site with the same stores and a copy of the settings, whose PostgreSQL has no folder yet."""
-    other, old = copy.copy(here), here.primary.server
-    other.home = folder("tf-other-")
-    other.config = other.home / "threefold.toml"
-    server = Server(old.binaries, other.home / "data", free_port(), settings=old.settings)
-    other.primary = Cluster(server, other.home)
-    here.servers.append(server)
-    other.config.write_text(here.config.read_text().replace(f"port={old.port}", f"port={server.port}"))
-    shutil.copy(here.home / "master.key", other.home)
-    return other
 
 
 async def _is_not_led(protect: Process, fault: str) -> None:
@@ -48,7 +29,7 @@ async def _status(here: Site, state: str) -> dict:
 
 async def test_a_replaced_primary_confirms_nothing_until_a_person_goes_back() -> None:
     async with guarded(files=False) as system:
-        old, new = system.here, _another_machine(system.here)
+        old, new = system.here, another_machine(system.here)
         system.lose_processes()
         await old.primary.sql("SET synchronous_commit = local; INSERT INTO uploads VALUES ('only here')")
         old.primary.server.kill()
@@ -76,7 +57,7 @@ async def test_a_replaced_primary_confirms_nothing_until_a_person_goes_back() ->
 
 async def test_a_forgotten_rehearsal_does_not_take_over_when_production_is_lost() -> None:
     async with site() as here:
-        protect, spare = await here.protect(), _another_machine(here)
+        protect, spare = await here.protect(), another_machine(here)
         await here.done("snapshot")
         await spare.recover()
         await here.primary.sql("CREATE TABLE after_the_rehearsal ()")
@@ -89,10 +70,9 @@ async def test_a_forgotten_rehearsal_does_not_take_over_when_production_is_lost(
 @pytest.mark.extra
 async def test_a_clone_changes_nothing_of_production_until_a_person_chooses_it() -> None:
     async with guarded() as system:
-        here, clone = system.here, _another_machine(system.here)
+        here, clone = system.here, another_machine(system.here)
         await here.primary.server.stop("fast")
-        copying = await asyncio.create_subprocess_exec("cp", "-a", here.primary.server.data_dir, clone.home / "data")
-        await copying.wait()
+        await copy_disk(here, clone)
         (clone.home / "uploads").mkdir()
         (clone.home / "uploads/staging").write_text("test data")
         await here.primary.server.start()
@@ -138,7 +118,7 @@ async def test_a_draas_server_that_outlives_its_primary_is_no_living_production(
         await here.done("snapshot")
         await here.primary.sql("CREATE TABLE mistake ()")
         here.destroy_primary()
-        new = here if same_address else _another_machine(here)
+        new = here if same_address else another_machine(here)
         await new.recover("--to", "immediate")
         if not same_address:
             await new.protect()

@@ -8,8 +8,17 @@ from types import SimpleNamespace
 import pytest
 
 from threefold.engine.health.loss import reason_of_part
+from threefold.engine.production.open_fork import OpenFork
 from threefold.engine.production.succession import Cause, Succession
-from threefold.engine.recover.plan.histories import HistoryChoice, WantedHistory, diverged_parts, is_after, is_settled
+from threefold.engine.recover.plan.histories import (
+    HistoryChoice,
+    WantedHistory,
+    diverged_parts,
+    is_after,
+    is_beyond_fork,
+    is_settled,
+    within_fork,
+)
 from threefold.engine.recover.plan.targets import Immediate, Latest, Position, Time
 from threefold.kernel.errors import BadInput
 from threefold.kernel.lsn import Lsn
@@ -72,3 +81,27 @@ def test_an_answer_counts_only_for_the_histories_that_were_shown() -> None:
     for number, boundaries in ((1, ()), (3, (0,))):
         with pytest.raises(BadInput):
             WantedHistory(number).among(boundaries)
+
+
+FORK = OpenFork(part=2, lsn=30, parted_at=day(2.6), host="office", streamed=20, seen_at=day(3))
+
+
+def test_an_open_fork_ends_one_history_within_a_part_that_the_newest_shares() -> None:
+    oldest, original, newest = (HistoryChoice(number, (0, 2), FORK.lsn) for number in (1, 2, 3))
+    assert [each.ends_at_fork for each in (oldest, original, newest)] == [False, True, False]
+    snapshots = [SimpleNamespace(part=number, stop=stop) for number, stop in ((0, 10), (1, 90), (2, 30), (2, 31))]
+    assert original.snapshots(snapshots) == snapshots[1:3]
+    assert newest.snapshots(snapshots) == snapshots[1:]
+    assert WantedHistory(answer=original).among((0, 2), 40) is None
+
+
+def test_targets_beyond_an_open_fork_need_a_choice_and_end_there_in_the_earlier_history() -> None:
+    newest = SimpleNamespace(part=2, earlier=[])
+    for target in (Latest(), Time(day(2.7))):
+        assert is_beyond_fork(FORK, target, [], newest)
+        assert within_fork(FORK, target) == Position(Lsn(30))
+    for target in (Time(day(2.6)), Position(Lsn(30))):
+        assert not is_beyond_fork(FORK, target, [], newest)
+        assert within_fork(FORK, target) == target
+    with pytest.raises(BadInput):
+        within_fork(FORK, Position(Lsn(31)))

@@ -14,11 +14,14 @@ from typing import Any, Final
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import primary_of
+from threefold.assembly.bootstrap.guard import guard_files
 from threefold.cli.down.options import DownOptions
+from threefold.cli.down.own_copy import detach_own_copy, is_own_copy
 from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.find_settings import systems_folder
 from threefold.cli.shared.output import Output
+from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.production.judgement import read_postmaster
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.words import plural
@@ -29,6 +32,7 @@ from threefold.setup.existing_primary import ExistingPrimary
 from threefold.setup.home import Home
 from threefold.setup.primary_steps import released_names
 from threefold.workflows.guard_process import stop_guard
+from threefold.workflows.production import decide_fork_of_copy
 
 _ACTIVE_SITE_TIMEOUT_S: Final = 5.0  # commits may be waiting, because the stores are away
 
@@ -39,7 +43,8 @@ def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
     ``stop_servers`` stops `threefold up`, and returns the names of its servers.
     """
     home, output = Home.at(given.folder), given.output
-    if home.owns_primary and (given.drop_slot or given.drop_role or not units_of(home.folder)):
+    is_copy_here = home.owns_primary and not given.drop_role and is_own_copy(home)
+    if home.owns_primary and not is_copy_here and (given.drop_slot or given.drop_role or not units_of(home.folder)):
         hint = "omit --drop-slot and --drop-role" if units_of(home.folder) else "omit --release"
         raise BadInput(f"the database of {given.folder} runs only with `threefold up`", hint=hint)
     primary = None if home.owns_primary else _primary(home, given)
@@ -51,7 +56,12 @@ def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
     lines += [f"Stopped: {', '.join(stopped)}. No confirmed change is lost."] if stopped else []
     lines += [] if stopped or removed else [f"No server of {home.folder} runs."]
     facts |= {"folder": home.folder, "stopped": stopped, "removed": removed}
+    if is_copy_here:
+        start = execute(detach_own_copy(home, drop_slot=given.drop_slot), output)
+        facts |= {"released": True, "commits_wait": False, "dropped_slot": given.drop_slot, "start": start}
+        lines += ["The copy is detached, and stopped. To start it, as the owner of its files:", f"  {escape(start)}"]
     if primary:
+        _decide_fork(home, primary, output)
         more_facts, more_lines = _clean_primary(home, primary, given, administrator)
         facts, lines = facts | more_facts, lines + more_lines
     output.result(facts, *lines)
@@ -80,6 +90,17 @@ async def _are_two_primaries(configured: ExistingPrimary, active: ExistingPrimar
         one, other = await read_postmaster(configured.dsn), await read_postmaster(active.dsn)
         return one is not None and other is not None and one.started != other.started
     return False
+
+
+def _decide_fork(home: Home, primary: ExistingPrimary, output: Output) -> None:
+    """Tell the stores that a copy is not production, so that recoveries do not ask about it."""
+
+    async def decide() -> None:
+        with suppress(ThreefoldError):  # its note then lapses
+            await decide_fork_of_copy(home.settings, PrimaryAddress(primary.dsn, primary_of(home.settings).slot))
+
+    if guard_files(home.settings).site_of_copy() is not None:
+        execute(decide(), output)
 
 
 def _release(home: Home, primary: ExistingPrimary, given: DownOptions) -> tuple[dict[str, Any], Administrator | None]:

@@ -46,8 +46,8 @@ class Continuation:
 
 async def check_continuation(given: RecoverOptions, parts: Components, folder: Path) -> Continuation:
     """Compare the folder's database with the log, and warn if it lacks commits."""
-    is_latest = isinstance(parse_target(given.to), Latest)
     stores, moment, history = only_store(parts.stores, given.from_store), recovered_moment(folder), saved_choice(folder)
+    is_latest = isinstance(parse_target(given.to), Latest) and not (history and history.ends_at_fork)
     try:
         log = await open_quorum_log(stores, parts.keyring, parts.clock, lambda _: None)
         if writes_log(folder, log.extent):

@@ -63,7 +63,7 @@ async def _ask(question: UndecidedHistories) -> HistoryChoice:
             sys.stderr.write("\n")
             raise Refused("no history was chosen", hint="run the same command again, or add --history NUMBER")
         if line.strip() in numbers:
-            return HistoryChoice(int(line), question.boundaries)
+            return question.choice(int(line))
 
 
 async def _read_line() -> str:

@@ -20,7 +20,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.setup.home import Home
-from threefold.workflows.production import choose_as_production, standing_reason, withdraw_choice
+from threefold.workflows.production import choose_as_production, decide_open_fork, standing_reason, withdraw_choice
 
 _POLL_S: Final = 2.0
 _TIMEOUT_S: Final = 15.0
@@ -100,6 +100,8 @@ class ProductionCheck:
         """Let the primary take over, unless it is production beyond doubt."""
         if judgement.is_led and not judgement.standing.needs_person:
             self._output.note("this database is production already")
+            if fork := await decide_open_fork(self._home.settings):
+                self._output.note(f"recoveries no longer ask whether the copy on {escape(fork.host)} is meant")
         else:
             self._output.note("making this database production")
             self._has_chosen = True

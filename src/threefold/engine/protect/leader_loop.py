@@ -22,6 +22,7 @@ from threefold.engine.protect.election_poll import Outcome, wait_for_leadership
 from threefold.engine.protect.epoch import Epoch, MembershipChangeError, NewEpochError
 from threefold.engine.protect.epoch_leader import Leader
 from threefold.engine.protect.fenced_wait import BarredBeacon, wait_for_catch_up
+from threefold.engine.protect.fork_notice import ForkNotice
 from threefold.engine.protect.log_init import Log, NewLog, open_or_create_log
 from threefold.engine.protect.part_report import report_new_part
 from threefold.engine.protect.part_snapshot import PartSnapshot
@@ -70,6 +71,7 @@ class LeaderLoop:
         self._wrapped_key = wrapped_key
         self._admission = Admission(deps, active.switch)
         self._gate = ProductionGate(deps, primary, chosen=overrule)
+        self._fork_notice = ForkNotice(deps, primary.slot)
         self._barred = BarredBeacon(deps)
         self._log_id = 0
         self._last_epoch = 0  # the newest epoch that this server has claimed
@@ -224,6 +226,8 @@ class LeaderLoop:
             await self._adopt_membership(error.membership)
         elif isinstance(error, NotProduction):
             await self._barred.stop()
+            if self._gate.standing.role is Role.COPY:
+                await self._fork_notice.keep(link)
             with suppress(Superseded):
                 await self._connector.while_primary(self._gate.wait_for_choice(link, error))
         elif isinstance(error, Barred):

@@ -24,6 +24,7 @@ Prune deletes:
 
 A part of the log with an undecided loss (health/loss.py) keeps its snapshots, and so its log and its files. If it has
 no snapshot, the last part before it that has one stays: that is the last state of its history that can be recovered.
+The last snapshot before an open fork (production/open_fork.py) stays too.
 
 A manifest that was written after another prune's survey may still lose packs to that prune. The process that takes the
 snapshot detects this and withdraws it (vault/delete_intents.py), unless it crashes first; a revision is never
@@ -57,6 +58,7 @@ from threefold.storage.vault.revisions import by_original, original
 
 FORK_BYTES: Final = 2**30  # more than the largest WAL record: 1020 MiB (PostgreSQL: XLogRecordMaxSize)
 _FOR_LOSS: Final = "for a loss that is not accepted yet"
+_FOR_FORK: Final = "for the point at which a copy has left the log"
 
 Sizes = Mapping[str, Mapping[str, int]]  # key → store → bytes
 
@@ -76,6 +78,7 @@ class Survey:
     behind: Collection[str] = ()  # revisions that are incomplete on a store with a complete listing
     endangered: Collection[str] = ()  # a part is not known to be on two stores, or another prune may be deleting it
     with_loss: Collection[int] = ()  # the parts of the log that have an undecided loss
+    open_fork: tuple[int, int] | None = None  # its part and its LSN
 
 
 @dataclass(slots=True)
@@ -108,6 +111,7 @@ def decide_prune(
     for each in usable:
         if each.part in held:
             found.kept[each.id] = _FOR_LOSS
+    found.kept = _kept_for_fork(survey.open_fork, sure) | _kept_for_fork(survey.open_fork, usable) | found.kept
     begin = window_begin(sure or usable, policy, now)
     found.heads = sorted(found.kept)
     staying = {original(name) for name in found.kept}
@@ -141,6 +145,15 @@ def _parts_for_losses(with_loss: Collection[int], sure: Collection[Summary]) -> 
         first = max((each.part for each in sure if each.part <= part), default=0)
         held.update(range(first, part + 1))
     return held
+
+
+def _kept_for_fork(fork: tuple[int, int] | None, snapshots: Collection[Summary]) -> dict[str, str]:
+    """Return the newest snapshot before the part and the LSN ``fork``, if there is one, with the reason to keep it."""
+    if fork is None:
+        return {}
+    part, lsn = fork
+    earlier = [each for each in snapshots if each.part == part and each.stop <= lsn]
+    return {max(earlier, key=lambda each: each.stop).id: _FOR_FORK} if earlier else {}
 
 
 def _add_segments(found: PruneDecision, survey: Survey, fork_bytes: int) -> None:

@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from threefold.engine.health.stored_losses import StoredLosses
+from threefold.engine.production.open_fork import StoredFork
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, NotFound, Refused, Unavailable
 from threefold.kernel.keys import Keyring
@@ -111,6 +112,7 @@ class Surveyor:
             or wal_begin(summaries[name]) < log_deleted_to.get(summaries[name].part, 0)
         }
         losses = await StoredLosses(self._stores, self._keyring, self._clock).read(extent.earlier)
+        fork = await StoredFork(self._stores, self._keyring, self._clock).read_open()
         survey = Survey(
             summaries,
             packs_of,
@@ -123,6 +125,7 @@ class Surveyor:
             behind=_incomplete_revisions(packs_of, listed, whole),
             endangered=endangered,
             with_loss={each.part.number for each in losses if each.undecided},
+            open_fork=fork.position if fork else None,
         )
         begins = first_needed_lsns(summaries.values())
         segments = {

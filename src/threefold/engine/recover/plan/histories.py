@@ -3,6 +3,9 @@
 A clone, or a machine that was rolled back, has production's id and lacks some of its commits. Its DRaaS server begins a
 new part of the log, and only a person knows which part has the real work. A *boundary* is the last part of such a
 history. It ceases to be one when its loss is decided (health/loss.py), or when a later succession replaces a server.
+
+A clone that lacks no commit continues the same part. If its original notes an open fork (production/open_fork.py), the
+last boundary lies within that part: one history ends at the fork, and the newest has the whole log.
 """
 
 from __future__ import annotations
@@ -12,11 +15,13 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from threefold.engine.health.loss import marked
+from threefold.engine.production.open_fork import OpenFork
 from threefold.engine.production.succession import Chain, replacements
 from threefold.engine.recover.plan.log import LogExtent
 from threefold.engine.recover.plan.log_part import part_for
-from threefold.engine.recover.plan.targets import Target, Time
+from threefold.engine.recover.plan.targets import Latest, Position, Target, Time
 from threefold.kernel.errors import BadInput, NotFound
+from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.history import EarlierPart
 from threefold.storage.quorum.parts import PART_MAX, timeline_of
 from threefold.storage.vault.manifest import Summary
@@ -24,10 +29,14 @@ from threefold.storage.vault.manifest import Summary
 
 @dataclass(frozen=True, slots=True)
 class HistoryChoice:
-    """One of the histories into which the parts with the numbers ``boundaries`` divide the log. The oldest is 1."""
+    """One of the histories into which the parts with the numbers ``boundaries`` divide the log. The oldest is 1.
+
+    ``fork`` is the LSN of an open fork in the last of these parts, and 0 without one.
+    """
 
     number: int
     boundaries: tuple[int, ...]
+    fork: int = 0
 
     @property
     def is_newest(self) -> bool:
@@ -35,10 +44,17 @@ class HistoryChoice:
         return self.number > len(self.boundaries)
 
     @property
+    def ends_at_fork(self) -> bool:
+        """Return whether the stores have this history only up to the open fork."""
+        return bool(self.fork) and self.number == len(self.boundaries)
+
+    @property
     def parts(self) -> range:
         """Return the numbers that the parts of this history can have."""
         ends = (-1, *self.boundaries, PART_MAX)
-        return range(ends[self.number - 1] + 1, ends[self.number] + 1)
+        shares_beginning = self.is_newest and bool(self.fork)
+        before = ends[self.number - 2] if shares_beginning else ends[self.number - 1]
+        return range(before + 1, ends[self.number] + 1)
 
     def last_part(self, newest: LogExtent) -> int:
         """Return the number of the part that has this history's latest state."""
@@ -46,7 +62,10 @@ class HistoryChoice:
 
     def snapshots(self, snapshots: Sequence[Summary]) -> list[Summary]:
         """Return those of the snapshots that were taken in this history."""
-        return [each for each in snapshots if each.part in self.parts]
+        own = [each for each in snapshots if each.part in self.parts]
+        if self.ends_at_fork:
+            return [each for each in own if (each.part, each.stop) <= (self.boundaries[-1], self.fork)]
+        return own
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,13 +79,14 @@ class WantedHistory:
     number: int | None = None
     answer: HistoryChoice | None = None
 
-    def among(self, boundaries: tuple[int, ...]) -> HistoryChoice | None:
+    def among(self, boundaries: tuple[int, ...], fork: int = 0) -> HistoryChoice | None:
         """Return the wanted history, or None if the person has chosen none of these.
 
         Raises BadInput for a number without a boundary: the history that it meant may have been given up since.
         """
-        if self.answer and self.answer.boundaries == boundaries and self.number in {None, self.answer.number}:
-            return self.answer
+        answer = self.answer
+        if answer and (answer.boundaries, answer.fork) == (boundaries, fork) and self.number in {None, answer.number}:
+            return answer
         if self.number is None:
             return None
         if not boundaries:
@@ -74,7 +94,7 @@ class WantedHistory:
             raise BadInput(f"cannot choose history {self.number}: the stores show no undecided histories", hint=hint)
         if not 1 <= self.number <= len(boundaries) + 1:
             raise BadInput(f"history {self.number} not found", hint=f"the histories are 1 to {len(boundaries) + 1}")
-        return HistoryChoice(self.number, boundaries)
+        return HistoryChoice(self.number, boundaries, fork)
 
 
 def diverged_parts(earlier: Sequence[EarlierPart], newest_began_on: int) -> list[EarlierPart]:
@@ -110,3 +130,21 @@ def is_after(boundary: int, target: Target, snapshots: Sequence[Summary], newest
     except BadInput:  # a time at which its part had no snapshot
         ended = next(part.ended for part in newest.earlier if part.number == boundary)
         return isinstance(target, Time) and target.at > datetime.fromisoformat(ended)
+
+
+def is_beyond_fork(fork: OpenFork, target: Target, snapshots: Sequence[Summary], newest: LogExtent) -> bool:
+    """Decide whether a target can have commits from after an open fork."""
+    if isinstance(target, Time):
+        return target.at > fork.parted_at
+    if isinstance(target, Position):
+        return (part_for(snapshots, newest, target), target.lsn) > fork.position
+    return True
+
+
+def within_fork(fork: OpenFork, target: Target) -> Target:
+    """Return the target in the history that ends at an open fork. Raises BadInput for a position after the fork."""
+    end = Position(Lsn(fork.lsn))
+    if isinstance(target, Position) and target.lsn > end.lsn:
+        raise BadInput(f"this history ends at {end}, before {target}", hint="choose an earlier target, or omit --to")
+    is_later = isinstance(target, Latest) or (isinstance(target, Time) and target.at > fork.parted_at)
+    return end if is_later else target

@@ -7,6 +7,7 @@ from dataclasses import asdict, dataclass
 from datetime import UTC, datetime
 from typing import Any
 
+from threefold.engine.recover.plan.histories import HistoryChoice
 from threefold.kernel.errors import Refused
 from threefold.kernel.words import plural, size
 
@@ -17,7 +18,8 @@ class HistoryFacts:
 
     ``host`` is that of its DRaaS server. The stores have it from ``first`` to ``last``. ``commits`` counts those that
     the history ``compared_with`` lacks; unless ``exact``, there may be more. ``database_bytes`` is the size of the
-    snapshot for its latest state, and None if that state has no usable snapshot.
+    snapshot for its latest state, and None if that state has no usable snapshot. ``unprotected_until`` is the last
+    sign of life of a server that went on as a copy after ``last``.
     """
 
     number: int
@@ -29,6 +31,7 @@ class HistoryFacts:
     compared_with: int
     log_bytes: int
     database_bytes: int | None
+    unprotected_until: datetime | None = None
 
     @property
     def place(self) -> str:
@@ -42,28 +45,40 @@ class HistoryFacts:
         if self.commits is not None and (self.commits or self.exact):
             bound = "" if self.exact else "at least "
             changes = f"{bound}{plural(self.commits, 'commit')} that history {self.compared_with} lacks"
+        if self.unprotected_until is not None:
+            changes = f"its later work is in no store (last seen at {_second(self.unprotected_until)} UTC)"
         if self.database_bytes is None:
             return f"{changes}; its latest state cannot be recovered: it has no usable snapshot"
         return f"{changes}; a database of {size(self.database_bytes)}"
 
     def __str__(self) -> str:
         """Return the history's entry in a list, in two lines."""
-        first, last = (f"{each.astimezone(UTC):%Y-%m-%d %H:%M:%S}" for each in (self.first, self.last))
+        first, last = _second(self.first), _second(self.last)
         return f"  {self.number}: on {self.place}, from {first} to {last} UTC\n     {self.contents}"
 
 
 class UndecidedHistories(Refused, kind=Refused.kind):
     """A person has to choose one of the ``histories``, which are oldest first (plan/histories.py)."""
 
-    def __init__(self, histories: Sequence[HistoryFacts], boundaries: tuple[int, ...]) -> None:
+    def __init__(self, histories: Sequence[HistoryFacts], boundaries: tuple[int, ...], fork: int = 0) -> None:
         super().__init__(
             f"the stores have {len(histories)} histories of this database, as after a clone or a rollback of its "
             "machine",
             hint="\n".join(["choose the one with the real work, and add --history NUMBER:", *map(str, histories)]),
         )
         self.histories = histories
-        self.boundaries = boundaries
+        self._boundaries = boundaries
+        self._fork = fork
+
+    def choice(self, number: int) -> HistoryChoice:
+        """Return the answer that chooses the history with this number."""
+        return HistoryChoice(number, self._boundaries, self._fork)
 
     def facts(self) -> dict[str, Any]:
         """Return the histories, for the error's JSON."""
         return {"histories": [asdict(each) for each in self.histories]}
+
+
+def _second(at: datetime) -> str:
+    """Format a time in UTC, to the second and without its zone."""
+    return f"{at.astimezone(UTC):%Y-%m-%d %H:%M:%S}"

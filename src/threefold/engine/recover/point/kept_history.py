@@ -18,7 +18,7 @@ def interrupted_choice(folder: Path) -> HistoryChoice | None:
 def saved_choice(folder: Path) -> HistoryChoice | None:
     """Return the history that the last recovery in this folder has chosen, or None."""
     if saved := _marker(folder).get("history"):
-        return HistoryChoice(saved["number"], tuple(saved["boundaries"]))
+        return HistoryChoice(saved["number"], tuple(saved["boundaries"]), saved.get("fork", 0))
     return None
 
 

@@ -10,7 +10,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from threefold.engine.recover.plan.histories import HistoryChoice, WantedHistory, is_after
+from threefold.engine.production.open_fork import OpenFork
+from threefold.engine.recover.plan.histories import HistoryChoice, WantedHistory, within_fork
 from threefold.engine.recover.plan.log import LogOpener, OpenLog, open_partial_log
 from threefold.engine.recover.plan.log_part import part_for
 from threefold.engine.recover.plan.replay_plan import Plan, choose
@@ -20,9 +21,10 @@ from threefold.engine.recover.point.log_end import check_end, needs_later_report
 from threefold.engine.recover.point.newest_point import find_newest_point, with_newest_point
 from threefold.engine.recover.point.protected_server import LeaderReport, ProtectedServer
 from threefold.engine.recover.point.restore_points import find_restore_point
-from threefold.engine.recover.point.stored_histories import StoredHistories
+from threefold.engine.recover.point.stored_histories import StoredHistories, read_open_fork
 from threefold.kernel.errors import BadInput, Damaged, NotFound, ThreefoldError, Unavailable
 from threefold.kernel.progress import Progress
+from threefold.kernel.time_text import iso
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Summary
@@ -37,7 +39,7 @@ class PointSearch:
     """Finds the snapshot and the part of the log from which a target can be recovered.
 
     ``vault`` has the stores to read, which may be just one of ``all_stores``. `find` sets the fields from ``log`` on,
-    and replaces a ``target`` that is a restore point by its position.
+    and replaces a ``target`` that is a restore point, or the end of a history at an open fork, by its position.
     """
 
     vault: Vault
@@ -64,37 +66,52 @@ class PointSearch:
         self.progress.step("plan", "finding the recovery points", unit="objects")
         now = self.vault.clock.now()
         report = await self._report_for(self.target.at) if isinstance(self.target, Time) else None
-        catalogue, opened = await asyncio.gather(self.vault.catalogue(), self._open())
+        catalogue, opened, fork = await asyncio.gather(self.vault.catalogue(), self._open(), self._open_fork())
         self.snapshots = catalogue.summaries
         for note in catalogue.notes:
             self.progress.note(note)
         self.newest = log = opened if not isinstance(opened, ThreefoldError) else await self._open_damaged(opened)
-        plan, log = await self._choose(log, snapshot)
+        plan, log = await self._choose(log, snapshot, fork)
         self.chosen = plan
         plan = await self._check_end(plan, log, report, now, newest=log is opened)
         if snapshot is None and isinstance(self.target, Latest | Immediate):
             await check_not_superseded(self.all_stores, self.vault.keyring, plan, self.progress.note)
         return plan, log
 
-    async def _choose(self, log: OpenLog, snapshot: str | None) -> tuple[Plan, OpenLog]:
+    async def _choose(self, log: OpenLog, snapshot: str | None, fork: OpenFork | None) -> tuple[Plan, OpenLog]:
         """Choose the history, the part and the snapshot, beginning at the newest part, ``log``.
 
         Raises UndecidedHistories if a person has to choose the history.
         """
         stored, history, snapshots = StoredHistories(self.vault, log.extent), None, self.snapshots
         if self.wanted and snapshot is None:
-            stored = await StoredHistories.read(self.vault, log.extent)
-            history = self.wanted.among(stored.boundaries)
+            stored = await StoredHistories.read(self.vault, log.extent, fork)
+            history = self.wanted.among(stored.boundaries, stored.fork_lsn)
         if history:
             snapshots, log = await self._enter(history, log)
         if isinstance(self.target, RestorePoint):
             await self._find_restore_point(self.target, log, snapshots, snapshot)
         if self.point_snapshot:
             snapshots, snapshot = [self.point_snapshot], self.point_snapshot.id
-        if stored.boundaries and not history and is_after(stored.boundaries[0], self.target, snapshots, log.extent):
+        if not history and stored.needs_choice(self.target, snapshots):
             raise await stored.question(self.snapshots)
+        if history and history.ends_at_fork and stored.fork:
+            self._end_at(stored.fork)
         self.log = log = await self._part(log, snapshots, snapshot)
         return replace(choose(snapshots, log.extent, self.target, snapshot=snapshot), history=history), log
+
+    async def _open_fork(self) -> OpenFork | None:
+        """Read the open fork, if this search asks between histories."""
+        return await read_open_fork(self.vault) if self.wanted else None
+
+    def _end_at(self, fork: OpenFork) -> None:
+        """Move a later target back to the fork, and say what the recovery then lacks."""
+        target = within_fork(fork, self.target)
+        if target != self.target:
+            self.progress.note(
+                f"commits after {iso(fork.parted_at)} may be missing: host {fork.host} went on as an unprotected copy"
+            )
+        self.target = target
 
     async def _enter(self, history: HistoryChoice, newest: OpenLog) -> tuple[Sequence[Summary], OpenLog]:
         """Return the snapshots and the last part of the chosen history. Raises NotFound if it has no snapshot."""

@@ -1,4 +1,4 @@
-"""Reads the undecided histories from the stores (plan/histories.py). A log that has never diverged costs no request."""
+"""Reads the undecided histories from the stores (plan/histories.py), and describes them."""
 
 from __future__ import annotations
 
@@ -12,10 +12,12 @@ from typing import Final
 from threefold.engine.health.beacon import LeaderStatus, read_leader
 from threefold.engine.health.loss import Loss
 from threefold.engine.health.stored_losses import StoredLosses
+from threefold.engine.production.open_fork import OpenFork, StoredFork
 from threefold.engine.production.succession import Cause, Chain
-from threefold.engine.recover.plan.histories import HistoryChoice, diverged_parts, is_settled
+from threefold.engine.recover.plan.histories import HistoryChoice, diverged_parts, is_after, is_beyond_fork, is_settled
 from threefold.engine.recover.plan.log import LogExtent, OpenLog, open_log_quickly
 from threefold.engine.recover.plan.replay_plan import usable_snapshots
+from threefold.engine.recover.plan.targets import Target
 from threefold.engine.recover.point.history_question import HistoryFacts, UndecidedHistories
 from threefold.engine.recover.point.origin_reading import read_chain
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
@@ -32,36 +34,58 @@ _WINDOW_BYTES: Final = 2**20  # the smallest WAL segment: a search for records e
 
 @dataclass(frozen=True, slots=True)
 class StoredHistories:
-    """The histories of a log whose newest part is ``newest``. Each of the ``losses`` ends one of them."""
+    """The histories of a log whose newest part is ``newest``. Each of the ``losses``, and the ``fork``, ends one."""
 
     vault: Vault
     newest: LogExtent
     losses: Sequence[Loss] = ()
     chain: Chain = ()
+    fork: OpenFork | None = None
 
     @classmethod
-    async def read(cls, vault: Vault, newest: LogExtent) -> StoredHistories:
-        """Find the boundaries between the histories. A decision that cannot be read counts as not made."""
+    async def read(cls, vault: Vault, newest: LogExtent, fork: OpenFork | None = None) -> StoredHistories:
+        """Find the boundaries between the histories. A decision that cannot be read counts as not made.
+
+        ``fork`` is the result of `read_open_fork`. A log that has never diverged costs no request.
+        """
+        if fork is not None and fork.position >= (newest.part, newest.end):
+            fork = None  # a single store can be behind
         spans = newest.found.spans if isinstance(newest, Extent) else ()
         parts = diverged_parts(newest.earlier, timeline_of(spans[0].timeline) if spans else newest.timeline)
         if not parts:
-            return cls(vault, newest)
+            return cls(vault, newest, fork=fork)
         chain = await read_chain(vault) or ()
         parts = [part for part in parts if not is_settled(part, chain, newest.system_identifier)]
         losses = await StoredLosses(vault.stores, vault.keyring, vault.clock).read(parts)
-        return cls(vault, newest, [each for each in losses if each.undecided], chain)
+        undecided = [each for each in losses if each.undecided]
+        if fork is not None and any(each.part.number >= fork.part for each in undecided):
+            fork = None  # a later boundary lets the person choose, and --to serves an earlier moment
+        return cls(vault, newest, undecided, chain, fork)
 
     @property
     def boundaries(self) -> tuple[int, ...]:
         """Return the number of the last part of each history but the newest."""
-        return tuple(each.part.number for each in self.losses)
+        parts = tuple(each.part.number for each in self.losses)
+        return (*parts, self.fork.part) if self.fork else parts
+
+    @property
+    def fork_lsn(self) -> int:
+        """Return the value of `HistoryChoice.fork`."""
+        return self.fork.lsn if self.fork else 0
+
+    def needs_choice(self, target: Target, snapshots: Sequence[Summary]) -> bool:
+        """Decide whether a target lies after the end of the oldest history."""
+        if self.losses:
+            return is_after(self.boundaries[0], target, snapshots, self.newest)
+        return self.fork is not None and is_beyond_fork(self.fork, target, snapshots, self.newest)
 
     async def question(self, snapshots: Sequence[Summary]) -> UndecidedHistories:
         """Return the error that describes each history, and asks for a choice. Raises Unavailable."""
         leader = await read_leader(self.vault.stores, self.vault.keyring)
-        choices = [HistoryChoice(number, self.boundaries) for number in range(1, len(self.losses) + 2)]
+        numbers = range(1, len(self.boundaries) + 2)
+        choices = [HistoryChoice(number, self.boundaries, self.fork_lsn) for number in numbers]
         histories = [await self._describe(each, each.snapshots(snapshots), leader) for each in choices]
-        return UndecidedHistories(histories, self.boundaries)
+        return UndecidedHistories(histories, self.boundaries, self.fork_lsn)
 
     async def _describe(
         self, history: HistoryChoice, snapshots: Sequence[Summary], leader: LeaderStatus | None
@@ -73,8 +97,9 @@ class StoredHistories:
             log = await open_log_quickly(vault.stores, vault.keyring, vault.clock, lambda _: None, part=part)
             if usable := usable_snapshots(snapshots, log.extent):
                 facts = replace(facts, database_bytes=usable[-1].size)
-            with suppress(Unavailable):
-                facts = await self._with_commits(facts, history, log)
+            if not history.ends_at_fork:
+                with suppress(Unavailable):
+                    facts = await self._with_commits(facts, history, log)
         return facts
 
     def _recorded(
@@ -86,12 +111,18 @@ class StoredHistories:
         adjacent = self.losses[max(number - 2, 0) : number]
         times += [datetime.fromisoformat(each.part.ended) for each in adjacent]
         host = self._host(history)
-        if leader and leader.part in history.parts:
+        ranges = {each.number: (each.start, each.end) for each in newest.earlier}
+        ranges[newest.part] = newest.start, newest.end
+        fork = self.fork if history.ends_at_fork else None
+        if self.fork and number >= len(self.boundaries):
+            times.append(self.fork.parted_at)
+        if fork:
+            host = fork.host
+            ranges[fork.part] = ranges[fork.part][0], Lsn(fork.lsn)
+        elif leader and leader.part in history.parts:
             host = leader.host
             times.append(datetime.fromisoformat(leader.at))
-        lengths = {part.number: part.end - part.start for part in newest.earlier}
-        lengths[newest.part] = newest.end - newest.start
-        count = None if history.is_newest else self.losses[number - 1].count
+        count = self.losses[number - 1].count if number <= len(self.losses) else None
         return HistoryFacts(
             number,
             host,
@@ -100,8 +131,9 @@ class StoredHistories:
             commits=count.transactions if count else None,
             exact=bool(count and count.exact),
             compared_with=number - 1 if history.is_newest else number + 1,
-            log_bytes=sum(length for part, length in lengths.items() if part in history.parts),
+            log_bytes=sum(end - start for part, (start, end) in ranges.items() if part in history.parts),
             database_bytes=None,
+            unprotected_until=fork.seen_at if fork else None,
         )
 
     def _host(self, history: HistoryChoice) -> str | None:
@@ -117,12 +149,22 @@ class StoredHistories:
         commits = await _commits_from(log, start)
         if commits:
             facts = replace(facts, last=max(facts.first, commits[-1].at))
-        count = self.losses[-1].count
-        if not (history.is_newest and count):
+        if not history.is_newest:
             return facts
-        fork = Lsn.parse(count.fork)
+        if self.fork is not None:
+            is_same_part = self.fork.part == log.extent.part
+            fork, is_exact = (self.fork.lsn if is_same_part else 0), is_same_part
+        elif count := self.losses[-1].count:
+            fork, is_exact = Lsn.parse(count.fork), count.exact
+        else:
+            return facts
         own = sum(each.start >= fork for each in commits)
-        return replace(facts, commits=own, exact=count.exact and start <= fork)
+        return replace(facts, commits=own, exact=is_exact and start <= fork)
+
+
+async def read_open_fork(vault: Vault) -> OpenFork | None:
+    """Return the fork at which a copy may be the real production, or None."""
+    return await StoredFork(vault.stores, vault.keyring, vault.clock).read_open()
 
 
 async def _commits_from(log: OpenLog, start: int) -> list[TimedRecord]:

@@ -7,13 +7,12 @@ same timeline, which only a comparison of the WAL shows.
 from __future__ import annotations
 
 import re
-from bisect import bisect_left
 from dataclasses import dataclass
 from typing import Final
 
 from threefold.engine.health.chosen_end import chosen_ends
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.wal.heap import PositionFinder
+from threefold.postgres.wal.common_records import end_of_common_records
 from threefold.postgres.wal.timeline import History, TimelineSwitch, parse_history
 
 # The reasons that PostgreSQL writes into a history file when a recovery has reached its recovery_target. A server that
@@ -55,14 +54,10 @@ def fork_of_timelines(old: History, end: Lsn, timeline: int, history_file: bytes
 def fork_of_wal(old: bytes, new: bytes, start: Lsn, segment_size: int) -> Fork:
     """Find where two different copies of the WAL part: at the end of the last record that they have in common.
 
-    Both begin at ``start``, which is the start of a page. One common record proves a common history up to it, because
-    it has the position of the previous one, and a checksum. Without one, the fork is at ``start`` and is not exact.
+    Both begin at ``start``, which is the start of a page. Without a common record, the fork is there and is not exact.
     """
-    common = bisect_left(range(len(old)), True, key=lambda last: old[: last + 1] != new[: last + 1])
-    finder = PositionFinder()
-    finder.seek(start, segment_size)
-    finder.feed(old[:common])
-    return Fork(Lsn(finder.end or start), exact=bool(finder.end))
+    end = end_of_common_records(old, new, start, segment_size)
+    return Fork(start, exact=False) if end is None else Fork(end)
 
 
 def _step(history: History, index: int) -> tuple[int, Lsn, int]:

@@ -1,0 +1,76 @@
+"""Production is switched off for its image, and the clone boots first. It lacks no WAL, so it continues the log."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import pytest
+
+from tests.support.sites.other_machine import another_machine, copy_disk
+from tests.support.sites.protect_process import Site, site
+from tests.support.waiting import until
+from threefold.engine.production.open_fork import OpenFork, StoredFork
+
+_KEEP_NOTHING = '[retention]\npitr = "1ms"\ndaily = 0\nweekly = 0\nmonthly = 0\ngrace = "0s"\n'
+
+
+async def _open_fork(here: Site) -> OpenFork | None:
+    async with here.parts() as parts:
+        return await StoredFork(parts.stores, parts.keyring, parts.clock).read_open()
+
+
+@asynccontextmanager
+async def _clone_leads(shutdown: str) -> AsyncIterator[tuple[Site, Site]]:
+    """Yields the original, which has come back as a copy, and its clone."""
+    async with site() as here:
+        here.configure(more=_KEEP_NOTHING)
+        protect, clone = await here.protect(), another_machine(here)
+        await here.done("snapshot")
+        await here.primary.sql("CREATE TABLE notes AS SELECT 'real' AS text")
+        await here.primary.server.stop(shutdown)
+        protect.kill()
+        await copy_disk(here, clone)
+
+        await clone.primary.server.start()
+        await clone.protect()
+        await clone.primary.sql("UPDATE notes SET text = 'test data'")
+        await here.primary.server.start()
+        returned = here.begin_protecting("--wait")
+        await until(lambda: _open_fork(here), "note of the fork", output=lambda: returned.output)
+        yield here, clone
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("shutdown", ["fast", pytest.param("immediate", marks=pytest.mark.extra)])
+async def test_recover_asks_and_prune_keeps_the_state_before_the_clone(shutdown: str) -> None:
+    async with _clone_leads(shutdown) as (here, clone):
+        error = await here.refused("recover", "--into", here.home / "asked")
+        original, newest = error["histories"]
+        assert (error["exit_code"], newest["commits"], newest["unprotected_until"]) == (3, 1, None)
+        assert original["last"] < original["unprotected_until"]
+
+        for verb in ("snapshot", "snapshot", "prune", "prune"):
+            await clone.done(verb)
+        for process in here.processes:
+            process.kill()
+        here.destroy_primary()
+        clone.primary.server.kill()
+        result = await here.recover("--history", "1")
+        assert await here.primary.sql("SELECT text FROM notes") == [("real",)]
+        assert any("may be missing" in note for note in result["notes"])
+        await here.protect()  # its succession decides
+        assert await _open_fork(here) is None
+
+
+@pytest.mark.extra
+async def test_the_protected_history_can_be_recovered_and_detaching_the_copy_decides() -> None:
+    async with _clone_leads("fast") as (here, clone):
+        spare = another_machine(here)
+        await spare.recover("--history", "2")
+        assert await spare.primary.sql("SELECT text FROM notes") == [("test data",)]
+        fork = await _open_fork(here)
+        await clone.done("recover", "--into", clone.home / "before", "--isolated", "--to", fork.parted_at.isoformat())
+
+        await here.done("down", here.home, "--release", "--drop-slot")
+        await clone.done("recover", "--into", clone.home / "decided", "--isolated")
