@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from contextlib import suppress
+from pathlib import Path
 from shlex import quote
 from typing import Final
 
@@ -30,7 +31,8 @@ def standing_reason(standing: Standing, leader: LeaderStatus | None, settings: S
     """Explain why a copy or a replaced primary is not protected, with this user's commands."""
     folder = quote(str(settings.folder))
     if os.path.lexists(settings.folder / "up.lock"):
-        detach = f"threefold down {folder} --release --drop-slot"
+        runs_only_with_up = settings.system.data_dir == Path("primary")
+        detach = "" if runs_only_with_up else f"threefold down {folder} --release --drop-slot"
         hint = advice(standing, take_over=f"threefold up {folder} --take-over", detach=detach)
     else:
         detach = "stop Threefold here, and reset synchronous_standby_names"

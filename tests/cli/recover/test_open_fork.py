@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import pytest
 
+from tests.support.command_line import threefold
+from tests.support.postgres.cluster import PASSWORD, SUPERUSER
 from tests.support.sites.other_machine import another_machine, copy_disk
 from tests.support.sites.protect_process import Site, site
 from tests.support.waiting import until
@@ -35,6 +38,8 @@ async def _clone_leads(shutdown: str) -> AsyncIterator[tuple[Site, Site]]:
         await clone.primary.server.start()
         await clone.protect()
         await clone.primary.sql("UPDATE notes SET text = 'test data'")
+        here.primary.server.settings = {**here.primary.server.settings}
+        del here.primary.server.settings["synchronous_standby_names"]  # `down` cannot change the command line
         await here.primary.server.start()
         returned = here.begin_protecting("--wait")
         await until(lambda: _open_fork(here), "note of the fork", output=lambda: returned.output)
@@ -72,5 +77,7 @@ async def test_the_protected_history_can_be_recovered_and_detaching_the_copy_dec
         fork = await _open_fork(here)
         await clone.done("recover", "--into", clone.home / "before", "--isolated", "--to", fork.parted_at.isoformat())
 
-        await here.done("down", here.home, "--release", "--drop-slot")
+        down = ("down", str(here.home), "--release", "--admin", SUPERUSER)
+        detached = await asyncio.to_thread(threefold, *down, **(here.environment() | {"PGPASSWORD": PASSWORD}))
+        assert detached.returncode == 0, detached.stderr
         await clone.done("recover", "--into", clone.home / "decided", "--isolated")

@@ -1,15 +1,14 @@
-"""A folder with its own database: `up --recover` does not choose between histories, and a copy can be detached."""
+"""`up --recover` does not choose between histories, says how a person does, and continues unfinished files."""
 
 from __future__ import annotations
 
 import json
-import shlex
 import shutil
 import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 import psycopg
@@ -18,9 +17,7 @@ import pytest
 from tests.support import forked
 from tests.support.command_line import last_line, place, threefold
 from tests.support.ports import free_port
-from tests.support.waiting import HANG_S, Polls
-from threefold.assembly.bootstrap.components import primary_of
-from threefold.engine.production.server_marks import ServerMarks
+from tests.support.waiting import HANG_S
 from threefold.setup.home import Home
 
 __all__ = ["place"]  # a fixture
@@ -64,24 +61,23 @@ def test_up_recovers_the_chosen_history(place: Path, monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.extra
-def test_down_detaches_only_a_copy_and_its_database_then_saves_alone(place: Path) -> None:
+def test_up_continues_the_files_of_a_recovery(place: Path) -> None:
     threefold("init", "crm", "--port", str(free_port(10)), cwd=place)
-    home = Home.at(place / "crm")
-    detach = ("down", str(home.folder), "--release", "--drop-slot", "--json")
-    with _running("up", str(home.folder)), psycopg.connect(home.superuser_conninfo(), autocommit=True) as connection:
-        assert last_line(threefold(*detach))["exit_code"] == 2
-        mark = ServerMarks(primary_of(home.settings).slot).copy(1)
-        connection.execute("SELECT pg_create_physical_replication_slot(%s)", (mark,))
-    assert "--release --drop-slot" in last_line(threefold("up", str(home.folder), "--json"))["hint"]
+    home, uploads = Home.at(place / "crm"), place / "app/uploads"
+    uploads.mkdir(parents=True)
+    (uploads / "offer").write_text("signed")
+    with home.config.open("a") as settings:
+        settings.write(f'\n[[files]]\nname = "uploads"\npath = "{uploads}"\n')
+    with _running("up", str(home.folder)):
+        pass
+    shutil.rmtree(home.primary)
+    shutil.rmtree(uploads.parent)
+    obstacles = uploads.parent, home.primary.with_name("primary.files")
+    for each in obstacles:
+        each.touch()
+    assert "not all files" in last_line(threefold("up", str(home.folder), "--recover", "--json"))["error"]
 
-    start = shlex.split(last_line(threefold(*detach))["start"])
-    server = subprocess.Popen(start, user=home.primary.stat().st_uid, cwd="/", stderr=subprocess.DEVNULL)
-    try:
-        for _ in Polls("detached server"):
-            with suppress(psycopg.OperationalError), psycopg.connect(home.superuser_conninfo()) as connection:
-                assert connection.execute("SHOW synchronous_standby_names").fetchone() == ("",)
-                assert connection.execute("SELECT slot_name FROM pg_replication_slots").fetchall() == [(mark,)]
-                break
-    finally:
-        server.send_signal(signal.SIGINT)
-        server.wait(HANG_S)
+    for each in obstacles:
+        each.unlink()
+    with _running("up", str(home.folder), "--recover"):
+        assert (uploads / "offer").read_text() == "signed"

@@ -16,7 +16,6 @@ from rich.markup import escape
 from threefold.assembly.bootstrap.components import primary_of
 from threefold.assembly.bootstrap.guard import guard_files
 from threefold.cli.down.options import DownOptions
-from threefold.cli.down.own_copy import detach_own_copy, is_own_copy
 from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.find_settings import systems_folder
@@ -43,8 +42,7 @@ def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
     ``stop_servers`` stops `threefold up`, and returns the names of its servers.
     """
     home, output = Home.at(given.folder), given.output
-    is_copy_here = home.owns_primary and not given.drop_role and is_own_copy(home)
-    if home.owns_primary and not is_copy_here and (given.drop_slot or given.drop_role or not units_of(home.folder)):
+    if home.owns_primary and (given.drop_slot or given.drop_role or not units_of(home.folder)):
         hint = "omit --drop-slot and --drop-role" if units_of(home.folder) else "omit --release"
         raise BadInput(f"the database of {given.folder} runs only with `threefold up`", hint=hint)
     primary = None if home.owns_primary else _primary(home, given)
@@ -56,10 +54,6 @@ def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
     lines += [f"Stopped: {', '.join(stopped)}. No confirmed change is lost."] if stopped else []
     lines += [] if stopped or removed else [f"No server of {home.folder} runs."]
     facts |= {"folder": home.folder, "stopped": stopped, "removed": removed}
-    if is_copy_here:
-        start = execute(detach_own_copy(home, drop_slot=given.drop_slot), output)
-        facts |= {"released": True, "commits_wait": False, "dropped_slot": given.drop_slot, "start": start}
-        lines += ["The copy is detached, and stopped. To start it, as the owner of its files:", f"  {escape(start)}"]
     if primary:
         _decide_fork(home, primary, output)
         more_facts, more_lines = _clean_primary(home, primary, given, administrator)

@@ -27,12 +27,12 @@ def explanation(standing: Standing, leader: LeaderStatus | None = None) -> str:
 
 
 def advice(standing: Standing, *, take_over: str, detach: str) -> str:
-    """Name the ways on for a replaced server or a copy, one in each line."""
+    """Name the ways on for a replaced server or a copy, one in each line. ``detach`` is "" if that is impossible."""
     if standing.role is Role.REPLACED:
         lines = ["let the application use the new production, and stop this PostgreSQL"]
         lines.append(f"or to go on with this database, without the successor's changes: {take_over}")
     else:
-        lines = [f"to keep it as a copy, without Threefold: {detach}"]
+        lines = [f"to keep it as a copy, without Threefold: {detach}"] if detach else []
         lines.append(f"to make it production, which stops the other server: {take_over}")
     return "\n".join(lines)
 

@@ -1,0 +1,25 @@
+"""What the guard keeps of its earlier knowledge."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from threefold.engine.guard.folder import GuardFolder
+from threefold.engine.guard.knowledge import Knowledge
+from threefold.engine.production.standing import Server
+from threefold.engine.production.succession import Cause, Succession
+
+SUCCESSION = Succession(1, Cause.RECOVERY, system=7, server="new", predecessor="first", at="2026-11-22T10:00:00Z")
+REPLACED = Knowledge(system=7, timeline=2, epoch=5, chain=(SUCCESSION,), stores=("a", "b", "c"))
+
+
+@pytest.mark.parametrize(("stores", "is_deposed"), [(("a", "b", "d"), True), (("x", "y", "z"), False)])
+def test_only_entirely_other_stores_end_a_succession(tmp_path: Path, stores: tuple[str, ...], is_deposed: bool) -> None:
+    folder = GuardFolder(tmp_path, "crm")
+    folder.learn(REPLACED)
+    known = folder.learn(replace(REPLACED, timeline=1, epoch=1, chain=(), stores=stores))
+    assert bool(known.deposed(Server(7, 1))) is is_deposed
+    assert folder.knowledge() == known
