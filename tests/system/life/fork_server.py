@@ -61,6 +61,7 @@ def _import_build() -> None:
         "_strptime",
     ):
         import_module(name)
+    import_module("threefold.kernel.version").version()  # asks git once
     import_module("tests.support.key_derivation").install()
     gc.freeze()  # otherwise the first full collection in each process copies all memory pages
     gc.enable()
