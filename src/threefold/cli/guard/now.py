@@ -72,7 +72,7 @@ async def _look(settings: Settings) -> tuple[Knowledge, bool, bool]:
         async with open_for_status(settings, None) as parts:
             measuring = asyncio.create_task(read_holds(parts))
             try:
-                news, _ = await read_knowledge(parts, known.chain)
+                news, _ = await read_knowledge(parts, known)
                 holds = await measuring
             finally:
                 await cancel_and_wait(measuring)

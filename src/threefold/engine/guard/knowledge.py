@@ -43,13 +43,17 @@ class Knowledge:
         A stalled leader can overwrite the beacon. So if the news has an older epoch or timeline, the known system,
         timeline and epoch are kept. So is a longer chain. News from entirely other stores are about another log.
         """
-        if self.stores and news.stores and set(self.stores).isdisjoint(news.stores):
+        if self.is_of_other_stores(news.stores):
             return news
         if len(news.chain) < len(self.chain):
             news = replace(news, chain=self.chain)
         if news.system in {0, self.system} and (news.epoch, news.timeline) < (self.epoch, self.timeline):
             return replace(news, system=self.system, part=self.part, timeline=self.timeline, epoch=self.epoch)
         return news
+
+    def is_of_other_stores(self, stores: tuple[str, ...]) -> bool:
+        """Decide whether this knowledge is known to come from none of these stores."""
+        return bool(self.stores and stores) and set(self.stores).isdisjoint(stores)
 
     def standing(self, server: Server) -> Standing:
         """Judge a server by this knowledge."""

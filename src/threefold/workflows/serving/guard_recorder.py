@@ -28,7 +28,6 @@ from threefold.engine.health.forecast_facts import read_primary_outlook
 from threefold.engine.production.judgement import read_postmaster
 from threefold.engine.production.life import seems_elsewhere
 from threefold.engine.production.stored_chain import StoredChain
-from threefold.engine.production.succession import Chain
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
@@ -114,7 +113,7 @@ class GuardRecorder:
     async def _round(self, parts: Components, records: GuardRecords) -> None:
         declaring = asyncio.create_task(self._declare(records))
         try:
-            news, has_snapshot = await read_knowledge(parts, self._knowledge.chain)
+            news, has_snapshot = await read_knowledge(parts, self._knowledge)
             self._learn(replace(news, allowed=self._knowledge.allowed, obstacle=self._knowledge.obstacle))  # the fence
         except Unavailable as error:
             self._failed(error)
@@ -223,17 +222,19 @@ class GuardRecorder:
         return ""
 
 
-async def read_knowledge(parts: Components, known: Chain) -> tuple[Knowledge, bool]:
+async def read_knowledge(parts: Components, known: Knowledge) -> tuple[Knowledge, bool]:
     """What the stores say, and whether the newest part of the log has its snapshot. Raises Unavailable."""
+    stores = store_addresses(parts.settings)
+    known_chain = () if known.is_of_other_stores(stores) else known.chain
     try:
         async with asyncio.timeout(_READ_TIMEOUT_S):
             active = await active_site_reader(parts)()
             leader, certain = await find_leader(parts.stores, parts.keyring)
         async with asyncio.timeout(_READ_TIMEOUT_S):
-            chain = await StoredChain(parts.stores, parts.keyring, parts.clock).read(known)
+            chain = await StoredChain(parts.stores, parts.keyring, parts.clock).read(known_chain)
     except TimeoutError:
         certain = False
     if not certain:
         raise Unavailable("too few stores answer")
-    news = replace(knowledge_of(active, leader, chain), stores=store_addresses(parts.settings))
+    news = replace(knowledge_of(active, leader, chain), stores=stores)
     return news, leader is not None and not leader.snapshot_pending
