@@ -80,26 +80,18 @@ async def choose_as_production(primary: PrimaryAddress, judgement: Judgement) ->
         await link.create_empty_slot(ServerMarks(primary.slot).chosen(next_choice(judgement.chain)))
 
 
-async def decide_open_fork(settings: Settings, *, streamed: int | None = None) -> OpenFork | None:
-    """Record that a person has kept the protected server as production, and return the fork that this decides.
-
-    With ``streamed``, only the fork of the copy with that `OpenFork.streamed` is decided. Raises ThreefoldError.
-    """
+async def decide_open_fork(settings: Settings, leader: LeaderStatus) -> OpenFork | None:
+    """Record that a person has kept the leader's primary, and return the fork that was open. Raises ThreefoldError."""
     async with open_parts(settings, verb="look") as parts:
-        stored = StoredFork(parts.stores, parts.keyring, parts.clock)
-        fork = await stored.read_open()
-        if fork is None or streamed not in {None, fork.streamed}:
-            return None
-        await stored.decide(fork)
-        return fork
+        return await StoredFork(parts.stores, parts.keyring, parts.clock).decide((leader.part, leader.settled))
 
 
-async def decide_fork_of_copy(settings: Settings, copy: PrimaryAddress) -> None:
-    """Record that a person detaches this copy, if it has noted an open fork. Raises ThreefoldError."""
-    async with await ReplicationLink.connect(copy.dsn, application_name=SESSION) as link:
-        slot = await link.read_slot(copy.slot)
-    if slot is not None and slot.restart is not None:
-        await decide_open_fork(settings, streamed=slot.restart)
+async def withdraw_open_fork(settings: Settings) -> None:
+    """Tell the stores that this folder's copy is not production, if it has noted a fork. Otherwise that lapses."""
+    if copy := guard_files(settings).copy_id():
+        with suppress(ThreefoldError):
+            async with open_parts(settings, verb="look") as parts:
+                await StoredFork(parts.stores, parts.keyring, parts.clock).withdraw(copy)
 
 
 async def withdraw_choice(primary: PrimaryAddress, judgement: Judgement) -> None:

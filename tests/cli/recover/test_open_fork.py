@@ -24,8 +24,8 @@ async def _open_fork(here: Site) -> OpenFork | None:
 
 
 @asynccontextmanager
-async def _clone_leads(shutdown: str) -> AsyncIterator[tuple[Site, Site]]:
-    """Yields the original, which has come back as a copy, and its clone."""
+async def _clone_leads(shutdown: str, *, idle: bool = False) -> AsyncIterator[tuple[Site, Site]]:
+    """Yields the original, which has come back as a copy, and its clone. ``idle``: they meet before any commit."""
     async with site() as here:
         here.configure(more=_KEEP_NOTHING)
         protect, clone = await here.protect(), another_machine(here)
@@ -37,11 +37,13 @@ async def _clone_leads(shutdown: str) -> AsyncIterator[tuple[Site, Site]]:
 
         await clone.primary.server.start()
         await clone.protect()
-        await clone.primary.sql("UPDATE notes SET text = 'test data'")
         here.primary.server.settings = {**here.primary.server.settings}
         del here.primary.server.settings["synchronous_standby_names"]  # `down` cannot change the command line
         await here.primary.server.start()
         returned = here.begin_protecting("--wait")
+        if idle:
+            await returned.wait_for_output("this primary is not protected")
+        await clone.primary.sql("UPDATE notes SET text = 'test data'")
         await until(lambda: _open_fork(here), "note of the fork", output=lambda: returned.output)
         yield here, clone
 
@@ -70,11 +72,12 @@ async def test_recover_asks_and_prune_keeps_the_state_before_the_clone(shutdown:
 
 @pytest.mark.extra
 async def test_the_protected_history_can_be_recovered_and_detaching_the_copy_decides() -> None:
-    async with _clone_leads("fast") as (here, clone):
+    async with _clone_leads("fast", idle=True) as (here, clone):
         spare = another_machine(here)
         await spare.recover("--history", "2")
         assert await spare.primary.sql("SELECT text FROM notes") == [("test data",)]
         fork = await _open_fork(here)
+        assert (await clone.done("status"))["standing"]["open_fork"]["host"] == fork.host
         await clone.done("recover", "--into", clone.home / "before", "--isolated", "--to", fork.parted_at.isoformat())
 
         down = ("down", str(here.home), "--release", "--admin", SUPERUSER)

@@ -1,15 +1,18 @@
-"""When the note of a copy needs a person."""
+"""When the note of a copy needs a person, and which note the stores keep."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 from datetime import UTC, datetime
 
-from threefold.engine.production.open_fork import LAPSES_AFTER, OpenFork
+from tests.support.storage.memory import MemoryStore
+from threefold.engine.production.open_fork import LAPSES_AFTER, OpenFork, StoredFork
 from threefold.engine.production.succession import Cause, Succession
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.keys import Keyring
 
 NOW = datetime(2026, 11, 22, tzinfo=UTC)
-FORK = OpenFork(part=1, lsn=500, parted_at=NOW, host="office", streamed=400, seen_at=NOW)
+FORK = OpenFork(part=1, lsn=500, parted_at=NOW, host="office", copy="a", seen_at=NOW)
 
 
 def test_a_fork_is_open_until_a_person_decides_or_the_copy_is_long_gone() -> None:
@@ -22,3 +25,22 @@ def test_only_a_replacement_after_the_fork_decides_it() -> None:
     assert not FORK.is_open((Succession(1, Cause.TAKE_OVER, part=1, end=500),), NOW)
     assert FORK.is_open((Succession(1, Cause.RECOVERY, part=0, end=900),), NOW)
     assert FORK.is_open((Succession(1, Cause.DIVERGENCE, part=1, end=900),), NOW)
+
+
+async def test_a_copy_withdraws_only_its_own_note_and_a_decision_covers_all_present_copies() -> None:
+    clock = SystemClock()
+    stored = StoredFork({name: MemoryStore(name) for name in ("S1", "S2", "S3")}, Keyring(bytes(32)), clock)
+
+    async def open_after_note(copy: str, lsn: int) -> str:
+        await stored.note(replace(FORK, copy=copy, lsn=lsn, seen_at=clock.now()))
+        fork = await stored.read_open()
+        return fork.copy if fork else ""
+
+    assert await open_after_note("a", 500) == "a"
+    await stored.withdraw("b")
+    assert await open_after_note("b", 500) == "a"
+    await stored.withdraw("a")
+    assert await open_after_note("b", 500) == "b"
+    assert (await stored.decide((1, 900))).copy == "b"
+    assert [await open_after_note("b", 500), await open_after_note("c", 700)] == ["", ""]
+    assert await open_after_note("d", 901) == "d"

@@ -83,7 +83,7 @@ def test_an_answer_counts_only_for_the_histories_that_were_shown() -> None:
             WantedHistory(number).among(boundaries)
 
 
-FORK = OpenFork(part=2, lsn=30, parted_at=day(2.6), host="office", streamed=20, seen_at=day(3))
+FORK = OpenFork(part=2, lsn=30, parted_at=day(2.6), host="office", copy="a", seen_at=day(3))
 
 
 def test_an_open_fork_ends_one_history_within_a_part_that_the_newest_shares() -> None:

@@ -14,13 +14,11 @@ from typing import Any, Final
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import primary_of
-from threefold.assembly.bootstrap.guard import guard_files
 from threefold.cli.down.options import DownOptions
 from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.find_settings import systems_folder
 from threefold.cli.shared.output import Output
-from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.production.judgement import read_postmaster
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.words import plural
@@ -31,7 +29,7 @@ from threefold.setup.existing_primary import ExistingPrimary
 from threefold.setup.home import Home
 from threefold.setup.primary_steps import released_names
 from threefold.workflows.guard_process import stop_guard
-from threefold.workflows.production import decide_fork_of_copy
+from threefold.workflows.production import withdraw_open_fork
 
 _ACTIVE_SITE_TIMEOUT_S: Final = 5.0  # commits may be waiting, because the stores are away
 
@@ -55,7 +53,7 @@ def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
     lines += [] if stopped or removed else [f"No server of {home.folder} runs."]
     facts |= {"folder": home.folder, "stopped": stopped, "removed": removed}
     if primary:
-        _decide_fork(home, primary, output)
+        execute(withdraw_open_fork(home.settings), output)
         more_facts, more_lines = _clean_primary(home, primary, given, administrator)
         facts, lines = facts | more_facts, lines + more_lines
     output.result(facts, *lines)
@@ -84,17 +82,6 @@ async def _are_two_primaries(configured: ExistingPrimary, active: ExistingPrimar
         one, other = await read_postmaster(configured.dsn), await read_postmaster(active.dsn)
         return one is not None and other is not None and one.started != other.started
     return False
-
-
-def _decide_fork(home: Home, primary: ExistingPrimary, output: Output) -> None:
-    """Tell the stores that a copy is not production, so that recoveries do not ask about it."""
-
-    async def decide() -> None:
-        with suppress(ThreefoldError):  # its note then lapses
-            await decide_fork_of_copy(home.settings, PrimaryAddress(primary.dsn, primary_of(home.settings).slot))
-
-    if guard_files(home.settings).site_of_copy() is not None:
-        execute(decide(), output)
 
 
 def _release(home: Home, primary: ExistingPrimary, given: DownOptions) -> tuple[dict[str, Any], Administrator | None]:

@@ -145,7 +145,8 @@ async def _protect(
                     tasks |= _log_bound(parts, feed, config, snapshot_turn)
                     if renewal:
                         tasks["the locks"] = partial(keep_locked, renewal, parts.clock, report, found.locks.period)
-                    deployment = replace(_deployment(found, parts, feed, lag, snapshot), on_judgement=guard.judged)
+                    deployment = _deployment(found, parts, feed, lag, snapshot)
+                    deployment = replace(deployment, on_judgement=guard.judged, copy_id=guard.copy_id)
                     if found.catch_up.token:
                         tasks["the catch-up listener"] = partial(serve_catch_up, parts, deployment.cache, report)
                     async with background_tasks(tasks, parts.clock, report):

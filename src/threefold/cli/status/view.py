@@ -23,6 +23,7 @@ from threefold.operations.recovery_time.outlook import Outlook
 from threefold.operations.recovery_time.words import about
 from threefold.operations.status import wording
 from threefold.operations.status.recovery_outlook import LONG_LOG_HINT, basis, long_log
+from threefold.operations.status.standing import open_fork_text
 from threefold.operations.status.system_status import ProtectionStatus, SystemStatus
 from threefold.operations.status.watcher import Watcher
 from threefold.operations.status.wording import Line, Tone
@@ -42,6 +43,8 @@ def protection_lines(status: ProtectionStatus, stopped_folder: Path | None) -> l
     lines: list[RenderableType] = [_headline(name, status), *_reasons(assessment, status.at)]
     if status.standing.reasons:  # the leader and the files in the stores are those of another server
         return lines
+    if fork := status.standing.open_fork:
+        lines += _markup([Line(Tone.WARNING, lead=open_fork_text(fork), hint=status.standing.fork_hint)])
     if stopped_folder is not None:
         lines += [
             "  `threefold up` is not running. To start everything:",

@@ -45,14 +45,19 @@ class ProductionCheck:
         self._stays = stays
         self._is_decided = False
         self._has_warned = False
-        self._has_chosen = False
+        self._chosen_by: Judgement | None = None  # the judgement at the time of a person's choice
 
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, error: object, *_: object) -> None:
         """Withdraw the person's choice if it is unused, as after an error or Ctrl-C."""
-        if self._has_chosen and (judgement := await self._judge()):
+        if self._chosen_by is None:
+            return
+        judgement = await self._judge()
+        if judgement is None and error is not None:  # the stores are away; a later boot must not use the choice
+            judgement = self._chosen_by
+        if judgement is not None:
             with suppress(ThreefoldError):
                 await withdraw_choice(self._primary, judgement)
 
@@ -100,11 +105,11 @@ class ProductionCheck:
         """Let the primary take over, unless it is production beyond doubt."""
         if judgement.is_led and not judgement.standing.needs_person:
             self._output.note("this database is production already")
-            if fork := await decide_open_fork(self._home.settings):
+            if judgement.leader and (fork := await decide_open_fork(self._home.settings, judgement.leader)):
                 self._output.note(f"recoveries no longer ask whether the copy on {escape(fork.host)} is meant")
         else:
             self._output.note("making this database production")
-            self._has_chosen = True
+            self._chosen_by = judgement
             await choose_as_production(self._primary, judgement)
         self._is_decided = True
 

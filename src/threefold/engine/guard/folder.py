@@ -94,12 +94,17 @@ class GuardFolder:
         saved = self._saved_role()
         return (saved["site"], saved["switch"]) if saved.get("role") == Role.COPY else None
 
-    def keep_role(self, role: Role | None, site: str, switch: int) -> None:
-        """Save the role of a primary that is a copy or replaced. None deletes the saved role."""
+    def copy_id(self) -> str:
+        """Return the id that tells this copy from others of the same image, or "" if the primary is no copy."""
+        saved = self._saved_role()
+        return str(saved.get("id", "")) if saved.get("role") == Role.COPY else ""
+
+    def keep_role(self, role: Role | None, site: str, switch: int, new_id: str) -> None:
+        """Save the role of a primary that is a copy or replaced, with a random id. None deletes the saved role."""
         if role is None:
             self.role_file.unlink(missing_ok=True)
         elif role is not self.role():
-            self._write(self.role_file, {"role": role, "site": site, "switch": switch, "dsn": self._dsn})
+            self._write(self.role_file, {"role": role, "site": site, "switch": switch, "dsn": self._dsn, "id": new_id})
 
     def _saved_role(self) -> dict[str, Any]:
         """Return the record of `keep_role`, which is empty for production."""

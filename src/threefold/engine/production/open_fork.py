@@ -35,17 +35,21 @@ _FORMAT: Final = DocumentFormat("fork")
 class OpenFork:
     """The copy has the WAL of ``part`` up to ``lsn``, and no commit that the log has after the time ``parted_at``.
 
-    ``host`` is that of the copy's DRaaS server, which last wrote the note at ``seen_at``. ``streamed`` is the LSN of
-    the copy's replication slot, which tells it from other copies. The note with the highest ``number`` counts.
+    ``host`` is that of the copy's DRaaS server, which last wrote the note at ``seen_at``. ``copy`` is the random id
+    that the copy's folder has for it, or "" without one. The note with the highest ``number`` counts.
+
+    A ``decided`` note says that a person has kept the protected server, and covers all forks up to its position. A copy
+    that is detached leaves its note ``withdrawn``, so that another copy can still write one.
     """
 
     part: int
     lsn: int
     parted_at: datetime
     host: str
-    streamed: int
+    copy: str
     seen_at: datetime
     decided: bool = False
+    withdrawn: bool = False
     number: int = 1
 
     @property
@@ -56,7 +60,7 @@ class OpenFork:
     def is_open(self, chain: Chain, now: datetime) -> bool:
         """Decide whether the fork still needs a person. A succession after it has decided it too."""
         is_settled = any(each.replaces and self.position <= each.log_end for each in chain)
-        return not (self.decided or is_settled) and now - self.seen_at < LAPSES_AFTER
+        return not (self.decided or self.withdrawn or is_settled) and now - self.seen_at < LAPSES_AFTER
 
 
 class StoredFork:
@@ -72,19 +76,31 @@ class StoredFork:
         return await self._if_open(await self._read())
 
     async def note(self, fork: OpenFork) -> None:
-        """Store or renew a copy's note, unless it is decided, or an earlier fork is open. Raises Unavailable."""
+        """Store or renew a copy's note, unless it is decided, or another copy's goes first. Raises Unavailable."""
         stored = await self._read()
         if stored is None:
             await self._write(fork)
             return
-        is_decided = stored.decided and stored.position == fork.position
-        has_earlier = stored.position < fork.position and await self._if_open(stored) is not None
-        if not (is_decided or has_earlier):
+        is_decided = stored.decided and fork.position <= stored.position
+        is_others = stored.copy != fork.copy and stored.position <= fork.position
+        if not (is_decided or (is_others and await self._if_open(stored))):
             await self._write(replace(fork, number=stored.number + 1))
 
-    async def decide(self, fork: OpenFork) -> None:
-        """Record that a person has kept the protected server as production. Raises Unavailable."""
-        await self._write(replace(fork, decided=True, number=fork.number + 1))
+    async def decide(self, log_end: tuple[int, int]) -> OpenFork | None:
+        """Record that a person has kept the server whose log reaches this part and LSN. Raises Unavailable.
+
+        Returns the fork that was open, or None.
+        """
+        if fork := await self.read_open():
+            part, lsn = max(log_end, fork.position)
+            await self._write(replace(fork, part=part, lsn=int(lsn), decided=True, number=fork.number + 1))
+        return fork
+
+    async def withdraw(self, copy: str) -> None:
+        """End the note of the copy with this id, if it has one. Raises Unavailable."""
+        fork = await self.read_open()
+        if fork is not None and fork.copy == copy:
+            await self._write(replace(fork, withdrawn=True, number=fork.number + 1))
 
     async def _if_open(self, fork: OpenFork | None) -> OpenFork | None:
         """Return the fork if it is open. The chain is read only if the note itself says so."""
@@ -100,7 +116,7 @@ class StoredFork:
     async def _read(self) -> OpenFork | None:
         """Return the newest note of the stores that answer in time."""
         copies = await read_beacon(self._stores, KEY, lambda body: _FORMAT.open(body, KEY, self._keyring, _fork_from))
-        return copies.newest(lambda each: (each.number, each.decided))
+        return copies.newest(lambda each: (each.number, each.decided, each.withdrawn))
 
     async def _write(self, fork: OpenFork) -> None:
         """Write a note to all stores. Raises Unavailable unless two accept it."""

@@ -46,3 +46,4 @@ class Deployment:
     may_idle: Callable[[], Awaitable[bool]] | None = None  # whether no process needs frequent beacons
     cache: EntryCache = field(default_factory=EntryCache)  # the entries that this process has read
     on_judgement: Callable[[Judgement], None] = lambda _: None  # receives each judgement of the primary's standing
+    copy_id: Callable[[], str] = str  # the id that the folder has for a primary that is a copy, or ""

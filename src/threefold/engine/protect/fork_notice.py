@@ -62,6 +62,7 @@ class ForkNotice:
     def __init__(self, deps: Deployment, slot: str) -> None:
         self._deps = deps
         self._slot = slot
+        self._stored = StoredFork(deps.stores, deps.keyring, deps.clock)
         self._fork: OpenFork | None = None
         self._is_known = False  # whether the copy has an open fork
         self._noted_at = -inf
@@ -71,7 +72,7 @@ class ForkNotice:
         """Note or renew the open fork of the copy at ``link``, if it has one. A failure is retried by the next call."""
         try:
             if not self._is_known:
-                await self._search(link)
+                await self._find(link)
             await self._renew()
         except ThreefoldError as error:
             if error.message != self._failure:
@@ -82,8 +83,16 @@ class ForkNotice:
         """Write the note if there is one, and it is due."""
         deps = self._deps
         if self._fork is not None and deps.clock.monotonic() - self._noted_at >= _RENEW_S:
-            await StoredFork(deps.stores, deps.keyring, deps.clock).note(replace(self._fork, seen_at=deps.clock.now()))
+            await self._stored.note(replace(self._fork, seen_at=deps.clock.now()))
             self._noted_at = deps.clock.monotonic()
+
+    async def _find(self, link: ReplicationLink) -> None:
+        """Take the fork from this copy's earlier note, because its WAL may be gone by now. Otherwise search it."""
+        noted, own_id = await self._stored.read_open(), self._deps.copy_id()
+        if noted is not None and own_id and noted.copy == own_id:
+            self._fork, self._is_known = noted, True
+        else:
+            await self._search(link)
 
     async def _search(self, link: ReplicationLink) -> None:
         """Compare the copy with each epoch that has begun since its last stream, until the two differ."""
@@ -102,13 +111,13 @@ class ForkNotice:
             end = Lsn(span.start + _COMPARED_BYTES)
             log = await self._read_log(extent, start, min(end, extent.end))
             copy = await wal_of_primary(link.dsn, deps.clock, start, min(end, identity.flushed), identity.timeline)
-            if log == copy:
+            if log == copy and len(log) == end - start:
                 continue
             if copy.startswith(log):  # the log's server has written nothing of its own yet
                 return
             if parting := await asyncio.to_thread(parting_at_start, log, copy, start, extent.segment_size):
                 now = deps.clock.now()
-                self._fork = OpenFork(extent.part, int(parting.lsn), parting.at, deps.host, int(slot.restart), now)
+                self._fork = OpenFork(extent.part, int(parting.lsn), parting.at, deps.host, deps.copy_id(), now)
             break
         self._is_known = True
 

@@ -7,7 +7,9 @@ from typing import Any
 
 from threefold.engine.health.loss import LossCount, amount, period, places
 from threefold.engine.health.protection import Protection, Reason
+from threefold.engine.production.open_fork import OpenFork
 from threefold.engine.production.standing import Standing
+from threefold.kernel.time_text import iso
 
 
 @dataclass(frozen=True, slots=True)
@@ -15,11 +17,14 @@ class StandingSeen:
     """The primary's ``standing``, or None if it is unknown.
 
     A copy and a replaced primary have ``reasons``. ``only_here`` counts the commits that only a replaced one has.
+    Production can have an ``open_fork``, which ``fork_hint`` says how to decide.
     """
 
     standing: Standing | None = None
     reasons: tuple[Reason, ...] = ()
     only_here: LossCount | None = None
+    open_fork: OpenFork | None = None
+    fork_hint: str = ""
 
 
 def only_here_reason(count: LossCount | None) -> Reason:
@@ -34,12 +39,22 @@ def only_here_reason(count: LossCount | None) -> Reason:
     return Reason(Protection.UNPROTECTED, text, hint)
 
 
+def open_fork_text(fork: OpenFork) -> str:
+    """Tell production's administrator of a copy that may be the real production."""
+    return (
+        f"A copy on host {fork.host} was started from the same disk as this server, at {iso(fork.parted_at)} or "
+        "later. A recovery would ask which of them is production."
+    )
+
+
 def standing_json(seen: StandingSeen) -> dict[str, Any]:
     """Return the field ``standing`` of `threefold status`."""
     by = seen.standing.by if seen.standing else None
     count = asdict(seen.only_here) if seen.only_here else None
+    fork = seen.open_fork
     return {
         "state": seen.standing.role.value if seen.standing else "unknown",
         "replaced_by": by and {"server": by.server, "host": by.host, "at": by.at, "cause": str(by.cause)},
         "only_here": count and {name: count[name] for name in ("transactions", "exact", "first", "last", "tables")},
+        "open_fork": fork and {"host": fork.host, "parted_at": fork.parted_at, "seen_at": fork.seen_at},
     }

@@ -64,11 +64,13 @@ class GuardUpkeep:
         self._feed.not_production = (
             standing_reason(standing, judgement.leader, settings) if standing.needs_person else None
         )
-        active = self._active or ActiveSite("", None)
+        active, role = self._active or ActiveSite("", None), standing.role if standing.needs_person else None
         with suppress(OSError):  # the primary has the mark that counts
-            guard_files(settings).keep_role(
-                standing.role if standing.needs_person else None, active.site, active.switch
-            )
+            guard_files(settings).keep_role(role, active.site, active.switch, self._parts.clock.new_id())
+
+    def copy_id(self) -> str:
+        """Return the id that `judged` has saved for a copy, or ""."""
+        return guard_files(self._parts.settings).copy_id()
 
     async def run(self) -> None:
         clock, due, pause_s = self._parts.clock, 0.0, _RETRY_S[0]

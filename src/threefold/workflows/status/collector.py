@@ -35,6 +35,8 @@ from threefold.engine.health.judgement import Core, Surroundings, judge
 from threefold.engine.health.loss import Loss
 from threefold.engine.health.protection import Commits, LeaderSeen, Protection, Reason
 from threefold.engine.health.stored_losses import StoredLosses
+from threefold.engine.production.open_fork import StoredFork
+from threefold.engine.production.standing import Role, Standing
 from threefold.engine.protect.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.engine.snapshot.damaged_pages import read_damage
 from threefold.engine.undo.alerts.beacon import read_state
@@ -71,7 +73,13 @@ from threefold.workflows.status.health import forecast_of, setup_of
 from threefold.workflows.status.left_out import ApplicationsSeen, read_applications, read_stored_sets
 from threefold.workflows.status.memory import StatusMemory
 from threefold.workflows.status.sites import read_sites
-from threefold.workflows.status.standing import or_remembered, read_standing, with_only_here, with_standing
+from threefold.workflows.status.standing import (
+    or_remembered,
+    read_standing,
+    with_only_here,
+    with_open_fork,
+    with_standing,
+)
 
 if TYPE_CHECKING:
     from threefold.engine.source.assessment import CopyCondition
@@ -353,6 +361,10 @@ class _Queries:
         self, dsn: str, primary: PrimaryAnswer | ThreefoldError, leader: LeaderStatus | None
     ) -> StandingSeen:
         seen = await self._before_deadline(read_standing(self._parts, dsn, primary, leader), StandingSeen())
+        if seen.standing == Standing(Role.PRODUCTION):
+            stored = StoredFork(self._parts.stores, self._parts.keyring, self._clock)
+            fork = await self._before_deadline(self._memory.recent.get("fork", stored.read_open, lambda _: True), None)
+            return with_open_fork(seen, fork, self._settings)
         return or_remembered(await with_only_here(seen, self._parts, dsn), self._settings)
 
     async def _read_losses(self, leader: LeaderStatus | None) -> tuple[Loss, ...] | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from dataclasses import replace
+from shlex import quote
 
 from threefold.assembly.bootstrap.components import Components, primary_of
 from threefold.assembly.bootstrap.guard import guard_files
@@ -15,6 +16,7 @@ from threefold.engine.health.loss import LossCount
 from threefold.engine.health.protection import Protection
 from threefold.engine.production.judgement import judge_primary
 from threefold.engine.production.life import Postmaster, leads_for
+from threefold.engine.production.open_fork import OpenFork
 from threefold.engine.production.standing import Role, Standing
 from threefold.engine.protect.primary_watch import PrimaryAnswer
 from threefold.kernel.errors import ThreefoldError
@@ -50,6 +52,15 @@ def or_remembered(seen: StandingSeen, settings: Settings) -> StandingSeen:
     if role is None:
         return seen
     return StandingSeen(Standing(role), (standing_reason(Standing(role), None, settings),))
+
+
+def with_open_fork(seen: StandingSeen, fork: OpenFork | None, settings: Settings) -> StandingSeen:
+    """Add an open fork to the standing of production, with the commands that decide it."""
+    if fork is None:
+        return seen
+    folder = quote(str(settings.folder))
+    hint = f"if this is production, detach the copy, or run here: threefold up {folder} --take-over"
+    return replace(seen, open_fork=fork, fork_hint=hint)
 
 
 async def with_only_here(seen: StandingSeen, parts: Components, dsn: str) -> StandingSeen:

@@ -94,6 +94,11 @@ class PointSearch:
         if self.point_snapshot:
             snapshots, snapshot = [self.point_snapshot], self.point_snapshot.id
         if not history and stored.needs_choice(self.target, snapshots):
+            if fork and not stored.fork:
+                self.progress.note(
+                    f"host {fork.host} left the log at {iso(fork.parted_at)}, and went on as a copy; if it had the "
+                    "real work, give that time to --to"
+                )
             raise await stored.question(self.snapshots)
         if history and history.ends_at_fork and stored.fork:
             self._end_at(stored.fork)
