@@ -8,13 +8,15 @@ import pytest
 
 from tests.support.sites.protect_process import site
 from tests.support.sites.recovery import KEYRING
+from threefold.engine.health.loss import reason_of_part
 from threefold.engine.health.recovery_marks import recovery_mark
-from threefold.engine.recover.point.doubts import _within_period, lost_period
+from threefold.engine.recover.point.doubts import _within_period, is_of_other_history, lost_period
 from threefold.engine.recover.wal.stop_point import StopPoint
 from threefold.kernel.lsn import Lsn
 from threefold.storage.files.choice import Moment
 from threefold.storage.quorum.declarations import Declared
 from threefold.storage.quorum.degraded import LIMITS
+from threefold.storage.quorum.history import EarlierPart, Span
 from threefold.storage.quorum.period_keys import period_key
 
 
@@ -45,6 +47,15 @@ def test_only_a_time_at_the_end_of_a_replaced_server_is_in_doubt(last, following
 async def test_a_period_that_never_ended_is_named_after_the_log_has_moved_on(end, warns):
     stop = StopPoint(Lsn(end), 1, None, Lsn(end))
     assert bool(await _within_period(declared(period_key(7, 1, 0x100, "a")), EXTENT, stop)) == warns
+
+
+@pytest.mark.parametrize(("part", "ended", "is_other"), [(0, 11, False), (0, 13, True), (1, 11, True), (1, 13, False)])
+def test_the_period_of_a_clone_is_not_that_of_its_original(part, ended, is_other):
+    def earlier(lacks):
+        return [EarlierPart((Span(1, 0, 1, Lsn(0), Lsn(8)),), 2, hour(12).isoformat(), reason_of_part("", lacks=lacks))]
+
+    assert is_of_other_history(hour(ended), part, earlier(lacks=True)) == is_other
+    assert not is_of_other_history(hour(ended), part, earlier(lacks=False))  # a lost slot
 
 
 @pytest.mark.long

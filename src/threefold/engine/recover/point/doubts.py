@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime
 from itertools import pairwise
 from typing import Final
 
+from threefold.engine.health.loss import marked
 from threefold.engine.health.recovery_marks import recoveries_in
 from threefold.engine.recover.plan.log import LogExtent
 from threefold.engine.recover.plan.targets import Latest, Time
@@ -18,6 +20,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.timeline import parse_history
 from threefold.storage.quorum.declarations import Declared
 from threefold.storage.quorum.degraded import DRAINED, concerns
+from threefold.storage.quorum.history import EarlierPart
 from threefold.storage.quorum.period_keys import place_of
 from threefold.storage.quorum.recovery_reader import Extent
 
@@ -36,7 +39,8 @@ async def note_guard(search: PointSearch, extent: LogExtent, stop: StopPoint) ->
     if not isinstance(search.target, Latest):
         declared = await extent.declared.completed()
         lost = lost_period(extent, declared, stop, search.target.at) if isinstance(search.target, Time) else ""
-        doubt = lost or await _within_period(declared, extent, stop)
+        parts = search.newest.extent.earlier if search.newest else ()
+        doubt = lost or await _within_period(declared, extent, stop, parts)
     elif search.protected is not None and (extent.declared.limited or not extent.declared.complete):
         leads_another = search.chosen is not None and search.chosen.is_earlier_history
         leader = None if leads_another else await search.protected.last_report()
@@ -103,11 +107,23 @@ def _last_stored(last: datetime | None, end: Lsn) -> str:
     return f"{last:%Y-%m-%d %H:%M:%S} UTC ({end})" if last else str(end)
 
 
-async def _within_period(declared: Declared, extent: LogExtent, stop: StopPoint) -> str:
+def is_of_other_history(ended_at: datetime, part: int, earlier: Sequence[EarlierPart]) -> bool:
+    """Decide whether a period that ended at this time is another server's than that of a part of the log.
+
+    A clone has the timeline and the positions of its original. So only the time tells their periods apart: they
+    end on different sides of the end of a part whose WAL the next primary lacked.
+    """
+    return any((part <= each.number) != (ended_at <= datetime.fromisoformat(each.ended)) for each in marked(earlier))
+
+
+async def _within_period(
+    declared: Declared, extent: LogExtent, stop: StopPoint, parts: Sequence[EarlierPart] = ()
+) -> str:
     """Return a warning if the recovery stops within a period in which the guard stood in, or else "".
 
     In such a period, a commit can be confirmed before its file is stored. So a database that is recovered to that
-    moment can refer to missing files. Only the last few ended periods that began before ``stop`` are read.
+    moment can refer to missing files. Only the last few ended periods that began before ``stop`` are read. ``parts``
+    are those before the log's newest part.
     """
     system = extent.system_identifier
     places = {key: place for key in declared.holders if (place := place_of(key))}
@@ -120,7 +136,9 @@ async def _within_period(declared: Declared, extent: LogExtent, stop: StopPoint)
             )
     for key in sorted((each for each in earlier if each.endswith(DRAINED)), reverse=True)[:_READ_PERIODS]:
         with suppress(Damaged, Unavailable):
-            if ((ended := await declared.read(key)).end or 0) > stop.end:
+            ended = await declared.read(key)
+            is_own = not is_of_other_history(datetime.fromisoformat(ended.at), extent.part, parts)
+            if is_own and (ended.end or 0) > stop.end:
                 return (
                     f"this moment is in a period in which work went on unprotected, from {ended.start} until "
                     f"{ended.moment}: files that were saved in it may be missing, as they were stored later"
