@@ -78,9 +78,11 @@ async def test_the_protected_history_can_be_recovered_and_detaching_the_copy_dec
         assert await spare.primary.sql("SELECT text FROM notes") == [("test data",)]
         fork = await _open_fork(here)
         assert (await clone.done("status"))["standing"]["open_fork"]["host"] == fork.host
+        assert "may be the original" in str((await here.done("status"))["reasons"])
         await clone.done("recover", "--into", clone.home / "before", "--isolated", "--to", fork.parted_at.isoformat())
 
         down = ("down", str(here.home), "--release", "--admin", SUPERUSER)
         detached = await asyncio.to_thread(threefold, *down, **(here.environment() | {"PGPASSWORD": PASSWORD}))
         assert detached.returncode == 0, detached.stderr
+        assert "This database is a copy" in detached.stdout
         await clone.done("recover", "--into", clone.home / "decided", "--isolated")

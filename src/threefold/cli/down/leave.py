@@ -14,6 +14,7 @@ from typing import Any, Final
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import primary_of
+from threefold.assembly.bootstrap.guard import guard_files
 from threefold.cli.down.options import DownOptions
 from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
@@ -49,7 +50,9 @@ def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
     removed = _remove_services(home, output)
     stopped = stop_servers() + ["guard"] * stop_guard(home.settings)
     lines += [f"Removed {plural(len(removed), 'unit')} of systemd."] if removed else []
-    lines += [f"Stopped: {', '.join(stopped)}. No confirmed change is lost."] if stopped else []
+    is_production = guard_files(home.settings).role() is None
+    assurance = " No confirmed change is lost." if is_production else ""
+    lines += [f"Stopped: {', '.join(stopped)}.{assurance}"] if stopped else []
     lines += [] if stopped or removed else [f"No server of {home.folder} runs."]
     facts |= {"folder": home.folder, "stopped": stopped, "removed": removed}
     if primary:

@@ -7,6 +7,7 @@ import os
 import sys
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from textwrap import fill
 from typing import Final
 
 from threefold.cli.recover.options import RecoverOptions
@@ -20,6 +21,7 @@ from threefold.kernel.progress import Progress
 from threefold.kernel.words import sentence
 
 _MAX_LINE_BYTES: Final = 4096
+_WIDTH: Final = 80
 
 
 def check_history(given: RecoverOptions) -> None:
@@ -54,7 +56,7 @@ async def recover_chosen(
 async def _ask(question: UndecidedHistories) -> HistoryChoice:
     """List the histories, and ask until the answer is one of them. Raises Refused at the end of the input."""
     numbers = [str(each.number) for each in question.histories]
-    sys.stderr.write("\n".join([sentence(question.message), *map(str, question.histories), ""]))
+    sys.stderr.write("\n".join([fill(sentence(question.message), _WIDTH), *map(str, question.histories), ""]))
     while True:
         sys.stderr.write(f"Which history has the real work? Type {' or '.join(numbers)}: ")
         sys.stderr.flush()

@@ -19,6 +19,7 @@ from threefold.cli.shared.output import Output
 from threefold.engine.guard import process_lock
 from threefold.engine.health.manager import Tool
 from threefold.engine.health.manager_advice import REMOVE_HOOK, drop_slot
+from threefold.engine.production.standing import Role
 from threefold.kernel import words
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
@@ -29,6 +30,12 @@ from threefold.setup.home import Home
 from threefold.setup.primary_steps import release_refusal, released_names
 from threefold.supervisor.processes import accepts_connections
 from threefold.workflows.guard_process import guard_pid
+
+_NOT_PRODUCTION: dict[Role | None, str] = {
+    Role.COPY: "This database is a copy. Delete Threefold's folder: it has production's keys.",
+    Role.REPLACED: "[yellow]This primary was replaced, so production gets nothing that is saved here.[/]\n"
+    "Keep the application stopped, copy what you need, and stop this PostgreSQL.",
+}
 
 
 def configured_primary(home: Home) -> ExistingPrimary:
@@ -127,10 +134,12 @@ async def _unprotected(home: Home, primary: ExistingPrimary) -> list[str]:
     with suppress(ThreefoldError):
         manager, has_slot = await primary.manager(), await primary.has_slot(slot)
     drop = escape(drop_slot(manager, slot)) if manager else f"threefold down {folder} --release --drop-slot"
+    role = guard_files(home.settings).role() if primary.dsn == configured_primary(home).dsn else None
+    again = f"To protect them again:  threefold up {folder}{'' if manager else ' --admin postgres'}"
     return [
         "Commits do not wait for Threefold, and new changes are [bold]not protected[/].",
-        f"To protect them again:  threefold up {folder}{'' if manager else ' --admin postgres'}",
+        _NOT_PRODUCTION.get(role, again),
         *([REMOVE_HOOK] if manager and manager.tool is Tool.PATRONI else []),
-        *(["Until then the primary keeps its WAL, which can fill its disk. To stop that:"] if has_slot else []),
+        *(["The primary keeps its WAL, which can fill its disk. To stop that:"] if has_slot else []),
         *([f"  {drop}"] if has_slot else []),
     ]

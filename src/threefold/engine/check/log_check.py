@@ -119,6 +119,7 @@ def finding(decision: Continuation | NewPart | None, lost_slot: str) -> Prefligh
         return PreflightFinding(_NAME, Level.FINE, f"the primary continues the log at {decision.at}{slot}")
     lacks = "; confirmed changes that it lacks stay recoverable from the stores" if decision.lacks else ""
     detail = f"protect will begin a new part of the log and take a new snapshot, because {decision.reason}{slot}{lacks}"
+    detail += "; a copy or a replaced primary first needs --take-over" if decision.lacks else ""
     return PreflightFinding(_NAME, Level.WARNING, detail, "-- shell: threefold protect")
 
 

@@ -197,7 +197,7 @@ async def _part(link: ReplicationLink, stores: SetStores) -> int:
         await clock.sleep(_LEADER_POLL_S)
     raise Unavailable(
         "no DRaaS server protects this primary",
-        hint="files belong to a history of the database: start `threefold protect`",
+        hint="files belong to a history of the database: start `threefold protect`, or see `threefold status`",
     )
 
 

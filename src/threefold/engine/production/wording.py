@@ -19,17 +19,19 @@ def explanation(standing: Standing, leader: LeaderStatus | None = None) -> str:
     if standing.role is Role.CANDIDATE:
         return "this recovered database has not taken over from production yet"
     if standing.role is Role.COPY:
-        return f"this database is an unprotected copy: production is another server{_protected_from(leader)}"
+        return f"this database is an unprotected copy: production is another server{_whereabouts(leader)}"
     if (by := standing.by) is None:
-        return f"this primary was replaced: a recovered or promoted server has taken over{_protected_from(leader)}"
-    successor = "a recovered server" if by.cause == Cause.RECOVERY else "a server that a person chose"
-    return f"this primary was replaced at {_moment(by.at)}: {successor} has taken over, protected from {by.host}"
+        return f"this primary was replaced: a recovered or promoted server has taken over{_whereabouts(leader)}"
+    successor = "a recovered server" if by.cause == Cause.RECOVERY else "another server"
+    how = "" if by.cause == Cause.RECOVERY else " on request"
+    return f"this primary was replaced at {_moment(by.at)}: {successor} has taken over{how} (Threefold on {by.host})"
 
 
 def advice(standing: Standing, *, take_over: str, detach: str) -> str:
     """Name the ways on for a replaced server or a copy, one in each line. ``detach`` is "" if that is impossible."""
     if standing.role is Role.REPLACED:
-        lines = ["let the application use the new production, and stop this PostgreSQL"]
+        lines = ["let the application use the new production, and copy what exists only here"]
+        lines.append(f"then, before you stop this PostgreSQL: {detach}" if detach else "then stop this PostgreSQL")
         lines.append(f"or to go on with this database, without the successor's changes: {take_over}")
     else:
         lines = [f"to keep it as a copy, without Threefold: {detach}"] if detach else []
@@ -37,12 +39,12 @@ def advice(standing: Standing, *, take_over: str, detach: str) -> str:
     return "\n".join(lines)
 
 
-def _protected_from(leader: LeaderStatus | None) -> str:
+def _whereabouts(leader: LeaderStatus | None) -> str:
     """Name the host of production's DRaaS server, and the last sign of life of its primary."""
     if leader is None:
         return ""
     last = leader.commits.wal_end_at if leader.commits else ""
-    return f", protected from {leader.host} (last sign of life: {_moment(last or leader.at)})"
+    return f" (Threefold on {leader.host}, last sign of life: {_moment(last or leader.at)})"
 
 
 def _moment(iso: str) -> str:

@@ -29,7 +29,7 @@ class StandingSeen:
 
 def only_here_reason(count: LossCount | None) -> Reason:
     """Say which commits exist only on a replaced primary. ``count`` is None if they cannot be counted."""
-    hint = "copy what you need to production, for example with pg_dump, before you delete this database"
+    hint = "copy what you need to production: rows, for example with pg_dump, and the files of that time"
     if count is None or not (count.transactions or count.exact):
         return Reason(Protection.UNPROTECTED, "commits may exist only here: they cannot be counted from its WAL", hint)
     if not count.transactions:
@@ -42,9 +42,18 @@ def only_here_reason(count: LossCount | None) -> Reason:
 def open_fork_text(fork: OpenFork) -> str:
     """Tell production's administrator of a copy that may be the real production."""
     return (
-        f"A copy on host {fork.host} was started from the same disk as this server, at {iso(fork.parted_at)} or "
-        "later. A recovery would ask which of them is production."
+        f"An unprotected server on host {fork.host} was started from the same disk as this one, at "
+        f"{iso(fork.parted_at)} or later. A recovery would ask which of them is production."
     )
+
+
+def original_reason(fork: OpenFork) -> Reason:
+    """Tell the administrator of a copy with an open fork that this may be the real production."""
+    text = (
+        f"this may be the original: both servers were started from the same disk of {iso(fork.parted_at)}, and the "
+        "other one was first. What is saved here since then exists only here"
+    )
+    return Reason(Protection.UNPROTECTED, text, "if people work here, make it production")
 
 
 def standing_json(seen: StandingSeen) -> dict[str, Any]:

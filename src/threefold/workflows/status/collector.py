@@ -361,7 +361,7 @@ class _Queries:
         self, dsn: str, primary: PrimaryAnswer | ThreefoldError, leader: LeaderStatus | None
     ) -> StandingSeen:
         seen = await self._before_deadline(read_standing(self._parts, dsn, primary, leader), StandingSeen())
-        if seen.standing == Standing(Role.PRODUCTION):
+        if seen.standing in {Standing(Role.PRODUCTION), Standing(Role.COPY)}:
             stored = StoredFork(self._parts.stores, self._parts.keyring, self._clock)
             fork = await self._before_deadline(self._memory.recent.get("fork", stored.read_open, lambda _: True), None)
             return with_open_fork(seen, fork, self._settings)

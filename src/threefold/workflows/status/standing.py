@@ -20,7 +20,7 @@ from threefold.engine.production.open_fork import OpenFork
 from threefold.engine.production.standing import Role, Standing
 from threefold.engine.protect.primary_watch import PrimaryAnswer
 from threefold.kernel.errors import ThreefoldError
-from threefold.operations.status.standing import StandingSeen, only_here_reason
+from threefold.operations.status.standing import StandingSeen, only_here_reason, original_reason
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.workflows.production import standing_reason
 
@@ -55,11 +55,14 @@ def or_remembered(seen: StandingSeen, settings: Settings) -> StandingSeen:
 
 
 def with_open_fork(seen: StandingSeen, fork: OpenFork | None, settings: Settings) -> StandingSeen:
-    """Add an open fork to the standing of production, with the commands that decide it."""
+    """Add an open fork to the standing of production, with the command that decides it, or to that of its copy."""
     if fork is None:
         return seen
+    if seen.standing == Standing(Role.COPY):
+        is_own = fork.copy == guard_files(settings).copy_id()
+        return replace(seen, reasons=(*seen.reasons, original_reason(fork))) if is_own else seen
     folder = quote(str(settings.folder))
-    hint = f"if this is production, detach the copy, or run here: threefold up {folder} --take-over"
+    hint = f"if this is production, detach the other server, or run here: threefold up {folder} --take-over"
     return replace(seen, open_fork=fork, fork_hint=hint)
 
 

@@ -5,11 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from datetime import UTC, datetime
-from typing import Any
+from textwrap import fill
+from typing import Any, Final
 
 from threefold.engine.recover.plan.histories import HistoryChoice
 from threefold.kernel.errors import Refused
 from threefold.kernel.words import plural, size
+
+_WIDTH: Final = 72  # an error indents its hint
+_INDENT: Final = " " * 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,15 +50,19 @@ class HistoryFacts:
             bound = "" if self.exact else "at least "
             changes = f"{bound}{plural(self.commits, 'commit')} that history {self.compared_with} lacks"
         if self.unprotected_until is not None:
-            changes = f"its later work is in no store (last seen at {_second(self.unprotected_until)} UTC)"
+            changes = (
+                f"its server went on unprotected (last seen at {_second(self.unprotected_until)} UTC), and keeps that "
+                "work if you run `threefold up --take-over` there instead"
+            )
         if self.database_bytes is None:
             return f"{changes}; its latest state cannot be recovered: it has no usable snapshot"
         return f"{changes}; a database of {size(self.database_bytes)}"
 
     def __str__(self) -> str:
-        """Return the history's entry in a list, in two lines."""
+        """Return the history's entry in a list: its period, and below it its contents."""
         first, last = _second(self.first), _second(self.last)
-        return f"  {self.number}: on {self.place}, from {first} to {last} UTC\n     {self.contents}"
+        contents = fill(self.contents, _WIDTH, initial_indent=_INDENT, subsequent_indent=_INDENT)
+        return f"  {self.number}: on {self.place}, from {first} to {last} UTC\n{contents}"
 
 
 class UndecidedHistories(Refused, kind=Refused.kind):
