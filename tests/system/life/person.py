@@ -258,7 +258,8 @@ class Person:
         site.forbidden.clear()
         site.informed = False
         self._world.sites[self._before.production].protected = False
-        site.started[0].prints("starting the")
+        for booting in site.started[:1]:  # none at a site that has run since its set-up
+            booting.prints("starting the")
         _require_start(site.threefold(f"{_UP_AS_ADMIN} --take-over"))
         checks.until_protected(site)
 
