@@ -138,11 +138,11 @@ class Machine:
         command = [self.software.python(self.commit), "-m", "threefold", *arguments, "--json"]
         return self._start(arguments[0], command, {"LIFE_MACHINE": str(self._first_pid), **variables})
 
-    def start_postgres(self) -> None:
+    def start_postgres(self, data: str = "data") -> None:
         user = self.software.account
-        (self.disk / "data/postmaster.pid").unlink(missing_ok=True)
+        (self.disk / data / "postmaster.pid").unlink(missing_ok=True)
         enter = ["nsenter", f"--target={self._first_pid}", "--all", f"--setuid={user.uid}", f"--setgid={user.gid}"]
-        server = self._start("postgres", [*enter, self.software.postgres / "postgres", "-D", f"{DISK}/data"], {})
+        server = self._start("postgres", [*enter, self.software.postgres / "postgres", "-D", f"{DISK}/{data}"], {})
         if not server.prints("ready to accept connections"):
             raise server.failure()
 

@@ -140,6 +140,8 @@ class Person:
         if is_new_clone:
             self._until_protected()
         site.boot(connected=not state.cut)
+        if site.has_agent and state.role is Role.REPLACED:
+            _start_by_hand(site)
         site.informed |= state.role is Role.REPLACED and state.online
         if state.role is Role.RIVAL:
             world.undecided = True
@@ -298,6 +300,12 @@ class Person:
         command = site.threefold(words)
         if command.code() and site is self._world.production:
             raise command.failure()
+
+
+def _start_by_hand(site: Site) -> None:
+    """Starts the database of a replaced site if its agent refuses to, as a person might."""
+    if not site.started[0].prints('"event": "state"'):
+        site.machine.start_postgres("standby" if (site.machine.disk / "standby").exists() else "data")
 
 
 def _require_start(up: Command) -> None:

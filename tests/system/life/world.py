@@ -79,9 +79,14 @@ class Site:
     def history(self) -> History:
         return self.application.history
 
+    @property
+    def has_agent(self) -> bool:
+        """Whether `threefold standby` starts PostgreSQL here, as after a switch."""
+        return any(each.startswith("standby") for each in self.services)
+
     def boot(self, *, connected: bool = True) -> None:
         self.machine.power_on(connected=connected)
-        if not any(each.startswith("standby") for each in self.services):
+        if not self.has_agent:
             self.machine.start_postgres()
         self.start_services()
 
