@@ -44,6 +44,8 @@ _LONG_ATTEMPT_S: Final = 4.0
 _RESTART_S: Final = (0.5, 10.0)
 _BEACON_POLL_S: Final = 0.25
 _BEACON_PERIOD_S: Final = 2.0  # between two beacons with changed figures; a changed state is written immediately
+_RUNS_TIMEOUT_S: Final = 3.0
+_BEACON_TRUSTED_S: Final = 4.0  # another site needs longer to take over from a silent one
 
 # The primary's connection string; None while this agent must not work, because its site is not the active one.
 Where = Callable[[], Awaitable[str | None]]
@@ -78,6 +80,8 @@ class Agent:
         self._followed: tuple[int | None, int] = (None, 0)  # the system and timeline of the last known primary
         self._connected = asyncio.Event()
         self._reason = "starting"
+        self._last_beacon = ("", float("-inf"))  # the time in it, and the monotonic time at which it was stored
+        self._runs: dict[str, int] = {}  # by set: the run of its last keeper, which may have been fenced since
         self._dsn = ""  # the connection string of the present link
         self._lookups = {s.name: RowLookup(s, s.rows, partial(self._ready_for_lookup, s.name)) for s in sets if s.rows}
 
@@ -226,6 +230,7 @@ class Agent:
         """Cancel the task of each set and wait for its end, so that the next connection starts new keepers."""
         keeping, self._keeping, self._primary = self._keeping, [], None
         await cancel_and_wait(*keeping)
+        self._runs.clear()
 
     async def _keep(self, each: ProtectedSet, primary: Primary) -> None:
         """Keep one set protected: run a keeper for it, and start a new one after a pause whenever it fails.
@@ -319,9 +324,41 @@ class Agent:
         return is_certain
 
     async def _write(self, status: AgentStatus) -> bool:
-        """Write a status to the stores as the agent's beacon, with the present time. Returns whether it is stored."""
+        """Write a status to the stores as the agent's beacon, with the present time. Returns whether that is done.
+
+        An agent that was cut off or idle may have been replaced by another site's. It must not overwrite that agent's
+        beacon, which is written again only when its status changes.
+        """
+        try:
+            if await self._is_superseded():
+                return True
+        except (ThreefoldError, TimeoutError):
+            return False
         dated = replace(status, at=self._clock.now().isoformat(timespec="microseconds"))
-        return await write_agent(self._stores.stores, dated, self._stores.keyring, self._clock)
+        is_stored = await write_agent(self._stores.stores, dated, self._stores.keyring, self._clock)
+        if is_stored:
+            self._last_beacon = dated.at, self._clock.monotonic()
+        return is_stored
+
+    async def _is_superseded(self) -> bool:
+        """Decide whether another agent has begun a run, and may have written the beacon.
+
+        This costs no request soon after the last beacon, and otherwise one read while the beacon is still that one.
+        Raises ThreefoldError or TimeoutError if the answer is unknown.
+        """
+        self._runs |= {name: keeper.run_number for name, keeper in self._keepers.items()}
+        dated, written_at = self._last_beacon
+        if not any(self._runs.values()) or self._clock.monotonic() - written_at < _BEACON_TRUSTED_S:
+            return False
+        stored, is_certain = await find_agent(self._stores.stores, self._stores.keyring, self._standby)
+        if is_certain and (stored is None or stored.at == dated):
+            return False
+        async with asyncio.timeout(_RUNS_TIMEOUT_S):
+            for each in self._sets:
+                run = self._runs.get(each.name, 0)
+                if run and await each.stores.newest(object_keys.RUNS, run) > run:
+                    return True
+        return False
 
     def _log_changes(self, before: AgentStatus | None, now: AgentStatus) -> None:
         """Log what is new between two statuses: a set's new kind of problem, and the start or end of its backlog."""
