@@ -16,9 +16,10 @@ from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.protection import Protection, Reason
 from threefold.engine.production.judgement import SESSION, Judgement, judge_primary
-from threefold.engine.production.open_fork import OpenFork, StoredFork
+from threefold.engine.production.open_fork import OpenFork
 from threefold.engine.production.server_marks import ServerMarks
 from threefold.engine.production.standing import Standing
+from threefold.engine.production.stored_fork import StoredFork
 from threefold.engine.production.succession import next_choice
 from threefold.engine.production.wording import advice, explanation
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable

@@ -6,7 +6,8 @@ from dataclasses import replace
 from datetime import UTC, datetime
 
 from tests.support.storage.memory import MemoryStore
-from threefold.engine.production.open_fork import LAPSES_AFTER, OpenFork, StoredFork
+from threefold.engine.production.open_fork import LAPSES_AFTER, OpenFork
+from threefold.engine.production.stored_fork import StoredFork
 from threefold.engine.production.succession import Cause, Succession
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring

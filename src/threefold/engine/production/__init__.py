@@ -8,6 +8,6 @@ and `status`. Its facts have three sources:
 - A server remembers in replication slots that it is a copy, or that a person has chosen it (`server_marks.py`).
 
 `life.py` says which beacons prove a living primary, and `wording.py` explains a standing to a person. `open_fork.py`
-covers a copy that may be the real production.
+and `stored_fork.py` cover a copy that may be the real production.
 docs/explanation/production.md describes the design and its limits.
 """

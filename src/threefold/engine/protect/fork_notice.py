@@ -13,7 +13,8 @@ from datetime import datetime, timedelta
 from math import inf
 from typing import Final, NamedTuple
 
-from threefold.engine.production.open_fork import OpenFork, StoredFork
+from threefold.engine.production.open_fork import OpenFork
+from threefold.engine.production.stored_fork import StoredFork
 from threefold.engine.protect.comparison import wal_of_primary
 from threefold.engine.protect.deployment import Deployment
 from threefold.kernel.errors import ThreefoldError

@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from threefold.engine.health.stored_losses import StoredLosses
-from threefold.engine.production.open_fork import StoredFork
+from threefold.engine.production.stored_fork import StoredFork
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, NotFound, Refused, Unavailable
 from threefold.kernel.keys import Keyring

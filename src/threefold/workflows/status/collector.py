@@ -35,8 +35,8 @@ from threefold.engine.health.judgement import Core, Surroundings, judge
 from threefold.engine.health.loss import Loss
 from threefold.engine.health.protection import Commits, LeaderSeen, Protection, Reason
 from threefold.engine.health.stored_losses import StoredLosses
-from threefold.engine.production.open_fork import StoredFork
 from threefold.engine.production.standing import Role, Standing
+from threefold.engine.production.stored_fork import StoredFork
 from threefold.engine.protect.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.engine.snapshot.damaged_pages import read_damage
 from threefold.engine.undo.alerts.beacon import read_state

@@ -12,7 +12,8 @@ from typing import Final
 from threefold.engine.health.beacon import LeaderStatus, read_leader
 from threefold.engine.health.loss import Loss
 from threefold.engine.health.stored_losses import StoredLosses
-from threefold.engine.production.open_fork import OpenFork, StoredFork
+from threefold.engine.production.open_fork import OpenFork
+from threefold.engine.production.stored_fork import StoredFork
 from threefold.engine.production.succession import Cause, Chain
 from threefold.engine.recover.plan.histories import HistoryChoice, diverged_parts, is_after, is_beyond_fork, is_settled
 from threefold.engine.recover.plan.log import LogExtent, OpenLog, open_log_quickly
