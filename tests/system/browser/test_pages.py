@@ -160,8 +160,9 @@ async def test_an_answer_with_gaps_and_its_customer(crm: CrmServer, company: Com
     await ada.check_layout("issue-with-customer")
     await ada.check_accessibility()
     await page.set_viewport_size(NARROW)
-    await card.get_by_role("link", name=address).select_text()
-    assert await page.evaluate("String(getSelection())") == address
+    # In one step, because a live update can replace the card at any time.
+    select = "link => (getSelection().selectAllChildren(document.querySelector(link)), String(getSelection()))"
+    assert await page.evaluate(select, f'#record-customer a[href="mailto:{address}"]') == address
 
     asked: list[str] = []
     warning = "The text still has the gaps [first name], [company], [product]. Go on anyway?"
