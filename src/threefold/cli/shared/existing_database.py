@@ -32,7 +32,7 @@ from threefold.supervisor.processes import accepts_connections
 from threefold.workflows.guard_process import guard_pid
 
 _NOT_PRODUCTION: dict[Role | None, str] = {
-    Role.COPY: "This database is a copy. Delete Threefold's folder: it has production's keys.",
+    Role.COPY: "This database is a copy. Threefold's folder here still has production's keys.",
     Role.REPLACED: "[yellow]This primary was replaced, so production gets nothing that is saved here.[/]\n"
     "Keep the application stopped, copy what you need, and stop this PostgreSQL.",
 }

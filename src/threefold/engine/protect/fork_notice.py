@@ -65,7 +65,7 @@ class ForkNotice:
         self._slot = slot
         self._stored = StoredFork(deps.stores, deps.keyring, deps.clock)
         self._fork: OpenFork | None = None
-        self._is_known = False  # whether the copy has an open fork
+        self._is_known = False  # the search has ended, with or without a fork
         self._noted_at = -inf
         self._failure = ""
 
