@@ -9,12 +9,15 @@ from contextlib import asynccontextmanager
 import pytest
 
 from tests.support.command_line import threefold
+from tests.support.console import console
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER
 from tests.support.sites.other_machine import another_machine, copy_disk
 from tests.support.sites.protect_process import Site, site
 from tests.support.waiting import until
+from threefold.console.copies import Copy
 from threefold.engine.production.open_fork import OpenFork
 from threefold.engine.production.stored_fork import StoredFork
+from threefold.kernel.lsn import Lsn
 
 _KEEP_NOTHING = '[retention]\npitr = "1ms"\ndaily = 0\nweekly = 0\nmonthly = 0\ngrace = "0s"\n'
 
@@ -87,3 +90,19 @@ async def test_the_protected_history_can_be_recovered_and_detaching_the_copy_dec
         assert detached.returncode == 0, detached.stderr
         assert "This database is a copy" in detached.stdout
         await clone.done("recover", "--into", clone.home / "decided", "--isolated")
+
+
+@pytest.mark.extra
+async def test_the_console_asks_and_recovers_the_state_before_the_clone() -> None:
+    async with _clone_leads("fast") as (_, clone), console(clone) as running:
+        question = await running.get("/actions/recover")
+        assert "Choose history 1" in question.text
+        assert "job" not in question.hidden_fields
+        end = Lsn((await _open_fork(clone)).lsn)
+        assert f"history 1, up to {end}" in (await running.get("/actions/recover?history=1")).text
+        try:
+            job = await running.ended(await running.start("recover", history="1"))
+            assert "may be missing" in job.text
+        finally:
+            for each in clone.home.glob("console/copies/crm/*"):
+                Copy(each).remove()

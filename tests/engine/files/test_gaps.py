@@ -4,6 +4,7 @@ import os
 import re
 import threading
 import tomllib
+from dataclasses import replace
 
 import pytest
 
@@ -32,6 +33,19 @@ def root(tmp_path):
 def setting_in(hint, name):
     """The value of a line that a hint gives for the settings."""
     return tomllib.loads(re.search(rf'{name} = \[".*?"\]', hint)[0])[name]
+
+
+async def test_files_are_doubted_until_an_agent_has_run_after_another_history(stores, root):
+    async with keeping(stores, root) as clone:
+        await clone.commit()
+    taken_over = Moment(1, 1, diverged=True)
+    (note,) = (await doubts(stores, taken_over)).notes
+    assert "such as a clone's" in note
+    assert not (await doubts(stores, Moment(1, 1))).notes
+
+    async with keeping(stores, root, replace(clone.primary, part=1)) as production:
+        await production.commit()
+    assert not (await doubts(stores, taken_over)).notes
 
 
 async def test_a_link_out_of_the_set_is_a_problem_until_it_is_followed(stores, root, tmp_path):
