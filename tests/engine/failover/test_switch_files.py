@@ -201,7 +201,7 @@ async def test_a_switch_without_the_files_ends_the_agents_of_an_interrupted_one(
         switch.kill()
         assert not is_locked(lock), "another machine may still become the site's primary"
         agent = here.run("standby", log="agent")
-        await until(lambda: is_locked(lock), "the files agent", HANG_S, sites.output)
+        await until(lambda: lock.exists() and lock.read_text(), "the files agent", HANG_S, sites.output)
         agent.kill()
         await here.done("failover", "--abandon")
         assert is_locked(lock)

@@ -7,9 +7,11 @@ the next process finds it.
 from __future__ import annotations
 
 import errno
+import os
 import subprocess
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from math import inf
 from pathlib import Path
 from typing import Final
@@ -77,7 +79,7 @@ def stop_agent(lock: Path) -> None:
 
 
 def _start(program: AgentProgram) -> subprocess.Popen[bytes]:
-    """Start a files agent as a detached process that inherits its lock, and write its process id to the lock file.
+    """Start a files agent as a detached process that inherits its lock, and writes its process id to the lock file.
 
     Raises OSError, also if another files agent holds the lock.
     """
@@ -86,13 +88,17 @@ def _start(program: AgentProgram) -> subprocess.Popen[bytes]:
         if not try_lock(lock.fileno()):
             raise BlockingIOError(errno.EWOULDBLOCK, "another files agent holds the lock", str(program.lock))
         lock.truncate(0)
-        child = start_child(
+        return start_child(
             program.command,
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
             start_new_session=True,
             pass_fds=[lock.fileno()],
+            preexec_fn=partial(_write_own_pid, lock.fileno()),
         )
-        lock.write(b"%d" % child.pid)
-    return child
+
+
+def _write_own_pid(lock: int) -> None:
+    """Let the child name itself. If the parent did that, its death in between would leave an agent that none finds."""
+    os.write(lock, b"%d" % os.getpid())
